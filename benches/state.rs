@@ -12,7 +12,7 @@ use metcd::state::command::{Body, Command, Compact, EntryPayload, FEATURE_LEVEL,
 use metcd::state::reader::RangeQuery;
 use metcd::state::watch::{WatchFilter, Watcher};
 use metcd::state::{State, StateReader};
-use metcd::store::MemoryStore;
+use metcd::storage::store::MemoryStore;
 use prost::Message;
 use raft::eraftpb::Entry;
 

@@ -12,7 +12,7 @@ use std::{
 };
 
 use metcd::config::StoreBackend;
-use metcd::store::{KvStore, Order, Table, WriteBatch, open};
+use metcd::storage::store::{KvStore, Order, Table, WriteBatch, open};
 
 /// User keys per batch; each is one `Index` and one `Revision` record.
 const KEYS_PER_BATCH: u64 = 64;

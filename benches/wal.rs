@@ -10,10 +10,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use metcd::{
-    config::WalEngine,
-    wal::{self, LogStart, Wal, WalBatch},
-};
+use metcd::config::WalEngine;
+use metcd::storage::wal::{self, LogStart, Wal, WalBatch};
 use raft::eraftpb::{Entry, HardState};
 
 const ENGINES: [(&str, WalEngine); 3] = [

@@ -1,72 +1,72 @@
-//! metcd: an HTTP key-value server replicated by Raft.
+//! metcd: a key-value server that is replicated by Raft. Applications use [`client`]. The other modules are the implementation of the
+//! program, and have no stable interface.
 //!
-//! This crate contains the implementation, and `src/main.rs` only calls [`cli`]. `ARCHITECTURE.md` describes the request paths and global
-//! invariants. Each module documents its own invariants. In reading order:
+//! A write takes four steps, as in etcd's raftexample:
 //!
-//! | Module | Purpose |
-//! |---|---|
-//! | [`cli`] | command line: server, client commands and tools |
-//! | [`config`], [`datadir`], [`telemetry`] | configuration, data directory and logging |
-//! | [`server`] | member lifecycle: recovery, listeners, wiring and shutdown |
-//! | [`serve`] | connection handling |
-//! | [`front`] | host checks, tracing, logs, audit and metrics of all client requests |
-//! | [`http`], [`etcd`] | the HTTP API and the etcd v3 API |
-//! | [`api`] | protocol-independent requests, authorization and the handle to the running member |
-//! | [`runtime`] | executes the replica's jobs, with threads for the log, state machine and checkpoints |
-//! | [`replica`] | PURE. Sans-I/O replica that turns events into jobs |
-//! | [`consensus`] | PURE. Sans-I/O Raft protocol based on raft-rs |
-//! | [`wal`] | write-ahead log and its durability record |
-//! | [`recovery`] | reconciles log and state at startup, on restore and after quorum loss |
-//! | [`transport`] | peer streams, flow control, snapshot transfer and message validation |
-//! | [`state`] | PURE. Replicated state machine with revisions, leases, sessions, idempotency, members and watches |
-//! | [`store`] | ordered storage engines (memory, sled, RocksDB) |
-//! | [`snapshot`] | checksummed snapshot streams and files |
-//! | [`etcd_snapshot`] | snapshots in the format of etcd: export and import |
-//! | [`backup`] | continuous backup to an object store: upload, verification, retention and restore |
-//! | [`disk`] | durable file operations |
-//! | [`client`] | Rust client, used by the command line |
-//! | [`v1`] | JSON types of the HTTP API, shared by the server and the client |
-//! | [`tls`] | certificates and outgoing TLS connections |
-//! | [`text`] | conversion of text input to UTF-8 |
+//! | Step | File | In raftexample |
+//! |---|---|---|
+//! | 1. A handler sends a proposal into a channel | `api/http/kv.rs`, `api/operations/node.rs` | `httpapi`, `proposeC`, `confChangeC` |
+//! | 2. The Raft loop persists the entry in the log | `replication/raft_loop/mod.rs`, `storage/wal/mod.rs` | `raftNode` |
+//! | 3. Peers exchange messages as HTTP POSTs | `replication/transport/outbound.rs` | `rafthttp` |
+//! | 4. The committed entry is applied to a `KvStore` | `state/apply/mod.rs`, `storage/store/mod.rs` | `commitC`, `kvstore` |
+//!
+//! `ARCHITECTURE.md` describes the threads and the invariants.
 
 // Set here instead of in Cargo.toml, so that tests can use `unwrap` and `expect`.
 #![cfg_attr(not(test), warn(clippy::expect_used, clippy::unwrap_used))]
 
+#[doc(hidden)]
 #[macro_use]
-pub mod mutants;
+pub mod testing;
 
+#[doc(hidden)]
 pub mod api;
+#[doc(hidden)]
 pub mod backup;
+#[doc(hidden)]
 pub mod cli;
 pub mod client;
+#[doc(hidden)]
 pub mod config;
-pub mod consensus;
+#[doc(hidden)]
 pub mod datadir;
-pub mod disk;
-mod engines;
-pub mod etcd;
 mod etcd_proto;
-pub mod etcd_snapshot;
-pub mod front;
+#[doc(hidden)]
+pub mod listener;
+#[doc(hidden)]
+pub mod member_url;
+#[doc(hidden)]
+pub mod recovery;
+#[doc(hidden)]
+pub mod replication;
+#[doc(hidden)]
+pub mod server;
+#[doc(hidden)]
+pub mod snapshot;
+#[doc(hidden)]
+pub mod socket_url;
+#[doc(hidden)]
+pub mod state;
+#[doc(hidden)]
+pub mod storage;
+#[doc(hidden)]
+pub mod telemetry;
+#[doc(hidden)]
+pub mod text;
+#[doc(hidden)]
+pub mod tls;
+mod v1;
+
+// The paths of 0.2.0. This crate does not use them.
 #[cfg(any(feature = "fuzzing", debug_assertions))]
 #[doc(hidden)]
-pub mod fuzzing;
-pub mod http;
-pub mod member_url;
-pub mod recovery;
-pub mod replica;
-pub mod runtime;
-pub mod serve;
-pub mod server;
-pub mod snapshot;
-pub mod socket_url;
-pub mod state;
-pub mod store;
-pub mod telemetry;
-#[cfg(test)]
-mod test_child;
-pub mod text;
-pub mod tls;
-pub mod transport;
-mod v1;
-pub mod wal;
+pub use testing::fuzzing;
+#[doc(hidden)]
+pub use {
+    api::{etcd, http, router as front},
+    listener as serve,
+    replication::{consensus, raft_loop as runtime, replica, transport},
+    snapshot::etcd as etcd_snapshot,
+    storage::{disk, store, wal},
+    testing::mutants,
+};

@@ -56,39 +56,43 @@ fn the_path_of_a_put_names_existing_code() {
 /// The modules of `src`, lowest layer first. A module can import only earlier modules, so there are no cycles and each module can be read
 /// without its users.
 const MODULES: &[&str] = &[
-    "mutants",
+    "testing/mutants",
     "text",
     "member_url",
     "socket_url",
     "tls",
-    "disk",
+    "storage/disk",
     "config",
     "telemetry",
-    "engines",
-    "store",
+    "storage/engines",
+    "storage/store",
+    "storage/wal",
+    "storage",
     "state",
-    "wal",
     "datadir",
     "snapshot",
     "etcd_proto",
-    "etcd_snapshot",
-    "consensus",
+    "snapshot/etcd",
+    "listener",
+    "replication/consensus",
+    "replication/replica",
+    "replication/transport",
+    "replication/raft_loop",
+    "replication",
     "recovery",
-    "replica",
-    "serve",
-    "transport",
-    "runtime",
     "backup",
+    "api/operations",
     "api",
     "v1",
-    "etcd",
-    "http",
-    "front",
+    "api/etcd",
+    "api/http",
+    "api/router",
     "client",
     "server",
     "cli",
     "main",
-    "fuzzing",
+    "testing/fuzzing",
+    "testing",
 ];
 
 /// Returns the production code of each file under `source`.
@@ -110,15 +114,28 @@ fn shipped_files(source: &Path) -> Vec<(PathBuf, String)> {
     files
 }
 
+/// Returns the entry of [`MODULES`] that contains a path, or else the first segment of the path.
+fn module_of(path: &str) -> String {
+    let segments: Vec<&str> = path.split('/').take(2).collect();
+    Some(segments.join("/"))
+        .filter(|both| MODULES.contains(&both.as_str()))
+        .unwrap_or(segments[0].to_owned())
+}
+
 /// Returns the modules that the production code of each module imports.
 fn imports() -> BTreeMap<String, BTreeSet<String>> {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut found = BTreeMap::new();
     for (path, code) in shipped_files(&source) {
-        let module = path.strip_prefix(&source).unwrap().iter().next().unwrap();
-        let module = Path::new(module).file_stem().unwrap().to_str().unwrap().to_owned();
-        let named = imported_modules(&code, "crate::").into_iter().filter(|named| *named != module);
-        found.entry(module.clone()).or_insert_with(BTreeSet::new).extend(named);
+        let module = module_of(path.strip_prefix(&source).unwrap().with_extension("").to_str().unwrap());
+        let mut named = BTreeSet::new();
+        for group in imported_modules(&code, "crate::") {
+            let inner = imported_modules(&code, &format!("crate::{group}::"));
+            named.extend(inner.iter().map(|inner| module_of(&format!("{group}/{inner}"))));
+            named.extend(inner.is_empty().then_some(group));
+        }
+        named.remove(&module);
+        found.entry(module).or_insert_with(BTreeSet::new).extend(named);
     }
     // The crate root only declares modules.
     found.remove("lib");
@@ -251,23 +268,18 @@ fn state_groups_import_only_lower_layers() {
 #[test]
 fn api_layers_access_the_member_only_through_the_api() {
     let imports = imports();
-    for layer in ["front", "http", "etcd"] {
-        for inside in [
-            "store",
-            "state",
-            "wal",
-            "snapshot",
-            "consensus",
-            "recovery",
-            "replica",
-            "transport",
-            "runtime",
-        ] {
-            assert!(!imports[layer].contains(inside), "{layer} imports {inside}");
+    for layer in ["api/router", "api/http", "api/etcd"] {
+        for inside in ["storage", "state", "snapshot", "replication", "recovery"] {
+            assert!(
+                !imports[layer].iter().any(|module| module.starts_with(inside)),
+                "{layer} imports {inside}"
+            );
         }
         for (path, code) in shipped_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src").join(layer)) {
             assert!(
-                !imported_modules(&code, "api::").contains("node"),
+                !["api::", "operations::"]
+                    .iter()
+                    .any(|parent| imported_modules(&code, parent).contains("node")),
                 "{} imports api::node",
                 path.display()
             );
@@ -278,7 +290,7 @@ fn api_layers_access_the_member_only_through_the_api() {
 #[test]
 fn http_and_etcd_do_not_import_each_other() {
     let imports = imports();
-    assert!(!imports["http"].contains("etcd") && !imports["etcd"].contains("http"));
+    assert!(!imports["api/http"].contains("api/etcd") && !imports["api/etcd"].contains("api/http"));
 }
 
 /// raft-rs and the engines panic on unrecoverable errors. Unwinding would expose partial updates to other threads (rule 5).
@@ -296,7 +308,7 @@ fn release_build_aborts_on_panic() {
     }
 }
 
-/// Compiles the standalone file `src/mutants.rs` with `options`. Returns the compiler output on failure.
+/// Compiles the standalone file `src/testing/mutants.rs` with `options`. Returns the compiler output on failure.
 fn compile_mutants(options: &[&str]) -> Option<String> {
     let directory = tempfile::tempdir().expect("a directory");
     let output = Command::new(Path::new(env!("CARGO")).with_file_name("rustc"))
@@ -311,7 +323,7 @@ fn compile_mutants(options: &[&str]) -> Option<String> {
             "allow",
         ])
         .args(options)
-        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("src/mutants.rs"))
+        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("src/testing/mutants.rs"))
         .arg("-o")
         .arg(directory.path().join("mutants.rmeta"))
         .output()
@@ -330,8 +342,8 @@ fn release_build_cannot_contain_mutants() {
     assert_eq!(compile_mutants(&["-O", "-C", "debug-assertions=on", "--cfg", with_bugs]), None);
 
     // The guard is part of every library build, the release profile has no debug assertions, and no other feature enables mutants.
-    let lib = include_str!("../src/lib.rs");
-    assert!(lib.contains("\n#[macro_use]\npub mod mutants;\n"));
+    assert!(include_str!("../src/lib.rs").contains("\n\n#[doc(hidden)]\n#[macro_use]\npub mod testing;\n"));
+    assert!(include_str!("../src/testing/mod.rs").contains("\n\n#[macro_use]\npub mod mutants;\n"));
     let manifest: toml::Table = include_str!("../Cargo.toml").parse().expect("a manifest");
     assert!(manifest["profile"]["release"].get("debug-assertions").is_none());
     for (feature, needs) in manifest["features"].as_table().expect("features") {

@@ -20,12 +20,12 @@ use axum::{
 };
 use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
-use metcd::{
-    replica::{LeaderError, LeaderReply, LeaderRequest},
-    serve::{ServeLimits, serve},
-    tls::Security,
-    transport::{Busy, Identity, Peer, PeerEvents, PeerRejection, PeerServer, PeerService, SenderIdentity, Transport, TransportLimits},
+use metcd::listener::{ServeLimits, serve};
+use metcd::replication::replica::{LeaderError, LeaderReply, LeaderRequest};
+use metcd::replication::transport::{
+    Busy, Identity, Peer, PeerEvents, PeerRejection, PeerServer, PeerService, SenderIdentity, Transport, TransportLimits,
 };
+use metcd::tls::Security;
 use raft::eraftpb::{Entry, Message, MessageType};
 use tokio::{net::TcpListener, sync::mpsc};
 

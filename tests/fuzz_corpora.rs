@@ -10,14 +10,14 @@ use std::process::Command as Program;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use metcd::etcd_snapshot::bbolt;
 use metcd::snapshot::SnapshotWriter;
+use metcd::snapshot::etcd::bbolt;
 use metcd::state::State;
 use metcd::state::command::{
     Body, Command, Compare, Delete, DeleteRange, EntryPayload, FEATURE_LEVEL, Idempotency, KeySpan, LeaseGrant, LeaseRevoke, MemberRecord,
     MembershipChange, Put, RevisionFilter, SortBy, Txn, TxnGet, TxnOp, TxnOpBody,
 };
-use metcd::store::MemoryStore;
+use metcd::storage::store::MemoryStore;
 use prost::Message as _;
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, Entry, Message, MessageType};
@@ -28,7 +28,7 @@ fn corpus(target: &str) -> PathBuf {
 
 #[test]
 fn corpus_inputs_cause_no_panic() {
-    for (target, _) in metcd::fuzzing::TARGETS {
+    for (target, _) in metcd::testing::fuzzing::TARGETS {
         let files = fs::read_dir(corpus(target)).unwrap_or_else(|e| panic!("fuzz/corpus/{target}: {e}"));
         let mut inputs = 0;
         for file in files {
@@ -36,7 +36,7 @@ fn corpus_inputs_cause_no_panic() {
             let data = fs::read(&path).unwrap();
             // Identifies the file after a panic.
             println!("{}", path.display());
-            assert!(metcd::fuzzing::run(target, &data));
+            assert!(metcd::testing::fuzzing::run(target, &data));
             inputs += 1;
         }
         assert!(inputs > 0, "fuzz/corpus/{target} is empty");
@@ -123,7 +123,7 @@ fn mutated_inputs_cause_no_panic() {
         .ok()
         .and_then(|text| text.parse().ok())
         .unwrap_or(MUTATIONS);
-    for (target, run) in metcd::fuzzing::TARGETS {
+    for (target, run) in metcd::testing::fuzzing::TARGETS {
         let mut paths: Vec<PathBuf> = fs::read_dir(corpus(target)).unwrap().map(|file| file.unwrap().path()).collect();
         paths.sort();
         let inputs: Vec<Vec<u8>> = paths.iter().map(|path| fs::read(path).unwrap()).collect();
@@ -141,7 +141,7 @@ fn mutated_inputs_cause_no_panic() {
 
 #[test]
 fn archived_fuzzer_inputs_cause_no_panic() {
-    for (target, run) in metcd::fuzzing::TARGETS {
+    for (target, run) in metcd::testing::fuzzing::TARGETS {
         let packed = Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("fuzz/found")
             .join(format!("{target}.tar.gz"));
@@ -168,7 +168,7 @@ fn every_target_has_a_fuzzer_binary() {
         .map(|file| file.unwrap().path().file_stem().unwrap().to_string_lossy().into_owned())
         .collect();
     names.sort();
-    let mut known: Vec<&str> = metcd::fuzzing::TARGETS.iter().map(|(name, _)| *name).collect();
+    let mut known: Vec<&str> = metcd::testing::fuzzing::TARGETS.iter().map(|(name, _)| *name).collect();
     known.sort_unstable();
     assert_eq!(names, known);
 }

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 
 /// Files and directories under `src/` that are pure.
 const PURE: &[&str] = &[
-    "consensus",
+    "replication/consensus",
     "state",
-    "store/memory",
-    "replica",
+    "storage/store/memory",
+    "replication/replica",
     "recovery/log.rs",
     "server/first_start/decision.rs",
     "server/first_start/decision/etcd.rs",
@@ -61,15 +61,15 @@ const WALL_CLOCKS: &[&str] = &[
 /// Files that are allowed to read the wall clock, with the purpose.
 const WALL_CLOCK_USERS: &[(&str, &str)] = &[
     ("telemetry/files.rs", "log file names and rotation"),
-    ("serve/date.rs", "the Date header"),
-    ("cli/client/holder.rs", "the acquisition time of a lock, for messages"),
+    ("listener/date.rs", "the Date header"),
+    ("cli/keys/holder.rs", "the acquisition time of a lock, for messages"),
     (
         "recovery/new_cluster.rs",
         "the first revision of a restore, which is valid with any clock",
     ),
     ("tls/time.rs", "certificate validity"),
     (
-        "runtime/time_of_day.rs",
+        "replication/raft_loop/time_of_day.rs",
         "informational timestamps of changes, and the age of a cluster",
     ),
 ];

@@ -493,7 +493,7 @@ fn survives_kills(engine: &str, why: &str) {
             term,
             ..Default::default()
         };
-        wal.append(&metcd::wal::WalBatch {
+        wal.append(&metcd::storage::wal::WalBatch {
             entries: Vec::new(),
             hard_state: Some(hard_state),
         })

@@ -9,7 +9,7 @@ use object_store::local::LocalFileSystem;
 
 use super::destination::Listed;
 use super::names::FullName;
-use crate::disk::create_dir_durably;
+use crate::storage::disk::create_dir_durably;
 
 /// A missing root is not created, because it may be on a file system that is not mounted.
 pub(super) fn ensure_exists(root: &Path) -> io::Result<()> {

@@ -13,7 +13,7 @@ use super::history::Tip;
 use super::names::{FullName, Point};
 use super::records::{Manifest, encode_hash};
 use super::{BackupError, Pace};
-use crate::runtime::Link;
+use crate::replication::raft_loop::Link;
 use crate::snapshot::SnapshotWriter;
 use crate::state::SnapshotView;
 

@@ -17,9 +17,9 @@ use super::request::block_on;
 use super::throttle::Lane;
 use super::{BackupError, history, retention};
 use crate::config::BackupConfig;
-use crate::disk;
-use crate::runtime::{BackupShared, BackupStatus, CheckState, Event, NodeShared, PeerBackup};
+use crate::replication::raft_loop::{BackupShared, BackupStatus, CheckState, Event, NodeShared, PeerBackup};
 use crate::state::SnapshotView;
+use crate::storage::disk;
 
 /// Interval at which a waiting thread checks its condition.
 pub(super) const POLL: Duration = Duration::from_millis(50);

@@ -56,7 +56,7 @@ pub use self::verify::{Verification, verify};
 use crate::recovery::RecoveryError;
 use crate::snapshot::SnapshotError;
 use crate::state::StateError;
-use crate::store::StoreError;
+use crate::storage::store::StoreError;
 
 /// The reason why a backup operation failed.
 #[derive(Debug, thiserror::Error)]

@@ -12,7 +12,7 @@ use super::BackupError;
 use super::destination::Destination;
 use super::names::{self, owner_name, parse_owner};
 use super::records::OwnerRecord;
-use crate::runtime::OwnerId;
+use crate::replication::raft_loop::OwnerId;
 use crate::state::StateReader;
 
 /// The local cluster, as it appears in an owner record.

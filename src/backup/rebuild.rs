@@ -12,12 +12,12 @@ use super::records::{ChangesRecord, Manifest, decode, decode_hash};
 use super::verify::DIFFERS_FROM_CLUSTER;
 use super::{BackupError, Pace, history};
 use crate::recovery::replay;
-use crate::runtime::Link;
+use crate::replication::raft_loop::Link;
 use crate::snapshot::{SnapshotError, SnapshotReader};
 use crate::state::command::Stamp;
 use crate::state::reader::ReadError;
 use crate::state::{State, StateError, run_length};
-use crate::store::{KvStore as _, Scratch};
+use crate::storage::store::{KvStore as _, Scratch};
 
 /// Records per step of the garbage collection in the scratch store.
 const GARBAGE_STEP: usize = 1000;

@@ -15,7 +15,7 @@ use super::rebuild::scratch_directory;
 use super::standby::Standby;
 use super::{BackupError, scheduler, uploader};
 use crate::config::Config;
-use crate::runtime::{BackupShared, CheckState, NodeShared};
+use crate::replication::raft_loop::{BackupShared, CheckState, NodeShared};
 
 /// Time for the last upload of a graceful shutdown while a peer continues the backup.
 const LAST_UPLOAD: Duration = Duration::from_secs(3);

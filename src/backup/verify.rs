@@ -7,7 +7,7 @@ use super::destination::Destination;
 use super::names::{CheckName, FullName, Point};
 use super::rebuild::execute;
 use super::{BackupError, Pace};
-use crate::runtime::now_ms;
+use crate::replication::raft_loop::now_ms;
 
 /// The start of a stored defect that only the live cluster can reveal.
 pub(super) const DIFFERS_FROM_CLUSTER: &str = "the backup has the hash";

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 
-use super::client::output::warn;
+use super::io::output::warn;
 use super::serve::ConfigArgs;
 use super::{CliError, print, print_error};
 use crate::config::{self, Config, Sources};

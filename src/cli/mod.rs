@@ -3,22 +3,24 @@
 //! Exit codes: 0 success, 1 failure, 2 usage error, 3 not found or condition not met. Each error is one line on stderr and includes the
 //! remedy.
 
+mod admin;
 mod backup;
+mod bench;
 mod cert;
 mod client;
 mod config;
 pub(crate) mod etcd;
-mod foreign;
-mod habits;
-mod help;
-mod paths;
+mod export;
+mod import;
+mod io;
+mod keys;
 mod serve;
-mod signals;
+mod shell;
 mod usage;
 mod wal;
 
 use std::ffi::OsString;
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -26,7 +28,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 use serde_json::json;
 
-use client::output::{Format, visible, warn};
+use self::io::output::{Format, visible, warn};
 
 /// A replicated key-value server with etcd's guarantees and an HTTP API.
 #[derive(Debug, Parser)]
@@ -79,7 +81,7 @@ enum Command {
     )]
     Cert(cert::CertCommand),
     /// Create a new cluster from a surviving member after permanent quorum loss.
-    Recover(backup::RecoverArgs),
+    Recover(backup::offline::RecoverArgs),
     /// Inspect the write-ahead log of a stopped member (read-only).
     #[command(
         subcommand,
@@ -155,8 +157,8 @@ impl CliError {
     }
 
     /// Converts an error of a write to standard output.
-    fn of_stdout(error: io::Error) -> CliError {
-        match error.kind() == io::ErrorKind::BrokenPipe {
+    fn of_stdout(error: std::io::Error) -> CliError {
+        match error.kind() == std::io::ErrorKind::BrokenPipe {
             true => CliError::ReaderGone,
             false => CliError::Failed(format!("cannot write to stdout: {error}")),
         }
@@ -205,7 +207,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
             if let Command::Client(client::ClientCommand::Put(put)) = &mut cli.command {
                 put.detect_literal(&args);
             }
-            run(&cli).map_err(|error| paths::explain_at_sign(error, &args))
+            run(&cli).map_err(|error| io::paths::explain_at_sign(error, &args))
         }
         Err(error) => usage::explain(error, &command, &args),
     };
@@ -222,7 +224,7 @@ fn report(result: Result<(), CliError>) -> u8 {
 }
 
 fn command() -> clap::Command {
-    help::arrange(paths::expand_homes(Cli::command()))
+    usage::help::arrange(io::paths::expand_homes(Cli::command()))
 }
 
 fn run(cli: &Cli) -> Result<(), CliError> {
@@ -236,7 +238,7 @@ fn run(cli: &Cli) -> Result<(), CliError> {
         Command::Config(command) => config::run(command),
         Command::Cert(command) => cert::run(&cli.client, command),
         Command::Client(command) => client::run(&cli.client, command),
-        Command::Recover(args) => backup::recover(args),
+        Command::Recover(args) => backup::offline::recover(args),
         Command::Wal(command) => inspect_wal(command),
         Command::Version => version(cli.client.format()),
         Command::Completions { shell } => completions(*shell),
@@ -244,7 +246,7 @@ fn run(cli: &Cli) -> Result<(), CliError> {
 }
 
 fn inspect_wal(command: &WalCommand) -> Result<(), CliError> {
-    let mut stdout = io::stdout().lock();
+    let mut stdout = std::io::stdout().lock();
     let (WalCommand::Dump { dir } | WalCommand::Verify { dir }) = command;
     // Accept the data directory as well.
     let inside = crate::datadir::names::locate(dir, "wal");
@@ -296,12 +298,12 @@ fn print(text: &str) -> Result<(), CliError> {
 /// Writes one escaped line to stderr.
 fn print_error(line: &str) {
     // A failure to write to stderr cannot be reported.
-    let _ = writeln!(io::stderr(), "{}", visible(line.as_bytes(), false));
+    let _ = writeln!(std::io::stderr(), "{}", visible(line.as_bytes(), false));
 }
 
 /// Writes to stdout without escaping.
 fn print_bytes(bytes: &[u8]) -> Result<(), CliError> {
-    let mut stdout = io::stdout().lock();
+    let mut stdout = std::io::stdout().lock();
     stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(CliError::of_stdout)
 }
 
@@ -394,8 +396,8 @@ mod tests {
     #[test]
     fn suggested_equivalents_exist() {
         let command = command();
-        for usage in habits::usages() {
-            let mut words = habits::name(usage).split(' ');
+        for usage in usage::habits::usages() {
+            let mut words = usage::habits::name(usage).split(' ');
             let found = words.try_fold(&command, |level, word| level.find_subcommand(word));
             assert!(found.is_some_and(|found| found.get_name() != command.get_name()), "{usage}");
         }

@@ -9,7 +9,7 @@ use clap::Args;
 use clap::builder::{PossibleValue, StringValueParser, TypedValueParser};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use super::signals::{has_terminal, is_ignored};
+use super::io::signals::{has_terminal, is_ignored};
 
 use super::CliError;
 use crate::config::{self, Config, Flag, FlagValue, Loaded, Sources, StoreBackend, WalEngine};

@@ -9,10 +9,8 @@ use std::{
 
 use raft::eraftpb::{Entry, EntryType};
 
-use crate::wal::{
-    Wal, WalError,
-    inspect::{Facts, inspect},
-};
+use crate::storage::wal::inspect::{Facts, inspect};
+use crate::storage::wal::{Wal, WalError};
 
 /// The log is valid.
 pub const EXIT_VALID: u8 = 0;
@@ -136,10 +134,8 @@ mod tests {
     use raft::eraftpb::HardState;
 
     use super::*;
-    use crate::{
-        config::WalEngine,
-        wal::{self, WalBatch},
-    };
+    use crate::config::WalEngine;
+    use crate::storage::wal::{self, WalBatch};
 
     /// The engines of this build, with their files in the log directory.
     const ENGINES: &[(WalEngine, &[&str])] = &[

@@ -1,4 +1,4 @@
-//! See [`crate::fuzzing`].
+//! See [`crate::testing::fuzzing`].
 
 #![cfg(any(feature = "fuzzing", debug_assertions))]
 

@@ -9,8 +9,8 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::disk::write_atomically;
 use crate::member_url::MemberUrl;
+use crate::storage::disk::write_atomically;
 
 pub(super) const ADVERTISED_NAME: &str = "advertised.toml";
 

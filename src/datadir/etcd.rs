@@ -27,7 +27,7 @@ use super::replace::{is_mounted, remove_tree};
 use super::unbound::remove_durably;
 use super::{DataDir, DataDirError, names};
 use crate::config::Config;
-use crate::disk;
+use crate::storage::disk;
 
 const MEMBER_NAME: &str = "member";
 const CONVERTING_NAME: &str = "member.converting";

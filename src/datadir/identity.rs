@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::DataDirError;
-use crate::disk::write_atomically;
+use crate::storage::disk::write_atomically;
 
 /// The newest format that this build reads. The format of a directory follows the feature level of its cluster, so that an older release
 /// rejects the directory before opening any engine.

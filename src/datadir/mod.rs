@@ -45,7 +45,7 @@ use std::path::{Path, PathBuf};
 use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::config::{Config, InitialMember};
-use crate::disk::{self, Locked};
+use crate::storage::disk::{self, Locked};
 pub use boot::is_outdated;
 pub use identity::{FORMAT, Identity};
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::{ADMIN_TOKEN, DEPARTED_NAME, DataDirError, OUTDATED_NAME, SNAPSHOTS_NAME, STORE_NAME, WAL_NAME};
 use super::{advertised, etcd, identity, origin, replace, reserve, unbound};
-use crate::disk;
+use crate::storage::disk;
 
 /// The subdirectory for the temporary files of the continuous backup.
 pub const BACKUP_SCRATCH: &str = "backup-scratch";

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::identity::{hex, hex_always, read_toml, write_toml};
 use super::replace::last_kept;
 use super::{DataDirError, Identity};
-use crate::disk;
+use crate::storage::disk;
 
 pub(super) const ORIGIN_NAME: &str = "origin.toml";
 /// The file of a [`Claim`].

@@ -20,7 +20,7 @@ use rustix::fs::{AtFlags, CWD, FileType, Statx, StatxAttributes, StatxFlags};
 
 use super::identity::{IDENTITY_NAME, verified, write_verified};
 use super::{DataDir, DataDirError, LOCK_NAME, names, reserve};
-use crate::disk;
+use crate::storage::disk;
 
 pub(super) const NEXT_NAME: &str = "next";
 pub(super) const MARKER_NAME: &str = "replacing";

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use rustix::fs::FallocateFlags;
 
-use crate::disk::{free_bytes, sync_dir};
+use crate::storage::disk::{free_bytes, sync_dir};
 
 /// The size of the reserve file.
 pub const BYTES: u64 = 16 << 20;

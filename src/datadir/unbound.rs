@@ -9,7 +9,7 @@ use super::identity::{hex_always, read_toml, write_toml};
 use super::origin::{CLAIM_NAME, EtcdPast, Founding, ORIGIN_NAME};
 use super::{DataDir, DataDirError, advertised, names};
 use crate::config::InitialMember;
-use crate::disk;
+use crate::storage::disk;
 
 pub(super) const UNBOUND_NAME: &str = "first-start.toml";
 pub(super) const DISCARDED_NAME: &str = "discarded";

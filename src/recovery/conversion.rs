@@ -6,11 +6,11 @@ use super::RecoveryError;
 use crate::config::{Config, parse_etcd_peer_url};
 use crate::datadir::etcd::{self, Reverted};
 use crate::datadir::{DataDir, origin};
-use crate::disk::create_dir_durably;
-use crate::etcd_snapshot::{Directory, EtcdFile, EtcdFileError, EtcdMember, Import};
 use crate::member_url::MemberUrl;
+use crate::snapshot::etcd::{Directory, EtcdFile, EtcdFileError, EtcdMember, Import};
 use crate::snapshot::{self, files};
 use crate::state::command::{MemberRecord, MemberRole};
+use crate::storage::disk::create_dir_durably;
 
 /// The term of the entries that `etcdutl snapshot restore` and the first start of etcd write. A leader has a higher term.
 const FIRST_TERM: u64 = 1;
@@ -25,7 +25,7 @@ fn in_directory(data_dir: &Path) -> impl Fn(EtcdFileError) -> RecoveryError {
 /// Whether etcd would continue as a member with the directory `member`. An unreadable log counts.
 pub fn has_log_of_etcd(member: &Path, wal_dir: Option<&Path>) -> bool {
     let wal = wal_dir.map_or_else(|| member.join("wal"), Path::to_owned);
-    !crate::etcd_snapshot::log_files(&wal).is_ok_and(|files| files.is_empty())
+    !crate::snapshot::etcd::log_files(&wal).is_ok_and(|files| files.is_empty())
 }
 
 /// Opens the files of etcd. Returns `None` if they contain no member and no keys, as after a failed attempt to join.

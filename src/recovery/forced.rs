@@ -8,7 +8,7 @@ use super::offline::latest_state;
 use crate::config::{Config, InitialMember};
 use crate::datadir::origin::{self, EtcdPast, Origin};
 use crate::datadir::{DataDir, etcd};
-use crate::etcd_snapshot::KeyRecords;
+use crate::snapshot::etcd::KeyRecords;
 use crate::state::command::MemberRecord;
 
 /// Removes all other members, unless `check` rejects the member list. Returns the path of the previous content, or `None` if there is no

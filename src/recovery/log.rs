@@ -2,9 +2,9 @@
 
 use raft::eraftpb::{Entry, HardState};
 
-use crate::consensus::LogImage;
+use crate::replication::consensus::LogImage;
 use crate::state::LogPosition;
-use crate::wal::{LogStart, Recovered, Wal, WalError};
+use crate::storage::wal::{LogStart, Recovered, Wal, WalError};
 
 /// Size of one read from the log.
 const READ_BYTES: u64 = 8 << 20;
@@ -94,9 +94,9 @@ fn agrees(wal: &dyn Wal, start: LogStart, last_index: u64, applied: &LogPosition
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::consensus::{Consensus, Options, StartError};
-    use crate::wal::WalBatch;
-    use crate::wal::memory::{Disk, open};
+    use crate::replication::consensus::{Consensus, Options, StartError};
+    use crate::storage::wal::WalBatch;
+    use crate::storage::wal::memory::{Disk, open};
 
     fn log(last: u64) -> Disk {
         let disk = Disk::new();

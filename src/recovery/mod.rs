@@ -32,11 +32,11 @@ pub use revert::{RevertOptions, RevertedCluster, revert, revert_unbound};
 pub use start::{RecoveredMember, check_formats, open};
 
 use crate::datadir::{DataDirError, WAY_OUT};
-use crate::etcd_snapshot::EtcdFileError;
 use crate::snapshot::SnapshotError;
+use crate::snapshot::etcd::EtcdFileError;
 use crate::state::StateError;
-use crate::store::StoreError;
-use crate::wal::WalError;
+use crate::storage::store::StoreError;
+use crate::storage::wal::WalError;
 
 /// The reason why stored data cannot be used. Each message includes the remedy.
 #[derive(Debug, thiserror::Error)]

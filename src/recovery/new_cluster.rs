@@ -22,12 +22,12 @@ use crate::config::Config;
 use crate::datadir::DataDir;
 use crate::datadir::origin::{self, EtcdPast, Founding, Origin};
 use crate::datadir::unbound::{self, RestoredState, Unbound};
-use crate::disk::create_dir_durably;
 use crate::snapshot::{self, RecordSource, SnapshotError, SnapshotReader, files};
 use crate::state::command::MemberRecord;
 use crate::state::reader::ReadError;
 use crate::state::{LiveVersions, Record, State};
-use crate::store::{KvStore as _, MemoryStore, Table, WriteBatch};
+use crate::storage::disk::create_dir_durably;
+use crate::storage::store::{KvStore as _, MemoryStore, Table, WriteBatch};
 
 /// Exceeds the number of revisions that a cluster can plausibly create after a backup.
 pub const REVISION_JUMP: u64 = 1_000_000_000;

@@ -9,7 +9,7 @@ use crate::config::{Config, StoreBackend};
 use crate::datadir::DataDir;
 use crate::snapshot::CHUNK_BYTES;
 use crate::state::State;
-use crate::store::{KvStore, Scratch};
+use crate::storage::store::{KvStore, Scratch};
 
 /// Size of one read from the log.
 const READ_BYTES: u64 = 4 << 20;

@@ -14,9 +14,9 @@ use super::{RecoveryError, offline};
 use crate::config::Config;
 use crate::datadir::etcd::{self, Marker, Reverted};
 use crate::datadir::{DataDir, names};
-use crate::disk;
-use crate::etcd_snapshot::{self, Bootstrap, EtcdMember, Export, Position};
+use crate::snapshot::etcd::{self as etcd_snapshot, Bootstrap, EtcdMember, Export, Position};
 use crate::state::State;
+use crate::storage::disk;
 
 /// The settings of etcd that the directory does not determine.
 #[derive(Debug, Clone, Default)]

@@ -15,14 +15,14 @@ use raft::eraftpb::Entry;
 use super::replay::replay;
 use super::{RecoveryError, log};
 use crate::config::Config;
-use crate::consensus::LogImage;
 use crate::datadir::{DataDir, WAY_OUT};
-use crate::disk::create_dir_durably;
+use crate::replication::consensus::LogImage;
 use crate::snapshot::{self, SnapshotError, files};
 use crate::state::auth::AccountChange;
 use crate::state::{State, StateError};
-use crate::store::{self, KvStore};
-use crate::wal::{self, Recovered, Wal};
+use crate::storage::disk::create_dir_durably;
+use crate::storage::store::{self, KvStore};
+use crate::storage::wal::{self, Recovered, Wal};
 
 /// Maximum size of the unapplied entries in memory after startup.
 const HELD_BYTES: u64 = 16 << 20;

@@ -11,9 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::runtime::NodeShared;
+use crate::replication::raft_loop::NodeShared;
+use crate::replication::transport::Transport;
 use crate::state::command::{Body, MemberRecord, MemberUpdate};
-use crate::transport::Transport;
 
 /// Check interval while a member appears to have moved.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -8,8 +8,8 @@ use futures_util::future::join_all;
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use crate::runtime::{NodeShared, PeerBackup, PeerReport};
-use crate::transport::Transport;
+use crate::replication::raft_loop::{NodeShared, PeerBackup, PeerReport};
+use crate::replication::transport::Transport;
 
 const MIN_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_INTERVAL: Duration = Duration::from_secs(1);

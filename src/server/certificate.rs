@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::ServerError;
 use super::reload::Schedule;
 use crate::config::{Config, PlainHttp, TlsVersion};
-use crate::serve::{Acceptor, ServeStats};
+use crate::listener::{Acceptor, ServeStats};
 use crate::tls::time::seconds_until;
 use crate::tls::{CertFiles, Contents, Policy, Usable};
 

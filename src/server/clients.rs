@@ -1,4 +1,4 @@
-//! The client and metrics listeners. They accept requests during startup and report a failed start: see [`front::Starting`].
+//! The client and metrics listeners. They accept requests during startup and report a failed start: see [`router::Starting`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,10 +10,10 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::{Descriptors, ServerError, bind, certificate, serve_limits};
+use crate::api::router;
 use crate::config::{Config, ListenUrl};
-use crate::front;
-use crate::runtime::{NodeShared, Phase};
-use crate::serve::{self, Listener, Listening, ServeLimits, ServeStats, SocketFile};
+use crate::listener::{self, Listener, Listening, ServeLimits, ServeStats, SocketFile};
+use crate::replication::raft_loop::{NodeShared, Phase};
 use crate::socket_url::SocketUrl;
 
 /// Time for sending the last responses after a failed start.
@@ -23,7 +23,7 @@ const MAX_METRICS_CONNECTIONS: usize = 32;
 
 /// Serves clients while the member starts.
 pub(super) struct Clients {
-    api: front::Starting,
+    api: router::Starting,
     member: Arc<AtomicU64>,
     stats: Arc<ServeStats>,
     running: oneshot::Sender<Arc<NodeShared>>,
@@ -59,7 +59,7 @@ impl Clients {
             metrics_listeners.push(listener(config, "metrics", "listen.metrics_urls", *url).await?);
         }
         let member = Arc::new(AtomicU64::new(id.unwrap_or(0)));
-        let api = front::Starting::new(config, member.clone());
+        let api = router::Starting::new(config, member.clone());
         let stats = Arc::new(ServeStats::default());
         let tls = certificate::acceptor(config, &stats)?;
         let (running, is_running) = oneshot::channel();
@@ -85,8 +85,8 @@ impl Clients {
                 open_files: descriptors.peers,
                 ..limits.clone()
             };
-            let (service, stats) = (front::Monitoring(api.clone()), Arc::default());
-            tokio::spawn(serve::serve_all(
+            let (service, stats) = (router::Monitoring(api.clone()), Arc::default());
+            tokio::spawn(listener::serve_all(
                 metrics_listeners,
                 tls.clone(),
                 service,
@@ -95,7 +95,7 @@ impl Clients {
                 shutdown.clone(),
             ));
         }
-        let server = tokio::spawn(serve::serve_all(listeners, tls, api.clone(), limits, stats.clone(), shutdown));
+        let server = tokio::spawn(listener::serve_all(listeners, tls, api.clone(), limits, stats.clone(), shutdown));
         Ok(Clients {
             api,
             member,
@@ -111,7 +111,7 @@ impl Clients {
     }
 
     /// Sets the reason why this member has no cluster yet, for the responses to clients.
-    pub fn set_waiting(&self, waiting: Option<front::Waiting>) {
+    pub fn set_waiting(&self, waiting: Option<router::Waiting>) {
         self.api.set_waiting(waiting);
     }
 
@@ -120,7 +120,7 @@ impl Clients {
     }
 
     /// Routes requests to the member.
-    pub fn route_to(&self, api: front::Service) {
+    pub fn route_to(&self, api: router::Service) {
         self.api.started(api);
     }
 

@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::config::parse_etcd_peer_url;
-use crate::transport::SenderIdentity;
+use crate::replication::transport::SenderIdentity;
 
 /// A running cluster retries a member every 500 ms, and a member without a leader at each election timeout.
 const KEEP_FOR: Duration = Duration::from_secs(4);

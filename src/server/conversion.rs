@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::cluster_check::Signals;
 use crate::datadir::etcd;
-use crate::runtime::NodeShared;
+use crate::replication::raft_loop::NodeShared;
 
 const INTERVAL: Duration = Duration::from_millis(50);
 /// Election timeouts after which the peers are assumed to have stopped, or to have joined another member.

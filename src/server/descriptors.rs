@@ -6,7 +6,7 @@
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::config::{Config, StoreBackend, WalEngine};
-use crate::serve::OpenFiles;
+use crate::listener::OpenFiles;
 
 /// Descriptors for journals, snapshots, log files and the runtime.
 const OWN_FILES: u64 = 40;

@@ -7,7 +7,7 @@
 use crate::api::{Api, Caller};
 use crate::config::Config;
 use crate::datadir::DataDirError;
-use crate::replica::Verdict;
+use crate::replication::replica::Verdict;
 
 /// Logs the main settings under the names of etcd's flags.
 pub(super) fn settings(config: &Config) {

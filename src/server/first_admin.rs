@@ -14,14 +14,14 @@ use tokio::time::{Instant, sleep};
 use crate::api::node::Node;
 use crate::config::AuthConfig;
 use crate::datadir::{ADMIN_TOKEN, origin};
-use crate::disk::{NewFile, temporary_name};
-use crate::runtime::Stages;
+use crate::replication::raft_loop::Stages;
 use crate::state::auth::command::{AuthChange, AuthCommand, CallerId, CreateToken, PutUser};
 use crate::state::auth::needs::BuiltIn;
 use crate::state::auth::{hash_of, hash_of_first_token, local_token_text, new_secret};
 use crate::state::command::Body;
 use crate::state::level::SECOND;
 use crate::state::outcome::CommandError;
+use crate::storage::disk::{NewFile, temporary_name};
 use crate::text;
 
 const RETRY: Duration = Duration::from_millis(100);

@@ -7,8 +7,8 @@ use std::time::Duration;
 use super::ServerError;
 use crate::config::Config;
 use crate::datadir::reserve;
-use crate::disk::{self, Space};
-use crate::runtime::NodeShared;
+use crate::replication::raft_loop::NodeShared;
+use crate::storage::disk::{self, Space};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 

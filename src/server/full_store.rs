@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::runtime::NodeShared;
+use crate::replication::raft_loop::NodeShared;
 use crate::v1::usage::Usage;
 
 const INTERVAL: Duration = Duration::from_secs(1);

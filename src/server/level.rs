@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::config::{ClusterConfig, Config};
 use crate::datadir::DataDir;
-use crate::runtime::NodeShared;
+use crate::replication::raft_loop::NodeShared;
 use crate::state::command::FEATURE_LEVEL;
 use crate::state::level;
 

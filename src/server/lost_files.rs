@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::datadir::{WAY_OUT, names};
-use crate::replica::Fatal;
-use crate::runtime::NodeShared;
+use crate::replication::raft_loop::NodeShared;
+use crate::replication::replica::Fatal;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 

@@ -46,22 +46,22 @@ use stop::Running;
 
 use self::first_admin::bootstrap_auth;
 use crate::api::node::Node;
+use crate::api::router;
 use crate::api::{Administration, Api};
 use crate::backup;
 use crate::config::Config;
-use crate::consensus::{self, Consensus};
 use crate::datadir::advertised::{Advertised, AdvertisedInfo};
 use crate::datadir::{self, DataDir, DataDirError, origin};
-use crate::front;
+use crate::listener::ServeLimits;
 use crate::recovery::{self, RecoveryError};
-use crate::replica::admission::Admissions;
-use crate::replica::{self, Fatal, Replica, Verdict};
-use crate::runtime::{self, NodeShared, Phase, SharedParts};
-use crate::serve::ServeLimits;
+use crate::replication::consensus::{self, Consensus};
+use crate::replication::raft_loop::{self, NodeShared, Phase, SharedParts};
+use crate::replication::replica::admission::Admissions;
+use crate::replication::replica::{self, Fatal, Replica, Verdict};
+use crate::replication::transport::{Identity, PeerServer, Transport, TransportLimits};
 use crate::state::level::THIRD;
 use crate::telemetry::LogHandle;
 use crate::tls::Security;
-use crate::transport::{Identity, PeerServer, Transport, TransportLimits};
 
 /// Time limit of a graceful shutdown.
 const STOP_WITHIN: Duration = Duration::from_secs(9);
@@ -339,7 +339,7 @@ async fn start(
     tokio::spawn(lost_files::watch(data_dir.path(), shared.clone()));
     tokio::spawn(free_space::watch(config.clone(), shared.clone()));
     spawn_while_running(&shared, full_store::watch(shared.clone()));
-    spawn_while_running(&shared, runtime::count_quotas(shared.clone()));
+    spawn_while_running(&shared, raft_loop::count_quotas(shared.clone()));
     spawn_while_running(&shared, keep_addresses(shared.clone(), transport.clone()));
     spawn_while_running(&shared, open_ports::warn_of(config.unauthenticated_ports(), shared.clone()));
     spawn_while_running(&shared, level::follow(config.clone(), shared.clone()));
@@ -358,7 +358,7 @@ async fn start(
     let administration = administration(&config, data_dir.path(), first_token, &node);
     let api = Api::new(node.clone(), config.clone(), administration);
     spawn_while_running(&shared, api.clone().take_samples());
-    clients.route_to(front::Service::new(
+    clients.route_to(router::Service::new(
         api.clone(),
         config.clone(),
         clients.stats(),
@@ -411,7 +411,7 @@ struct Protocol {
     shared: Arc<NodeShared>,
     transport: Transport,
     intake: Arc<peers::Intake>,
-    threads: runtime::Threads,
+    threads: raft_loop::Threads,
     peer_thread: PeerThread,
     backup: Option<backup::Service>,
 }
@@ -481,7 +481,7 @@ fn start_protocol(
     transport.set_listed(listed.map(|member| (member.id, member.peer_url.clone())).collect());
     let options = replica_options(config, identity, name, data_dir, shared.store.survives_crashes());
     let replica = Replica::new(core, found.state.reader(), options, found.durable_index);
-    let options = runtime::Options {
+    let options = raft_loop::Options {
         tick: config.raft.tick,
         election_timeout: election_timeout(config),
         data_dir: data_dir.path().to_owned(),
@@ -491,7 +491,7 @@ fn start_protocol(
     let backup =
         backup_destination(config)?.map(|destination| backup::Service::start(destination, config, data_dir.path(), shared.clone()));
     let backup = backup.transpose()?;
-    let threads = runtime::start(
+    let threads = raft_loop::start(
         replica,
         found.wal,
         found.state,
@@ -512,7 +512,7 @@ fn start_protocol(
 
 async fn bind(config: &Config, what: &'static str, flag: &'static str, address: std::net::SocketAddr) -> Result<TcpListener, ServerError> {
     let bound = match config.etcd.drop_in {
-        true => crate::serve::bind_dual_stack(address).await,
+        true => crate::listener::bind_dual_stack(address).await,
         false => TcpListener::bind(address).await,
     };
     bound.map_err(|source| ServerError::Listen {

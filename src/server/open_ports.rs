@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::runtime::NodeShared;
+use crate::replication::raft_loop::NodeShared;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 

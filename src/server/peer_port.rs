@@ -8,7 +8,7 @@ use tokio::net::TcpListener;
 use super::descriptors::MIN_PEER_CONNECTIONS;
 use super::{Descriptors, ServerError, bind, peer_tls, serve_limits};
 use crate::config::Config;
-use crate::serve::{self, Acceptor, ServeLimits, ServeStats};
+use crate::listener::{self, Acceptor, ServeLimits, ServeStats};
 use crate::tls::Security;
 
 pub(super) struct PeerPort {
@@ -43,7 +43,7 @@ impl PeerPort {
     }
 
     /// Returns a future that serves on the runtime that polls it. The ports close when it has ended and `self` is dropped.
-    pub fn serve<S: serve::HttpService, F: Future<Output = ()>>(
+    pub fn serve<S: listener::HttpService, F: Future<Output = ()>>(
         &self,
         app: S,
         shutdown: F,
@@ -57,9 +57,9 @@ impl PeerPort {
         Ok(async move {
             // A listener is bound to the runtime that registers it.
             let is_plaintext = false;
-            let register = |socket| TcpListener::from_std(socket).map(|socket| serve::Listener { socket, is_plaintext });
+            let register = |socket| TcpListener::from_std(socket).map(|socket| listener::Listener { socket, is_plaintext });
             match sockets.into_iter().map(register).collect() {
-                Ok(listeners) => serve::serve_all(listeners, tls, app, limits, stats, shutdown).await,
+                Ok(listeners) => listener::serve_all(listeners, tls, app, limits, stats, shutdown).await,
                 Err(error) => tracing::error!(%error, "cannot serve the peers"),
             }
         })

@@ -8,7 +8,7 @@ use super::ServerError;
 use super::certificate::ExpiryWarning;
 use super::reload::Schedule;
 use crate::config::{Config, PeerCredential, PeersWithoutCa, PlainHttp};
-use crate::serve::Acceptor;
+use crate::listener::Acceptor;
 use crate::tls::{CertFiles, Gauge, PeerFiles, PeerKeyError, PeerKeys, Policy, Security, Verification};
 
 /// Minimum interval between incoming handshakes, which share a thread with Raft.

@@ -14,12 +14,12 @@ use tokio::time::Instant;
 
 use super::cluster_check::Signals;
 use crate::api::node::Node;
-use crate::replica::admission::{Introduction, MemberTable, REINCARNATED};
-use crate::replica::{self, Fatal, LeaderError, LeaderReply, LeaderRequest};
-use crate::runtime::{Event, NodeShared, Queued};
+use crate::replication::raft_loop::{Event, NodeShared, Queued};
+use crate::replication::replica::admission::{Introduction, MemberTable, REINCARNATED};
+use crate::replication::replica::{self, Fatal, LeaderError, LeaderReply, LeaderRequest};
+use crate::replication::transport::{Busy, PeerEvents, PeerRejection, PeerService, SenderIdentity, Transport};
 use crate::snapshot::{self, SnapshotError};
 use crate::state::reader::Admission;
-use crate::transport::{Busy, PeerEvents, PeerRejection, PeerService, SenderIdentity, Transport};
 
 /// Limit of queued peer messages. Above it, the sender gets `429` and treats this member as unreachable.
 const MAX_QUEUED_MESSAGES: usize = 16_384;

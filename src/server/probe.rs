@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use super::addresses::is_same_url;
 use crate::client::{Client, ClientError, Member};
 use crate::datadir::unbound::Votes;
-use crate::runtime::{CheckReport, CheckState};
+use crate::replication::raft_loop::{CheckReport, CheckState};
+use crate::replication::transport::{FetchError, NO_CLUSTER, Transport};
 use crate::state::command::MemberRecord;
-use crate::transport::{FetchError, NO_CLUSTER, Transport};
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 

@@ -17,10 +17,10 @@ use super::failed;
 use super::peer_thread::PeerThread;
 use super::peers::fetch_table;
 use crate::api::node::Node;
-use crate::replica::reconcile::sound_successor;
-use crate::replica::{Fatal, LeaderRequest};
-use crate::runtime::{self, Event, NodeShared};
-use crate::transport::Transport;
+use crate::replication::raft_loop::{self, Event, NodeShared};
+use crate::replication::replica::reconcile::sound_successor;
+use crate::replication::replica::{Fatal, LeaderRequest};
+use crate::replication::transport::Transport;
 
 /// Time limit of the leadership transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -44,7 +44,7 @@ pub(super) struct Running {
     pub node: Node,
     pub transport: Transport,
     pub peer_server: JoinHandle<()>,
-    pub threads: runtime::Threads,
+    pub threads: raft_loop::Threads,
     pub peer_thread: PeerThread,
 }
 

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use crate::disk::{remove_gradually, sync_dir};
+use crate::storage::disk::{remove_gradually, sync_dir};
 
 const SUFFIX: &str = "snap";
 

@@ -5,7 +5,7 @@ use prost::encoding::{decode_varint, encode_varint};
 
 use super::{SnapshotError, corrupt};
 use crate::state::{Record, SnapshotView};
-use crate::store::{TABLES, Table};
+use crate::storage::store::{TABLES, Table};
 
 /// The first bytes of every snapshot.
 pub const MAGIC: &[u8; 8] = b"metcdsnp";

@@ -1,4 +1,4 @@
-//! See [`crate::fuzzing`].
+//! See [`crate::testing::fuzzing`].
 
 #![cfg(any(feature = "fuzzing", debug_assertions))]
 
@@ -9,7 +9,7 @@ use prost::Message as _;
 use super::format::{CHUNK, HEADER, HeaderRecord, MAGIC, TRAILER, TrailerRecord, push_frame, read_record};
 use super::{SnapshotReader, SnapshotWriter, load, verify};
 use crate::state::State;
-use crate::store::MemoryStore;
+use crate::storage::store::MemoryStore;
 
 /// Uses the input as a raw stream, then as the header and records of a stream with valid checksums.
 pub(crate) fn snapshot_stream(data: &[u8]) {

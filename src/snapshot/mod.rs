@@ -14,6 +14,7 @@
 //! - [`install`] verifies the entire file first. A truncated or altered file leaves the store unchanged.
 //! - Readers and writers buffer only a few chunks. A chunk holds about [`CHUNK_BYTES`], or one larger record.
 
+pub mod etcd;
 pub mod files;
 mod format;
 pub(crate) mod fuzzing;
@@ -30,7 +31,7 @@ pub use read::{SnapshotReader, open_reader, tally_file, verify, verify_file};
 pub use write::{RecordSource, SnapshotWriter, set_identity, write_file, write_file_paced, write_file_with};
 
 use crate::state::StateError;
-use crate::store::{KvStore, StoreError, WriteBatch};
+use crate::storage::store::{KvStore, StoreError, WriteBatch};
 
 /// Read-ahead of the reader thread in [`fill`].
 const BATCHES_AHEAD: usize = 2;

@@ -13,7 +13,7 @@ use super::format::{
 use super::{SnapshotError, corrupt, io_error};
 use crate::state::command::FEATURE_LEVEL;
 use crate::state::{ContentTally, Record};
-use crate::store::Table;
+use crate::storage::store::Table;
 
 /// Callback for the table, key and value of a record.
 type Visit<'a> = dyn FnMut(Table, &[u8], &[u8]) + 'a;

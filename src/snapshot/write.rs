@@ -11,8 +11,8 @@ use super::format::{
     CHUNK, CHUNK_BYTES, FRAME_HEAD, HEADER, HeaderRecord, MAGIC, SnapshotMeta, TRAILER, TrailerRecord, push_frame, push_record,
 };
 use super::{SnapshotError, SnapshotReader, io_error, open_reader};
-use crate::disk::{GradualWriter, Headroom, NewFile, parent_of};
 use crate::state::{Record, SnapshotView};
+use crate::storage::disk::{GradualWriter, Headroom, NewFile, parent_of};
 
 /// Source of snapshot records.
 pub trait RecordSource: Send {

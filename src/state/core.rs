@@ -17,7 +17,7 @@ use super::tables::meta::{MetaRecord, Samples};
 use super::tables::migrate;
 use super::tables::quota::Quotas;
 use super::tables::session::Sessions;
-use crate::store::KvStore;
+use crate::storage::store::KvStore;
 
 /// The state except for the two revision tables. Held completely in memory and mirrored in the store.
 #[derive(Clone)]

@@ -1,4 +1,4 @@
-//! See [`crate::fuzzing`].
+//! See [`crate::testing::fuzzing`].
 
 #![cfg(any(feature = "fuzzing", debug_assertions))]
 
@@ -8,7 +8,7 @@ use raft::eraftpb::{Entry, EntryType};
 
 use super::State;
 use super::command::{FEATURE_LEVEL, MemberRecord, Stamp};
-use crate::store::MemoryStore;
+use crate::storage::store::MemoryStore;
 
 /// Applies log entries individually and as one batch, and compares the states. Each entry is a length (u16, with the highest bit set for a
 /// configuration change) followed by its data.

@@ -62,7 +62,7 @@ pub use self::tables::lease::LeaseChange;
 use self::tables::member::conflict;
 use self::tables::meta::ConfRecord;
 pub use self::tables::{divergence, lease};
-use crate::store::{KvStore, WriteBatch};
+use crate::storage::store::{KvStore, WriteBatch};
 
 /// Number of changed records above which a write reports progress.
 const MAX_WRITE_OPS: usize = 16_384;

@@ -19,7 +19,7 @@ use super::tables::member::Members;
 use super::tables::meta::{MetaRecord, Samples};
 use super::tables::quota::Quotas;
 use super::watch::hub::{Group, Hub};
-use crate::store::KvStore;
+use crate::storage::store::KvStore;
 
 /// Shared by the state, its readers, watchers and pins.
 ///

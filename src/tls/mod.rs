@@ -1,4 +1,4 @@
-//! Certificates, keys and outgoing TLS connections. [`crate::serve`] handles incoming connections.
+//! Certificates, keys and outgoing TLS connections. [`crate::listener`] handles incoming connections.
 //!
 //! *Invariants*
 //! - The crypto provider is always passed explicitly. Only the client of the object store uses the process-wide default.

@@ -5,7 +5,7 @@
 //! - Requests reject unknown fields. Responses accept them, so that a client works with a newer server.
 //! - The `pub` types are the released API of the client. A new field would break struct literals and patterns in applications.
 //!
-//! The server writes keys, values and events directly into a buffer for speed (`http/json.rs`). Transactions and permissions are untyped
+//! The server writes keys, values and events directly into a buffer for speed (`api/http/json.rs`). Transactions and permissions are untyped
 //! JSON in the client, so their types are in `http`.
 
 mod auth;

@@ -183,7 +183,7 @@ fn all_requests(name: &str) -> Vec<Request> {
             });
         }
     };
-    let document: serde_json::Value = serde_json::from_str(include_str!("../../src/http/openapi.json")).unwrap();
+    let document: serde_json::Value = serde_json::from_str(include_str!("../../src/api/http/openapi.json")).unwrap();
     for (path, item) in document["paths"].as_object().unwrap() {
         for method in item.as_object().unwrap().keys().filter(|method| *method != "parameters") {
             let path = path.replace("{key}", name).replace("{id}", "999").replace("{name}", name);
@@ -214,7 +214,9 @@ fn all_requests(name: &str) -> Vec<Request> {
         add("post", path, true, [&[0, 0, 0, 0, message.len() as u8], &message[..]].concat());
     }
     let key = base64::Engine::encode(&base64::engine::general_purpose::STANDARD, name);
-    let gateway = include_str!("../../src/etcd/json.rs").lines().filter(|line| line.contains("pb."));
+    let gateway = include_str!("../../src/api/etcd/json.rs")
+        .lines()
+        .filter(|line| line.contains("pb."));
     for path in gateway.filter_map(|line| line.strip_prefix("    (\"")?.split('"').next()) {
         let body = match path {
             "watch" => format!(r#"{{"create_request":{{"key":"{key}"}}}}"#),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use metcd::config::StoreBackend;
 use metcd::state::command::HashReport;
 use metcd::state::divergence::HASH_REPORT_INTERVAL;
-use metcd::store::{self, KvStore, Order, Table, WriteBatch};
+use metcd::storage::store::{self, KvStore, Order, Table, WriteBatch};
 use prost::Message as _;
 use reqwest::Method;
 use serde_json::{Value, json};

@@ -1,6 +1,6 @@
 //! Concurrent commands share a batch, and a single client never waits.
 
-use metcd::consensus::Input;
+use metcd::replication::consensus::Input;
 use raft::eraftpb::MessageType;
 
 use crate::harness::{BATCH_DELAY_MS, Cluster};

@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use metcd::consensus::proposals::{Gate, Proposal};
-use metcd::consensus::{ConfChangeError, Consensus, Effects, Input, LogImage, Options, Persist, StartError, View};
+use metcd::replication::consensus::proposals::{Gate, Proposal};
+use metcd::replication::consensus::{ConfChangeError, Consensus, Effects, Input, LogImage, Options, Persist, StartError, View};
 use metcd::state::LogPosition;
 use metcd::state::command::{Body, Command, Delete, EntryPayload};
-use metcd::wal::{LogStart, Recovered};
+use metcd::storage::wal::{LogStart, Recovered};
 use prost::Message as _;
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState, Entry, EntryType, HardState};

@@ -1,7 +1,7 @@
 //! Rules 7 and 9: a member starts only if its log and state have the same history, and uses the higher commit index of the two. A member
 //! whose log lacks acknowledged entries does not participate.
 
-use metcd::consensus::StartError;
+use metcd::replication::consensus::StartError;
 use metcd::state::LogPosition;
 use raft::eraftpb::{ConfState, Entry, HardState, MessageType};
 

@@ -203,7 +203,7 @@ fn all_web_ui_files_are_served_and_within_the_size_budget() {
             std::fs::read_to_string(file.path()).unwrap(),
         );
         bytes += text.len();
-        assert_eq!(server.get(&format!("/ui/{name}")).text(), text, "add {name} to src/http/ui.rs");
+        assert_eq!(server.get(&format!("/ui/{name}")).text(), text, "add {name} to src/api/http/ui.rs");
         if name.ends_with(".js") {
             // Preloading fetches all modules in parallel.
             assert!(

@@ -5,10 +5,8 @@
 
 use std::{collections::BTreeMap, io::Write, ops::Bound, ops::ControlFlow, path::Path, sync::Arc, time::Duration};
 
-use metcd::{
-    config::StoreBackend,
-    store::{self, KvStore, Order, StoreError, Table, WriteBatch},
-};
+use metcd::config::StoreBackend;
+use metcd::storage::store::{self, KvStore, Order, StoreError, Table, WriteBatch};
 
 use super::Random;
 

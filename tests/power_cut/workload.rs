@@ -3,10 +3,8 @@
 use std::{collections::VecDeque, io::Write, path::Path};
 
 use bytes::Bytes;
-use metcd::{
-    config::WalEngine,
-    wal::{self, LogStart, Wal, WalBatch, WalError},
-};
+use metcd::config::WalEngine;
+use metcd::storage::wal::{self, LogStart, Wal, WalBatch, WalError};
 use raft::eraftpb::{Entry, HardState};
 
 use super::Random;

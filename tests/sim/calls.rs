@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use metcd::consensus::proposals::Gate;
+use metcd::replication::consensus::proposals::Gate;
 use metcd::state::command::{Command, KeySpan};
 use metcd::state::outcome::{CommandError, CommandResult, KeyValue};
 use metcd::state::reader::{RangeQuery, StateReader};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use metcd::wal::memory::Disk;
+use metcd::storage::wal::memory::Disk;
 
 use crate::node::Process;
 use crate::plan::Micros;

@@ -139,7 +139,7 @@ fn printed_command_reproduces_the_settings() {
 #[cfg(feature = "mutants")]
 #[test]
 fn a_failure_is_repeated_by_the_command_that_is_printed() {
-    use metcd::mutants::Mutant;
+    use metcd::testing::mutants::Mutant;
     for mutant in [Mutant::ApplyTwice, Mutant::OldOffer, Mutant::ShortLeases] {
         let failed = (0..400).find_map(|seed| {
             let settings = Settings {

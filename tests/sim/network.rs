@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use metcd::replica::admission::MemberTable;
-use metcd::replica::{LeaderError, LeaderReply, LeaderRequest};
+use metcd::replication::replica::admission::MemberTable;
+use metcd::replication::replica::{LeaderError, LeaderReply, LeaderRequest};
 use raft::eraftpb::Message;
 
 use crate::plan::{Micros, Plan, SECOND};

@@ -98,7 +98,7 @@ pub struct Settings {
     pub trace: bool,
     /// The bug to inject.
     #[cfg(feature = "mutants")]
-    pub mutant: Option<metcd::mutants::Mutant>,
+    pub mutant: Option<metcd::testing::mutants::Mutant>,
 }
 
 impl Settings {

@@ -27,7 +27,7 @@ pub struct RunOptions {
     pub faults_until: Micros,
     /// The bug to inject.
     #[cfg(feature = "mutants")]
-    pub mutant: Option<metcd::mutants::Mutant>,
+    pub mutant: Option<metcd::testing::mutants::Mutant>,
 }
 
 impl Default for RunOptions {
@@ -69,7 +69,7 @@ impl RunOptions {
             without: text("SIM_WITHOUT").map_or(Vec::new(), |names| names.split(',').map(|name| named(&FAULT_KINDS, name)).collect()),
             faults_until: number("SIM_FAULTS_UNTIL", Micros::MAX).saturating_mul(SECOND),
             #[cfg(feature = "mutants")]
-            mutant: text("SIM_MUTANT").map(|name| named(metcd::mutants::ALL, &name)),
+            mutant: text("SIM_MUTANT").map(|name| named(metcd::testing::mutants::ALL, &name)),
         }
     }
 
@@ -156,8 +156,8 @@ pub fn explore(from: u64, seeds: u64, asked: &RunOptions) -> Stats {
 pub fn find_mutants(seeds: u64) {
     let mut survivors = Vec::new();
     // This bug is too rare for the seed budget. A unit test in `replica::snapshots` covers it.
-    let by_chance = |mutant: &&metcd::mutants::Mutant| **mutant != metcd::mutants::Mutant::InstallInFront;
-    for &mutant in metcd::mutants::ALL.iter().filter(by_chance) {
+    let by_chance = |mutant: &&metcd::testing::mutants::Mutant| **mutant != metcd::testing::mutants::Mutant::InstallInFront;
+    for &mutant in metcd::testing::mutants::ALL.iter().filter(by_chance) {
         let found = (0..seeds).find_map(|seed| {
             let settings = Settings {
                 mutant: Some(mutant),

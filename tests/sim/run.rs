@@ -2,7 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use metcd::consensus::Role;
+use metcd::replication::consensus::Role;
 use metcd::state::command::MemberRecord;
 
 use crate::plan::{SECOND, Settings};
@@ -20,7 +20,7 @@ pub struct Report {
 /// Runs one seed. A panic counts as a violation.
 pub fn run(settings: Settings) -> Report {
     #[cfg(feature = "mutants")]
-    metcd::mutants::switch(settings.mutant);
+    metcd::testing::mutants::switch(settings.mutant);
     let mut world = World::new(settings);
     let outcome = catch_unwind(AssertUnwindSafe(|| play(&mut world)));
     if let Err(panic) = outcome {

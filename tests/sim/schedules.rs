@@ -1,7 +1,7 @@
 //! Schedules for two data members and a witness that random faults rarely produce. A schedule runs before the safety phase, under the load
 //! of the clients, and ends with the availability oracle. The seed selects its variant and its timing.
 
-use metcd::replica::{LeaderRequest, NewMember};
+use metcd::replication::replica::{LeaderRequest, NewMember};
 
 use crate::node::peer_url;
 use crate::plan::{Micros, SECOND};

@@ -1,7 +1,7 @@
 //! Automatic replacement (`cluster.replace_lost_members`). A machine with an empty disk requests the place of the member with its name.
 //! That member has lost its disk, is running behind a partition, or is healthy.
 
-use metcd::replica::{LeaderRequest, NewMember};
+use metcd::replication::replica::{LeaderRequest, NewMember};
 use metcd::state::StateReader;
 
 use crate::faults::Cure;

@@ -5,8 +5,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 
-use metcd::consensus::WITNESS_MARK;
-use metcd::replica::{self, LeaderError};
+use metcd::replication::consensus::WITNESS_MARK;
+use metcd::replication::replica::{self, LeaderError};
 use metcd::snapshot::{SnapshotError, SnapshotWriter};
 use metcd::state::{SnapshotView, StateError};
 use raft::eraftpb::{ConfState, Message};

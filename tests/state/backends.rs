@@ -13,7 +13,7 @@ use metcd::state::divergence::HASH_REPORT_INTERVAL;
 use metcd::state::reader::LeaseInfo;
 use metcd::state::watch::{RevisionEvents, Watcher};
 use metcd::state::{Record, State};
-use metcd::store::{KvStore, open};
+use metcd::storage::store::{KvStore, open};
 use proptest::prelude::*;
 use raft::eraftpb::Entry;
 use tempfile::TempDir;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use metcd::state::command::{Body, LeaseGrant, MembershipChange};
 use metcd::state::{ConfDecision, State};
-use metcd::store::{KvStore, MemoryStore, Op, Order, TABLES, Table, WriteBatch};
+use metcd::storage::store::{KvStore, MemoryStore, Op, Order, TABLES, Table, WriteBatch};
 use prost::Message as _;
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState, Entry, EntryType};

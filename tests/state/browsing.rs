@@ -8,7 +8,7 @@ use metcd::state::command::{Body, Compact, KeySpan, Stamp};
 use metcd::state::folders::FolderQuery;
 use metcd::state::history::{HistoryQuery, PastChange};
 use metcd::state::reader::RangeQuery;
-use metcd::store::Table;
+use metcd::storage::store::Table;
 use proptest::prelude::*;
 
 use crate::observed::ObservedStore;

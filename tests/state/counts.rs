@@ -7,7 +7,7 @@ use metcd::state::command::{Body, Compact, DeleteRange, KeySpan, SortBy};
 use metcd::state::outcome::CommandError;
 use metcd::state::reader::RangeQuery;
 use metcd::state::{Record, State};
-use metcd::store::{KvStore, Table, WriteBatch};
+use metcd::storage::store::{KvStore, Table, WriteBatch};
 
 use crate::observed::{ObservedStore, Reads};
 use crate::support::{Node, all_keys, command, delete, delete_prefix, payload, put, refusal};

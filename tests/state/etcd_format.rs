@@ -6,13 +6,13 @@ mod pages;
 
 use std::sync::Arc;
 
-use metcd::etcd_snapshot::{EtcdFile, EtcdFileError, Export, Import, Summary};
 use metcd::snapshot::RecordSource;
+use metcd::snapshot::etcd::{EtcdFile, EtcdFileError, Export, Import, Summary};
 use metcd::state::command::{
     Body, Compact, DeleteRange, FEATURE_LEVEL, KeySpan, LeaseGrant, LeaseRevoke, Put, RevisionJump, Txn, TxnOp, TxnOpBody,
 };
 use metcd::state::{HistoryEntry, Record, State, StateExport};
-use metcd::store::{KvStore as _, MemoryStore, Table, WriteBatch};
+use metcd::storage::store::{KvStore as _, MemoryStore, Table, WriteBatch};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 

@@ -9,7 +9,7 @@ use metcd::snapshot::{install, write_file};
 use metcd::state::State;
 use metcd::state::command::{Body, Compact, DeleteRange, KeySpan, Txn, TxnOp, TxnOpBody};
 use metcd::state::reader::RangeQuery;
-use metcd::store::open;
+use metcd::storage::store::open;
 use proptest::prelude::*;
 use tempfile::TempDir;
 
@@ -129,9 +129,9 @@ impl Member {
                 let store = &mut self.node.store;
                 if store.keeps_records() {
                     // Drop all handles of the store before reopening it.
-                    self.node.state = State::open(Arc::new(metcd::store::MemoryStore::new())).unwrap();
+                    self.node.state = State::open(Arc::new(metcd::storage::store::MemoryStore::new())).unwrap();
                     store.close().unwrap();
-                    *store = Arc::new(metcd::store::MemoryStore::new());
+                    *store = Arc::new(metcd::storage::store::MemoryStore::new());
                     *store = open(self.backend, self.directory.path()).unwrap();
                 }
                 self.node.state = State::open(store.clone()).unwrap();

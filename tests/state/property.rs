@@ -11,8 +11,8 @@ use metcd::state::outcome::{CommandError, CommandResult, DeleteRangeResult, Dele
 use metcd::state::reader::{RangeQuery, ReadError};
 use metcd::state::watch::{Event, EventKind, RevisionEvents, WatchFilter};
 use metcd::state::{State, StateReader};
-use metcd::store::MemoryStore;
-use metcd::store::{KvStore, WriteBatch};
+use metcd::storage::store::MemoryStore;
+use metcd::storage::store::{KvStore, WriteBatch};
 use proptest::prelude::*;
 use raft::eraftpb::Entry;
 

@@ -7,7 +7,7 @@ use metcd::snapshot::{SnapshotError, SnapshotReader, SnapshotWriter, fill, insta
 use metcd::state::auth::command::{AuthChange, AuthCommand, PutUser};
 use metcd::state::command::{Body, Compact, LeaseGrant, Put};
 use metcd::state::{Record, State};
-use metcd::store::{KvStore, MemoryStore, Table};
+use metcd::storage::store::{KvStore, MemoryStore, Table};
 
 use crate::support::{CLUSTER, Node, delete, idempotency, put};
 
@@ -58,7 +58,7 @@ fn installed_snapshot_equals_its_source_state() {
     );
 
     let store = Arc::new(MemoryStore::new());
-    let mut garbage = metcd::store::WriteBatch::default();
+    let mut garbage = metcd::storage::store::WriteBatch::default();
     garbage.put(Table::Member, b"\x01whatever".to_vec(), Vec::new());
     store.write(garbage).unwrap();
     assert_eq!(install(&path, &*store).unwrap(), written);
@@ -81,7 +81,7 @@ fn every_table_is_in_a_snapshot() {
     let change = Some(AuthChange::PutUser(PutUser::default()));
     assert!(with_users.run(Body::Auth(AuthCommand { change })).result.is_ok());
     records.extend(with_users.records());
-    for table in metcd::store::TABLES {
+    for table in metcd::storage::store::TABLES {
         assert!(records.iter().any(|record| record.table == table), "no record of {table:?}");
     }
 }

@@ -11,8 +11,8 @@ use metcd::state::outcome::{CommandError, CommandResult, PutResult, Success};
 use metcd::state::reader::RangeQuery;
 use metcd::state::watch::{RevisionEvents, WatchFilter, Watcher};
 use metcd::state::{Record, State, StateReader, level};
-use metcd::store::KvStore;
-use metcd::store::MemoryStore;
+use metcd::storage::store::KvStore;
+use metcd::storage::store::MemoryStore;
 use prost::Message;
 use raft::eraftpb::Entry;
 

@@ -8,7 +8,7 @@ use metcd::state::outcome::CommandError;
 use metcd::state::quota::QuotaMeter;
 use metcd::state::usage::{Amount, Usage, UsageQuery};
 use metcd::state::{State, facts, level};
-use metcd::store::open;
+use metcd::storage::store::open;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 

@@ -17,7 +17,7 @@ use metcd::state::command::{
 };
 use metcd::state::outcome::{CommandError, CommandResult, Success};
 use metcd::state::{State, facts};
-use metcd::store::{KvStore as _, MemoryStore, WriteBatch};
+use metcd::storage::store::{KvStore as _, MemoryStore, WriteBatch};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};

@@ -244,7 +244,7 @@ fn watch_from_the_compacted_revision_includes_its_deletions() {
     // A snapshot includes these events, and the next compaction deletes them from both states.
     let mut copy = Node::at_level(2);
     copy.store.clear().unwrap();
-    let mut batch = metcd::store::WriteBatch::default();
+    let mut batch = metcd::storage::store::WriteBatch::default();
     node.records()
         .into_iter()
         .for_each(|record| batch.put(record.table, record.key, record.value));
@@ -258,12 +258,12 @@ fn watch_from_the_compacted_revision_includes_its_deletions() {
         node.collect_all_garbage();
         let mut rows = 0;
         let all = (std::ops::Bound::Unbounded, std::ops::Bound::Unbounded);
-        for table in [metcd::store::Table::Index, metcd::store::Table::Revision] {
+        for table in [metcd::storage::store::Table::Index, metcd::storage::store::Table::Revision] {
             let count = &mut |_: &[u8], _: &[u8]| {
                 rows += 1;
                 std::ops::ControlFlow::Continue(())
             };
-            node.store.scan(table, all, metcd::store::Order::Asc, count).unwrap();
+            node.store.scan(table, all, metcd::storage::store::Order::Asc, count).unwrap();
         }
         assert_eq!(rows, 2, "one key with its row");
     }
@@ -339,7 +339,7 @@ fn a_watch_survives_the_installation_of_a_snapshot_that_still_has_its_history() 
     let mut leader = Node::new();
     put_many(&mut leader, b"a", 10);
     node.store.clear().unwrap();
-    let mut batch = metcd::store::WriteBatch::default();
+    let mut batch = metcd::storage::store::WriteBatch::default();
     leader
         .records()
         .into_iter()
@@ -387,7 +387,7 @@ fn reads_fail_during_snapshot_installation() {
     node.store.clear().unwrap();
     assert_unread();
     for some in records.chunks(500) {
-        let mut batch = metcd::store::WriteBatch::default();
+        let mut batch = metcd::storage::store::WriteBatch::default();
         some.iter()
             .for_each(|record| batch.put(record.table, record.key.clone(), record.value.clone()));
         node.store.write(batch).unwrap();

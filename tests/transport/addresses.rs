@@ -2,10 +2,8 @@
 
 use std::sync::atomic::Ordering::SeqCst;
 
-use metcd::{
-    tls::Security,
-    transport::{Identity, Peer, Transport},
-};
+use metcd::replication::transport::{Identity, Peer, Transport};
+use metcd::tls::Security;
 use raft::eraftpb::MessageType;
 use tokio::net::TcpListener;
 

@@ -15,15 +15,12 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use metcd::{
-    replica::{LeaderError, LeaderReply, LeaderRequest},
-    serve::{Acceptor, ServeLimits, serve_with},
-    tls::Security,
-    transport::{
-        Busy, Identity, Peer, PeerEvents, PeerRejection, PeerServer, PeerService, SenderIdentity, SnapshotSource, Transport,
-        TransportLimits,
-    },
+use metcd::listener::{Acceptor, ServeLimits, serve_with};
+use metcd::replication::replica::{LeaderError, LeaderReply, LeaderRequest};
+use metcd::replication::transport::{
+    Busy, Identity, Peer, PeerEvents, PeerRejection, PeerServer, PeerService, SenderIdentity, SnapshotSource, Transport, TransportLimits,
 };
+use metcd::tls::Security;
 use parking_lot::Mutex;
 use raft::eraftpb::{Entry, Message, MessageType};
 use tokio::{net::TcpListener, sync::oneshot, task::JoinHandle};

@@ -14,11 +14,9 @@ use std::{
 };
 
 use harness::*;
-use metcd::{
-    replica::{LeaderError, LeaderReply, LeaderRequest},
-    tls::Security,
-    transport::{FetchError, Identity, MEMBER_REMOVED, Peer, PeerRejection, Transport, TransportLimits},
-};
+use metcd::replication::replica::{LeaderError, LeaderReply, LeaderRequest};
+use metcd::replication::transport::{FetchError, Identity, MEMBER_REMOVED, Peer, PeerRejection, Transport, TransportLimits};
+use metcd::tls::Security;
 use ports::nowhere;
 use raft::eraftpb::{Message, MessageType};
 use tokio::{

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use metcd::transport::Peer;
+use metcd::replication::transport::Peer;
 use raft::eraftpb::MessageType;
 use tokio::net::TcpListener;
 

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use metcd::serve::Acceptor;
+use metcd::listener::Acceptor;
+use metcd::replication::transport::Peer;
 use metcd::tls::{Gauge, PeerKeys, PeerSecret, Security};
-use metcd::transport::Peer;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};

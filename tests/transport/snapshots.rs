@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use metcd::transport::{SnapshotSource, TransportLimits};
+use metcd::replication::transport::{SnapshotSource, TransportLimits};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpListener,

@@ -6,7 +6,7 @@ use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::path::{Path, PathBuf};
 
 use crate::cli::CliError;
-use crate::etcd_snapshot::bbolt::Database;
+use crate::snapshot::etcd::bbolt::Database;
 use crate::snapshot::{self, SnapshotError, SnapshotReader};
 
 /// Enough input to recognize another file format, and to read both meta pages of a bbolt file.

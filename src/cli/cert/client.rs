@@ -6,7 +6,7 @@ use clap::Args;
 
 use super::new::{authority, read};
 use super::{PRIVATE, PUBLIC, failed, make_directory, replace, write_new};
-use crate::cli::client::output::argument;
+use crate::cli::io::output::argument;
 use crate::cli::{CliError, print};
 use crate::tls::Authority;
 

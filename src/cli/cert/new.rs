@@ -9,7 +9,7 @@ use http::Uri;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::{PRIVATE, PUBLIC, failed, make_directory, replace, secret_line, write_new};
-use crate::cli::client::output::warn;
+use crate::cli::io::output::warn;
 use crate::cli::{CliError, print};
 use crate::state::auth::first_token;
 use crate::tls::time::now;

@@ -5,8 +5,8 @@ use std::path::Path;
 use serde_json::json;
 
 use super::failed;
-use crate::cli::client::output::{self, Format};
 use crate::cli::client::{ClientArgs, runtime};
+use crate::cli::io::output::{self, Format};
 use crate::cli::{CliError, print};
 use crate::tls::{Description, describe, describe_pem, presented_by};
 

@@ -21,14 +21,14 @@ const UNSUPPORTED: &str = "the server does not support this command: check wheth
 const UNRELATED: [&str; 4] = ["backup", "export", "import", "snapshot"];
 
 /// Replaces the remedies for HTTP clients.
-pub(super) fn as_typed_here(message: &str) -> String {
+pub(crate) fn as_typed_here(message: &str) -> String {
     ADVICE
         .iter()
         .fold(message.to_owned(), |message, (http, here)| message.replace(http, here))
 }
 
 /// Adds the flags that select the cluster to each client command in backticks, unless the message already has them.
-pub(super) fn with_flags(message: String, flags: &str) -> String {
+pub(crate) fn with_flags(message: String, flags: &str) -> String {
     const START: &str = "`metcd ";
     // The remedy for rejected credentials needs other credentials.
     if message.contains(flags) || message.contains("(unauthenticated)") {
@@ -50,7 +50,10 @@ mod tests {
     #[test]
     fn translated_remedies_occur_in_server_errors() {
         // Join the continuation lines of string literals.
-        let source: String = include_str!("../../http/detail.rs").split("\\\n").map(str::trim_start).collect();
+        let source: String = include_str!("../../api/http/detail.rs")
+            .split("\\\n")
+            .map(str::trim_start)
+            .collect();
         for (http, _) in &ADVICE[1..] {
             assert!(source.contains(http), "{http}");
         }

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::output::{Format, argument, warn};
 use super::{Session, local};
 use crate::cli::CliError;
+use crate::cli::io::output::{Format, argument, warn};
 use crate::client::{Client, DEFAULT_ENDPOINT, DEFAULT_TIMEOUT, Range, spelled_out_as};
 use crate::config::find_home;
 use crate::config::units::{parse_size, read_duration_or_seconds};
@@ -66,10 +66,10 @@ pub struct ClientArgs {
     token: Option<String>,
     /// The reason why `--local` found no admin token.
     #[arg(skip)]
-    pub(super) token_error: Option<String>,
+    pub(crate) token_error: Option<String>,
     /// The command sends a password.
     #[arg(skip)]
-    pub(super) sends_password: bool,
+    pub(crate) sends_password: bool,
     /// Output format [default: plain].
     #[arg(
         long,
@@ -83,13 +83,13 @@ pub struct ClientArgs {
     output: Option<Format>,
     /// Time limit including retries, such as 500ms or 1m. If no endpoint accepts connections, the command fails immediately [default: 5s].
     #[arg(long, global = true, overrides_with = "timeout", value_parser = duration, value_name = "TIME", help_heading = CLIENT_OPTIONS)]
-    pub(super) timeout: Option<Duration>,
+    pub(crate) timeout: Option<Duration>,
     /// Read the local state of the member. Works without a quorum, but the result can be stale.
     #[arg(long, global = true, help_heading = CLIENT_OPTIONS)]
-    pub(super) serializable: bool,
+    pub(crate) serializable: bool,
 }
 
-pub(super) fn file_or_variable(flag: Option<&PathBuf>, variable: &str) -> Option<PathBuf> {
+pub(crate) fn file_or_variable(flag: Option<&PathBuf>, variable: &str) -> Option<PathBuf> {
     let variable = || std::env::var_os(variable).filter(|path| !path.is_empty());
     // Without a home directory, the error names the unexpanded path.
     let expanded = |path: PathBuf| find_home(&path).unwrap_or(path);
@@ -119,7 +119,7 @@ impl ClientArgs {
     }
 
     /// Returns a copy with `--local` resolved to an endpoint, a certificate and a token.
-    pub(super) fn located(&self) -> Result<ClientArgs, CliError> {
+    pub(crate) fn located(&self) -> Result<ClientArgs, CliError> {
         let mut args = self.clone();
         if let Some(file) = &self.local {
             let local = local::find(file.as_deref())?;
@@ -130,7 +130,7 @@ impl ClientArgs {
     }
 
     /// Returns a copy that connects to `endpoints`, a list with commas.
-    pub(super) fn with_endpoints(&self, endpoints: &str) -> ClientArgs {
+    pub(crate) fn with_endpoints(&self, endpoints: &str) -> ClientArgs {
         let endpoints = vec![endpoints.to_owned()];
         ClientArgs {
             endpoints,
@@ -140,7 +140,7 @@ impl ClientArgs {
     }
 
     /// Returns at least one base URL, without validation.
-    pub(super) fn endpoints(&self) -> Vec<String> {
+    pub(crate) fn endpoints(&self) -> Vec<String> {
         let typed = if self.endpoints.is_empty() {
             std::env::var(ENDPOINTS_VARIABLE).ok().filter(|text| !text.trim().is_empty())
         } else {
@@ -229,7 +229,7 @@ impl ClientArgs {
         flags
     }
 
-    pub(super) fn session(&self) -> Result<Session, CliError> {
+    pub(crate) fn session(&self) -> Result<Session, CliError> {
         let mut client = Client::new(self.endpoints())?
             .with_trust(self.trust()?)
             .with_timeout(self.timeout_or_default())
@@ -247,7 +247,7 @@ impl ClientArgs {
     }
 
     /// Returns the token. The admin token of `--local` takes precedence, because `METCD_TOKEN` may have expired.
-    pub(super) fn token(&self) -> Option<String> {
+    pub(crate) fn token(&self) -> Option<String> {
         let given = || std::env::var(TOKEN_VARIABLE).ok().filter(|token| !token.trim().is_empty());
         self.token.clone().or_else(given).map(|token| crate::text::trim(&token).to_owned())
     }
@@ -264,7 +264,7 @@ impl ClientArgs {
 }
 
 /// Parses a positive duration such as `150ms`, `1h30m` or `7d`. The default unit is seconds.
-pub(super) fn duration(text: &str) -> Result<Duration, String> {
+pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     match duration_or_none(text) {
         Ok(duration) if duration.is_zero() => Err("must be greater than zero".to_owned()),
         other => other,
@@ -272,12 +272,12 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
 }
 
 /// Like [`duration`], but accepts zero.
-pub(super) fn duration_or_none(text: &str) -> Result<Duration, String> {
+pub(crate) fn duration_or_none(text: &str) -> Result<Duration, String> {
     read_duration_or_seconds(text).ok_or_else(|| "expected a duration such as 500ms, 30s, 5m, 1h30m or 7d".to_owned())
 }
 
 /// Parses a lease ID in decimal, or in the 16-digit hexadecimal format of etcdctl.
-pub(super) fn lease_id(text: &str) -> Result<u64, String> {
+pub(crate) fn lease_id(text: &str) -> Result<u64, String> {
     let is_hexadecimal = text.bytes().all(|byte| byte.is_ascii_hexdigit())
         && (text.bytes().any(|byte| byte.is_ascii_alphabetic()) || (text.len() == 16 && text.starts_with('0')));
     let radix = if is_hexadecimal { 16 } else { 10 };
@@ -286,7 +286,7 @@ pub(super) fn lease_id(text: &str) -> Result<u64, String> {
 
 /// Accepts `--prefix P`, `--prefix=P` and `P --prefix`.
 #[derive(Debug, Args)]
-pub(super) struct PrefixFlag {
+pub(crate) struct PrefixFlag {
     /// Select all keys with this prefix. '' selects every key.
     #[arg(long, value_name = "PREFIX", num_args = 0..=1)]
     prefix: Option<Option<OsString>>,
@@ -294,18 +294,18 @@ pub(super) struct PrefixFlag {
 
 /// The keys that a command operates on.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Keys<'a> {
+pub(crate) enum Keys<'a> {
     One(&'a OsStr),
     Prefix(&'a OsStr),
 }
 
 impl PrefixFlag {
-    pub(super) fn is_given(&self) -> bool {
+    pub(crate) fn is_given(&self) -> bool {
         self.prefix.is_some()
     }
 
     /// Returns the range of the positional prefix or of the flag. Defaults to all keys.
-    pub(super) fn or_all(&self, begins: Option<&OsString>) -> Result<Range, CliError> {
+    pub(crate) fn or_all(&self, begins: Option<&OsString>) -> Result<Range, CliError> {
         match (begins, self.prefix.as_ref().and_then(Option::as_ref)) {
             (Some(_), Some(_)) => Err(CliError::usage("the prefix is specified twice: see --help")),
             (begins, flag) => Ok(prefix(begins.or(flag))),
@@ -313,7 +313,7 @@ impl PrefixFlag {
     }
 
     /// Returns the key or the prefix. If the flag has no value, the positional argument is the prefix.
-    pub(super) fn or_key<'a>(&'a self, key: Option<&'a OsString>) -> Result<Keys<'a>, CliError> {
+    pub(crate) fn or_key<'a>(&'a self, key: Option<&'a OsString>) -> Result<Keys<'a>, CliError> {
         match (key, &self.prefix) {
             (Some(key), None) => Ok(Keys::One(key)),
             (Some(prefix), Some(None)) | (None, Some(Some(prefix))) => Ok(Keys::Prefix(prefix)),
@@ -325,18 +325,18 @@ impl PrefixFlag {
 }
 
 /// Parses a size in bytes, such as `512`, `64KiB` or `1M`.
-pub(super) fn size(text: &str) -> Result<u32, String> {
+pub(crate) fn size(text: &str) -> Result<u32, String> {
     let bytes = parse_size(text)?;
     u32::try_from(bytes).map_err(|_| "must be less than 4 GiB".to_owned())
 }
 
 /// Returns the raw bytes of an argument, which need not be UTF-8.
-pub(super) fn bytes(argument: &(impl AsRef<OsStr> + ?Sized)) -> &[u8] {
+pub(crate) fn bytes(argument: &(impl AsRef<OsStr> + ?Sized)) -> &[u8] {
     argument.as_ref().as_bytes()
 }
 
 /// Returns the bytes of a key argument. Rejects the empty key.
-pub(super) fn key(argument: &(impl AsRef<OsStr> + ?Sized)) -> Result<&[u8], CliError> {
+pub(crate) fn key(argument: &(impl AsRef<OsStr> + ?Sized)) -> Result<&[u8], CliError> {
     match bytes(argument) {
         b"" => Err(CliError::usage("the key must not be empty")),
         key => Ok(key),
@@ -344,39 +344,39 @@ pub(super) fn key(argument: &(impl AsRef<OsStr> + ?Sized)) -> Result<&[u8], CliE
 }
 
 /// Returns the range of a prefix. Defaults to all keys.
-pub(super) fn prefix(argument: Option<&(impl AsRef<OsStr> + ?Sized)>) -> Range {
+pub(crate) fn prefix(argument: Option<&(impl AsRef<OsStr> + ?Sized)>) -> Range {
     Range::Prefix(argument.map(|prefix| bytes(prefix).to_vec()).unwrap_or_default())
 }
 
 /// Returns a hint if a key or prefix ends with `*`, which is a wildcard in other tools.
-pub(super) fn wildcard_hint(key: &[u8]) -> Option<String> {
+pub(crate) fn wildcard_hint(key: &[u8]) -> Option<String> {
     let stars = key.iter().rev().take_while(|byte| **byte == b'*').count();
     let flag = prefix_flag(key.get(..key.len() - stars).filter(|_| stars > 0)?);
     Some(format!("* is not a wildcard: to select all keys with this prefix, use {flag}"))
 }
 
 /// Returns `--prefix PREFIX` for a suggested command.
-pub(super) fn prefix_flag(prefix: &[u8]) -> String {
+pub(crate) fn prefix_flag(prefix: &[u8]) -> String {
     let separator = if prefix.starts_with(b"-") { '=' } else { ' ' };
     format!("--prefix{separator}{}", argument(prefix))
 }
 
 /// Prints [`wildcard_hint`] as a warning.
-pub(super) fn warn_of_wildcard(key: &[u8]) {
+pub(crate) fn warn_of_wildcard(key: &[u8]) {
     if let Some(hint) = wildcard_hint(key) {
         warn(&format!("warning: {hint}"));
     }
 }
 
 /// Warns if a prefix that ends with `*` matched no keys.
-pub(super) fn warn_of_unmatched_wildcard(range: &Range, count: u64) {
+pub(crate) fn warn_of_unmatched_wildcard(range: &Range, count: u64) {
     if let (Range::Prefix(prefix), 0) = (range, count) {
         warn_of_wildcard(prefix);
     }
 }
 
 /// Reads a file, or standard input for `-`. Stops after `max_bytes`, the upper bound of the server's `setting`.
-pub(super) fn read_input(file: &Path, setting: &str, max_bytes: u64) -> Result<Vec<u8>, CliError> {
+pub(crate) fn read_input(file: &Path, setting: &str, max_bytes: u64) -> Result<Vec<u8>, CliError> {
     let mut content = Vec::new();
     let (name, read) = if file == Path::new("-") {
         let read = std::io::stdin().lock().take(max_bytes + 1).read_to_end(&mut content);
@@ -388,7 +388,7 @@ pub(super) fn read_input(file: &Path, setting: &str, max_bytes: u64) -> Result<V
     match read.map_err(|error| CliError::Failed(format!("cannot read {name}: {error}")))? as u64 > max_bytes {
         true => Err(CliError::Failed(format!(
             "{name} is too large: it exceeds {}, the highest possible value of {setting}. Split the data",
-            super::output::size(max_bytes)
+            crate::cli::io::output::size(max_bytes)
         ))),
         false => Ok(content),
     }

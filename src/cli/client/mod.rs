@@ -1,35 +1,8 @@
-//! The client commands.
+//! The list of the client commands, their shared options and their connection.
 
-mod advice;
-mod args;
-mod atomic_file;
-mod auth;
-mod batch;
-mod bench;
-mod continuous;
-mod delete_batches;
-mod du;
-mod history;
-mod holder;
-mod import;
-mod kv;
-mod lease;
-mod list;
+pub(super) mod advice;
+pub(super) mod args;
 mod local;
-mod lock;
-mod member;
-mod ops;
-pub mod output;
-mod password;
-mod process;
-mod quota;
-mod shell;
-mod snapshot;
-mod top;
-mod transfer;
-mod txn;
-mod undo;
-mod watch;
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -39,9 +12,13 @@ use serde::Serialize;
 
 pub use args::{CLIENT_OPTIONS, ClientArgs};
 
-use self::output::Format;
-use self::snapshot::SnapshotCommand;
-use super::{CliError, print, print_bytes};
+use super::admin::{auth, du, member, ops, password, quota, top};
+use super::backup::continuous;
+use super::backup::snapshot::{self, SnapshotCommand};
+use super::io::output::{self, Format};
+use super::io::process;
+use super::keys::{history, kv, lease, list, lock, txn, watch};
+use super::{CliError, bench, export, import, shell};
 use crate::client::{Client, ClientError};
 
 /// A client command.
@@ -131,7 +108,7 @@ pub enum ClientCommand {
     )]
     Quota(quota::QuotaCommand),
     /// Export keys as JSON lines.
-    Export(transfer::ExportArgs),
+    Export(export::ExportArgs),
     /// Import keys from a file or from a running etcd.
     Import(import::ImportArgs),
     /// List, verify and restore the continuous backup.
@@ -158,7 +135,7 @@ pub enum ClientCommand {
 
 impl ClientCommand {
     /// Returns whether the command sends a password, which needs the same protection as a token.
-    fn sends_password(&self) -> bool {
+    pub(super) fn sends_password(&self) -> bool {
         let is_of_user = |command: &ClientCommand| matches!(command, ClientCommand::User(command) if command.sends_password());
         matches!(self, ClientCommand::Login { .. }) || is_of_user(self)
     }
@@ -166,25 +143,30 @@ impl ClientCommand {
 
 /// The client and the options of a command.
 #[derive(Debug, Clone)]
-struct Session {
-    client: Client,
-    format: Format,
+pub(super) struct Session {
+    pub(super) client: Client,
+    pub(super) format: Format,
     /// The value of `--timeout`. Some commands have their own default.
-    timeout: Option<Duration>,
+    pub(super) timeout: Option<Duration>,
     /// The flags that select the cluster, for use in suggested commands.
-    flags: String,
+    pub(super) flags: String,
     /// Set in `metcd shell`, which has its own quoting rules.
-    is_shell: bool,
+    pub(super) is_shell: bool,
 }
 
 impl Session {
     /// Prints a result in the selected format: as JSON, as one line, or as a table with one row of named cells.
-    fn show<const N: usize>(&self, json: &impl Serialize, line: &str, row: [(&'static str, &dyn Display); N]) -> Result<(), CliError> {
+    pub(super) fn show<const N: usize>(
+        &self,
+        json: &impl Serialize,
+        line: &str,
+        row: [(&'static str, &dyn Display); N],
+    ) -> Result<(), CliError> {
         self.format.show(json, line, row)
     }
 
     /// Prints a list in the selected format. `line` formats an item for the plain format, and `cells` for the table.
-    fn show_list<T, const N: usize>(
+    pub(super) fn show_list<T, const N: usize>(
         &self,
         json: &impl Serialize,
         items: &[T],
@@ -208,12 +190,12 @@ impl Session {
     }
 
     /// Makes the commands that an error suggests connect to the same cluster.
-    fn with_flags(&self, error: CliError) -> CliError {
+    pub(super) fn with_flags(&self, error: CliError) -> CliError {
         error.map_message(|message| advice::with_flags(message, &self.flags))
     }
 
     /// Quotes a key for the shell in which the command was entered.
-    fn key_as_typed(&self, key: &[u8]) -> String {
+    pub(super) fn key_as_typed(&self, key: &[u8]) -> String {
         match self.is_shell {
             true => shell::quoted(key, false),
             false => output::argument(key),
@@ -257,7 +239,7 @@ pub fn run(args: &ClientArgs, command: &ClientCommand) -> Result<(), CliError> {
     }
 }
 
-async fn dispatch(session: &Session, command: &ClientCommand) -> Result<(), CliError> {
+pub(super) async fn dispatch(session: &Session, command: &ClientCommand) -> Result<(), CliError> {
     match command {
         ClientCommand::Put(args) => kv::put(session, args).await,
         ClientCommand::Get(args) => kv::get(session, args).await,
@@ -286,7 +268,7 @@ async fn dispatch(session: &Session, command: &ClientCommand) -> Result<(), CliE
         ClientCommand::Du(args) => du::run(session, args).await,
         ClientCommand::Top(args) => top::run(session, args).await,
         ClientCommand::Quota(command) => quota::run(session, command).await,
-        ClientCommand::Export(args) => transfer::export(session, args).await,
+        ClientCommand::Export(args) => export::export(session, args).await,
         ClientCommand::Import(args) => import::run(session, args).await,
         ClientCommand::Snapshot(SnapshotCommand::Save(args)) => snapshot::save(session, args).await,
         // Handled in `run`.

@@ -5,13 +5,14 @@ use std::path::Path;
 
 use super::input::{self, Input, Request};
 use super::{load, translate};
-use crate::cli::client::output::size;
+use crate::cli::io::output::size;
 use crate::cli::{CliError, print};
 use crate::config::{Config, StoreBackend};
 use crate::datadir::{DataDir, etcd};
-use crate::etcd_snapshot::Survey;
+use crate::recovery;
 use crate::server::files;
-use crate::{disk, recovery};
+use crate::snapshot::etcd::Survey;
+use crate::storage::disk;
 
 const HELP: &str = "\
 Report the flags, certificates and keys of an etcd member that metcd cannot use, and estimate the conversion.

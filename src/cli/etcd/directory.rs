@@ -6,7 +6,8 @@ use super::input::Input;
 use crate::datadir::advertised::Advertised;
 use crate::datadir::origin::Origin;
 use crate::datadir::{DataDir, Identity, etcd};
-use crate::{etcd_snapshot, recovery};
+use crate::recovery;
+use crate::snapshot::etcd as etcd_snapshot;
 
 /// A data directory of metcd or etcd that belongs to a cluster. As in etcd, it takes precedence over the `--initial-` flags.
 #[derive(Default)]

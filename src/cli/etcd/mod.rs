@@ -50,7 +50,7 @@ pub(super) fn run(args: &[OsString]) -> Result<(), CliError> {
         // Tools parse the first line.
         Request::Version => print(&format!(
             "etcd Version: {}\nmetcd Version: {}\n",
-            crate::etcd::VERSION,
+            crate::api::etcd::VERSION,
             env!("CARGO_PKG_VERSION")
         )),
         Request::Serve(input) => {

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use clap::Parser;
 
-use crate::cli::backup::config_of;
-use crate::cli::client::output::warn;
+use crate::cli::backup::offline::config_of;
+use crate::cli::io::output::warn;
 use crate::cli::{CliError, print};
 use crate::datadir::DataDir;
 use crate::recovery::{self, RevertOptions};

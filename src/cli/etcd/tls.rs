@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::translate::{Translation, data_dir, path};
 use crate::config::{Config, GeneratedCertificate, PeersWithoutCa};
-use crate::disk::{self, NewFile};
+use crate::storage::disk::{self, NewFile};
 
 impl Translation<'_> {
     /// Validates the versions, which etcd also does without an https URL.

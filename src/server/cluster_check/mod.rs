@@ -26,10 +26,10 @@ use super::{election_timeout, probe};
 use crate::client::{Client, Member};
 use crate::config::Config;
 use crate::datadir::origin::{Claim, Origin};
-use crate::replica::{self, Fatal};
-use crate::runtime::{CheckReport, CheckState, Event, NodeShared};
+use crate::replication::raft_loop::{CheckReport, CheckState, Event, NodeShared};
+use crate::replication::replica::{self, Fatal};
+use crate::replication::transport::Transport;
 use crate::state::StateReader;
-use crate::transport::Transport;
 use rules::{Action, Local, Observations};
 
 /// Probe interval until the member serves.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::config::{Config, InitialMember};
 use crate::datadir::initial_cluster_id;
 use crate::datadir::origin::{Claim, Origin};
-use crate::runtime::CheckState;
+use crate::replication::raft_loop::CheckState;
 use crate::server::addresses::is_same_url;
 use crate::server::probe::Remote;
 use crate::state::command::MemberRecord;

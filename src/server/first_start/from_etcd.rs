@@ -8,10 +8,10 @@ use crate::datadir::DataDir;
 use crate::datadir::advertised::AdvertisedInfo;
 use crate::datadir::etcd::Marker;
 use crate::datadir::origin::{Founding, Origin};
-use crate::etcd_snapshot::Directory;
 use crate::recovery;
 use crate::server::ServerError;
 use crate::server::probe::EtcdLog;
+use crate::snapshot::etcd::Directory;
 
 /// The files of a stopped etcd.
 pub struct EtcdData {

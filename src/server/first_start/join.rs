@@ -13,11 +13,11 @@ use tokio::runtime::Handle;
 use crate::client::{Client, ClientError, NO_PROBLEM};
 use crate::config::Config;
 use crate::datadir::DataDir;
-use crate::runtime::{Event, NodeShared, Phase};
+use crate::replication::raft_loop::{Event, NodeShared, Phase};
+use crate::replication::transport::{Identity, Peer, PeerEvents, SenderIdentity, Transport, TransportLimits};
 use crate::server::{ServerError, no_transport, probe};
 use crate::text;
 use crate::tls::Security;
-use crate::transport::{Identity, Peer, PeerEvents, SenderIdentity, Transport, TransportLimits};
 use crate::v1::AddMember;
 
 /// Interval between attempts to join.

@@ -9,7 +9,7 @@ use crate::state::mvcc::key::{row_key, split_row_key};
 use crate::state::mvcc::row::Row;
 use crate::state::mvcc::txn::Stop;
 use crate::state::tables::meta::MetaRecord;
-use crate::store::{KvStore, Order, Table};
+use crate::storage::store::{KvStore, Order, Table};
 
 impl Batch<'_> {
     pub(super) fn compact(&mut self, revision: u64) -> Result<Success, Stop> {

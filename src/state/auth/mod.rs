@@ -39,7 +39,7 @@ use super::log::level::decode_whole;
 use super::log::needs::BuiltIn;
 pub use super::log::{auth_command as command, needs};
 use super::work;
-use crate::store::{KvStore, Table, WriteBatch};
+use crate::storage::store::{KvStore, Table, WriteBatch};
 
 /// The user whose roles apply to requests without credentials.
 pub const ANONYMOUS: &str = "anonymous";

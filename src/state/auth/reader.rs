@@ -13,7 +13,7 @@ use crate::state::log::outcome::CommandError;
 use crate::state::read::reader::StateReader;
 use crate::state::tables::idempotency::{is_answer_to, own_key};
 use crate::state::work;
-use crate::store::Table;
+use crate::storage::store::Table;
 
 /// A user, without its password hash.
 #[derive(Debug, Clone, PartialEq)]

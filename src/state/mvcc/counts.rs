@@ -20,7 +20,7 @@ use crate::state::error::StateError;
 use crate::state::log::command::KeySpan;
 use crate::state::log::level::decode_whole;
 use crate::state::tables::meta::MetaRecord;
-use crate::store::{KvStore, Table, WriteBatch};
+use crate::storage::store::{KvStore, Table, WriteBatch};
 
 /// Key of the checkpoint in [`Table::Meta`].
 const KEY: &[u8] = b"counts";

@@ -13,7 +13,7 @@ use super::row::Row;
 use super::rows::corrupt_row;
 use crate::state::error::StateError;
 use crate::state::tables::try_scan;
-use crate::store::{KvStore, Order, Table, WriteBatch};
+use crate::storage::store::{KvStore, Order, Table, WriteBatch};
 
 /// Key of the cursor in [`Table::Meta`]. Local, not replicated. Snapshots carry a cursor with no pending work.
 pub(in crate::state) const CURSOR_KEY: &[u8] = b"garbage";

@@ -15,7 +15,7 @@ use crate::state::error::StateError;
 use crate::state::log::command::{KeySpan, RevisionFilter, SortBy};
 use crate::state::log::outcome::KeyValue;
 use crate::state::work;
-use crate::store::KvStore;
+use crate::storage::store::KvStore;
 
 /// Keys per step of a full scan.
 const STEP: usize = 1000;

@@ -8,7 +8,7 @@ use super::counts::Counts;
 use super::key::{IndexSpan, REVISION_LEN, as_bound, descending, escaped, last_of, push_escaped, row_key, split_index_key, unescape};
 use super::row::Version;
 use crate::state::error::StateError;
-use crate::store::{KvStore, Order, Table};
+use crate::storage::store::{KvStore, Order, Table};
 
 /// Maximum records per store scan. Bounds the time for which an engine lock is held.
 const STEP: usize = 1000;

@@ -5,7 +5,7 @@ use std::ops::{Bound, ControlFlow};
 use super::key::{row_key, split_row_key};
 use super::row::Row;
 use crate::state::error::StateError;
-use crate::store::{KvStore, Order, Table};
+use crate::storage::store::{KvStore, Order, Table};
 
 /// Limits per store scan. They bound the time for which an engine lock is held.
 const STEP_ROWS: usize = 1000;

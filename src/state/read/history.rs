@@ -13,7 +13,7 @@ use crate::state::mvcc::rows::corrupt_row_key;
 use crate::state::shared::Pin;
 use crate::state::tables::try_scan;
 use crate::state::watch::{RevisionEvents, Shareable, WatchFilter};
-use crate::store::{Order, Table};
+use crate::storage::store::{Order, Table};
 
 /// Maximum rows per store scan. Bounds the time for which an engine lock is held.
 const STEP_ROWS: usize = 1000;

@@ -316,7 +316,7 @@ impl StateReader {
     pub fn has_stored_result(&self, key: &str, caller: Option<CallerId>) -> bool {
         let owner = self.is_auth_enabled().then(|| caller.unwrap_or_default());
         let is_there = |key: &str| {
-            let record = self.shared.store.get(crate::store::Table::Idempotency, key.as_bytes());
+            let record = self.shared.store.get(crate::storage::store::Table::Idempotency, key.as_bytes());
             record.is_ok_and(|record| record.is_some())
         };
         // The record may have been created before authentication was enabled.

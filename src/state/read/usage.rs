@@ -14,7 +14,7 @@ use crate::state::mvcc::kv::corrupt_index;
 use crate::state::mvcc::row::Version;
 use crate::state::shared::Published;
 use crate::state::tables::try_scan;
-use crate::store::{Order, Table};
+use crate::storage::store::{Order, Table};
 
 /// Maximum records per store scan. Bounds the time for which an engine lock is held.
 const STEP: usize = 1000;

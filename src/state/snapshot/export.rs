@@ -8,7 +8,7 @@ use crate::state::mvcc::key::split_row_key;
 use crate::state::mvcc::row::{key_value, share};
 use crate::state::mvcc::rows::corrupt_row_key;
 use crate::state::tables::lease::LeaseInfo;
-use crate::store::Table;
+use crate::storage::store::Table;
 
 /// One version of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -18,7 +18,7 @@ use crate::state::log::command::MemberRecord;
 use crate::state::log::level::THIRD;
 use crate::state::mvcc::key::{descending, escaped, row_key, split_index_key, unescape};
 use crate::state::mvcc::row::{Origin, Version};
-use crate::store::{MemoryStore, Table};
+use crate::storage::store::{MemoryStore, Table};
 
 /// The reason why imported content does not form a state.
 #[derive(Debug, thiserror::Error)]

@@ -23,12 +23,12 @@ use crate::state::tables::meta::{META_KEY, SAMPLES_KEY};
 use crate::state::tables::migrate::{self, TABLES_KEY};
 use crate::state::tables::quota::QUOTAS_KEY;
 use crate::state::tables::try_scan;
-use crate::store::{Op, Order, Table, WriteBatch};
+use crate::storage::store::{Op, Order, Table, WriteBatch};
 
 /// Maximum records per store scan.
 const STEP: usize = 1000;
 
-/// A snapshot record, passed to [`KvStore::write`](crate::store::KvStore::write) on installation.
+/// A snapshot record, passed to [`KvStore::write`](crate::storage::store::KvStore::write) on installation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
     /// Table.

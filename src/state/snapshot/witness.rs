@@ -13,7 +13,7 @@ use crate::state::error::StateError;
 use crate::state::read::reader::StateReader;
 use crate::state::tables::member::Members;
 use crate::state::tables::meta::MetaRecord;
-use crate::store::MemoryStore;
+use crate::storage::store::MemoryStore;
 
 impl StateReader {
     /// Returns the part of the current state that a witness stores.

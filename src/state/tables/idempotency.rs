@@ -16,7 +16,7 @@ use crate::state::log::command::Idempotency;
 use crate::state::log::level::decode_whole;
 use crate::state::log::outcome::{CommandError, CommandResult};
 use crate::state::log::record::OutcomeRecord;
-use crate::store::{KvStore, Table, WriteBatch};
+use crate::storage::store::{KvStore, Table, WriteBatch};
 
 /// Stands in for the user ID of requests with an `admin-token`.
 const LOCAL_NAMESPACE: u64 = u64::MAX;

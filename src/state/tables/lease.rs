@@ -10,7 +10,7 @@ use crate::state::auth::Reach;
 use crate::state::error::StateError;
 use crate::state::log::level::decode_whole;
 use crate::state::work;
-use crate::store::{KvStore, Table, WriteBatch};
+use crate::storage::store::{KvStore, Table, WriteBatch};
 
 /// Number of keys up to which a lease is deleted in one revision. From feature level 4, a larger lease is deleted in steps, so that other
 /// commands can run in between. Apply enforces both constants, so a change needs a new feature level.

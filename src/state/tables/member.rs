@@ -17,7 +17,7 @@ use crate::state::error::StateError;
 use crate::state::log::command::{MemberRecord, MemberRole, MemberUpdate, MembershipChange};
 use crate::state::log::level::decode_whole;
 use crate::state::log::outcome::{CommandError, ConflictCode};
-use crate::store::{KvStore, Table, WriteBatch};
+use crate::storage::store::{KvStore, Table, WriteBatch};
 
 const PRESENT: u8 = 1;
 const REMOVED: u8 = 2;

@@ -9,7 +9,7 @@ use crate::state::auth::AuthMeta;
 use crate::state::error::StateError;
 use crate::state::log::command::{MemberRecord, MemberRole};
 use crate::state::log::level::{FIRST, SECOND, decode_whole};
-use crate::store::{KvStore, Table, WriteBatch};
+use crate::storage::store::{KvStore, Table, WriteBatch};
 
 /// Key of [`MetaRecord`] in [`Table::Meta`].
 pub(in crate::state) const META_KEY: &[u8] = b"state";
@@ -337,7 +337,7 @@ impl Samples {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::MemoryStore;
+    use crate::storage::store::MemoryStore;
 
     #[test]
     fn fields_of_a_level_are_absent_until_the_cluster_reaches_it() {

@@ -7,7 +7,7 @@
 //! *Invariant*: a step and its marker are one atomic batch.
 
 use crate::state::error::StateError;
-use crate::store::{KvStore, Table, WriteBatch};
+use crate::storage::store::{KvStore, Table, WriteBatch};
 
 /// Key of the marker in [`Table::Meta`]: the level of the tables, 4 bytes big endian. Absent means level 1.
 pub(in crate::state) const TABLES_KEY: &[u8] = b"tables";
@@ -53,7 +53,7 @@ mod tests {
     use std::ops::{Bound, ControlFlow};
 
     use super::*;
-    use crate::store::{MemoryStore, Order};
+    use crate::storage::store::{MemoryStore, Order};
 
     /// An example: level 2 writes each lease's record with one more byte.
     const LONGER_LEASES: &[Step] = &[(2, |store, batch| {

@@ -16,7 +16,7 @@ use crate::state::log::command::{Body, Command};
 use crate::state::log::level::{SECOND, THIRD, decode_whole};
 use crate::state::log::outcome::{CommandError, CommandResult, DeleteResult, PutResult, Success, TxnResponse, TxnResult};
 use crate::state::log::record::OutcomeRecord;
-use crate::store::{KvStore, Table, WriteBatch};
+use crate::storage::store::{KvStore, Table, WriteBatch};
 
 /// Sequences per block.
 const BLOCK: u64 = 256;

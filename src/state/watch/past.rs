@@ -16,7 +16,7 @@ use crate::state::mvcc::row::{Row, Version, missing_row};
 use crate::state::mvcc::rows::corrupt_row_key;
 use crate::state::shared::StateShared;
 use crate::state::tables::try_scan;
-use crate::store::{KvStore, Order, Table};
+use crate::storage::store::{KvStore, Order, Table};
 
 /// Maximum history rows scanned per step.
 const STEP_ROWS: usize = 1000;

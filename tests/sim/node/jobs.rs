@@ -1,7 +1,7 @@
 //! The replica's event loop. It mirrors `src/runtime`, with simulation events instead of threads.
 
-use metcd::consensus::Persist;
-use metcd::replica::{self, ApplyJob, Job, LogJob, Observed, Verdict};
+use metcd::replication::consensus::Persist;
+use metcd::replication::replica::{self, ApplyJob, Job, LogJob, Observed, Verdict};
 use raft::eraftpb::MessageType;
 
 use super::{Failure, File, Input, Process};

@@ -12,15 +12,15 @@ mod start;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use metcd::consensus::proposals::Proposal;
-use metcd::consensus::{PeerProgress, View};
-use metcd::replica::admission::Admissions;
-use metcd::replica::applier::Applier;
-use metcd::replica::{self, ApplyJob, AuthBarrier, CheckpointJob, LogJob, Replica, SteadyClock};
+use metcd::replication::consensus::proposals::Proposal;
+use metcd::replication::consensus::{PeerProgress, View};
+use metcd::replication::replica::admission::Admissions;
+use metcd::replication::replica::applier::Applier;
+use metcd::replication::replica::{self, ApplyJob, AuthBarrier, CheckpointJob, LogJob, Replica, SteadyClock};
 use metcd::state::StateReader;
-use metcd::store::MemoryStore;
-use metcd::wal::LogStart;
-use metcd::wal::memory::MemoryWal;
+use metcd::storage::store::MemoryStore;
+use metcd::storage::wal::LogStart;
+use metcd::storage::wal::memory::MemoryWal;
 use raft::eraftpb::{ConfChangeV2, Entry};
 
 use crate::oracle::history::Auditor;

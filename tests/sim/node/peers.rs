@@ -1,7 +1,7 @@
 //! Handling of peer messages. Admission mirrors `src/server/peers.rs`.
 
-use metcd::replica;
-use metcd::replica::admission::{Introduction, MEMBER_REMOVED, MemberTable, SenderIdentity};
+use metcd::replication::replica;
+use metcd::replication::replica::admission::{Introduction, MEMBER_REMOVED, MemberTable, SenderIdentity};
 use metcd::snapshot::{self, SnapshotReader};
 use metcd::state::level;
 use raft::eraftpb::Message;

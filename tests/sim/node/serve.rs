@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use metcd::consensus::proposals::{Gate, Proposal};
-use metcd::replica::{self, LeaderError, LeaderReply, LeaderRequest};
+use metcd::replication::consensus::proposals::{Gate, Proposal};
+use metcd::replication::replica::{self, LeaderError, LeaderReply, LeaderRequest};
 use metcd::state::command::Command;
 
 use super::{Input, Process};

@@ -3,17 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use metcd::consensus::{self, Consensus};
 use metcd::datadir::advertised::{Advertised, AdvertisedInfo};
 use metcd::recovery::{reconcile, replay};
-use metcd::replica::admission::Admissions;
-use metcd::replica::applier::Applier;
-use metcd::replica::{Options, Replica, SteadyClock};
+use metcd::replication::consensus::{self, Consensus};
+use metcd::replication::replica::admission::Admissions;
+use metcd::replication::replica::applier::Applier;
+use metcd::replication::replica::{Options, Replica, SteadyClock};
 use metcd::snapshot::{self, SnapshotReader, SnapshotWriter};
 use metcd::state::command::{MemberRecord, MemberRole};
 use metcd::state::{SnapshotView, State};
-use metcd::store::{KvStore, MemoryStore};
-use metcd::wal::{Wal as _, memory};
+use metcd::storage::store::{KvStore, MemoryStore};
+use metcd::storage::wal::{Wal as _, memory};
 use raft::eraftpb::Entry;
 
 use super::{Failure, Process};

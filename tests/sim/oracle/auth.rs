@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use metcd::consensus::Consensus;
+use metcd::replication::consensus::Consensus;
 use metcd::state::StateReader;
 use metcd::state::command::{Body, EntryPayload};
 use prost::Message as _;

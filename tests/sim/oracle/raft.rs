@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use metcd::consensus::Consensus;
+use metcd::replication::consensus::Consensus;
 use metcd::state::SnapshotView;
-use metcd::wal::LogStart;
+use metcd::storage::wal::LogStart;
 use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType};
 
 /// An entry that is being written to disk.

@@ -1,7 +1,7 @@
 //! Users and roles keep their permissions, and no conversion opens the store or locks out its administrators.
 
 use bytes::Bytes;
-use metcd::etcd_snapshot::NoAdministrator;
+use metcd::snapshot::etcd::NoAdministrator;
 use metcd::state::auth::command::{AuthChange, AuthCommand, CreateToken, Permission, PermissionType, PutRole, PutUser, RoleNames};
 use prost::encoding::string;
 

@@ -1,6 +1,6 @@
 //! Files that etcd can write and metcd does not, and unusable files.
 
-use metcd::etcd_snapshot::bbolt::Writer;
+use metcd::snapshot::etcd::bbolt::Writer;
 use prost::encoding::{bytes, uint64};
 
 use super::*;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use metcd::etcd_snapshot::EtcdFileError;
-use metcd::etcd_snapshot::bbolt::{Database, Writer};
+use metcd::snapshot::etcd::EtcdFileError;
+use metcd::snapshot::etcd::bbolt::{Database, Writer};
 
 type Records = Vec<(Vec<u8>, Vec<u8>)>;
 

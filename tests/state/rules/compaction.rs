@@ -74,9 +74,15 @@ fn garbage_collection_retains_only_live_records() {
             rows += 1;
             std::ops::ControlFlow::Continue(())
         };
-        node.store.scan(table, all, metcd::store::Order::Asc, count).unwrap();
+        node.store.scan(table, all, metcd::storage::store::Order::Asc, count).unwrap();
         rows
     };
-    assert_eq!((rows(metcd::store::Table::Index), rows(metcd::store::Table::Revision)), (1, 1));
+    assert_eq!(
+        (
+            rows(metcd::storage::store::Table::Index),
+            rows(metcd::storage::store::Table::Revision)
+        ),
+        (1, 1)
+    );
     assert_eq!(node.reader().logical_bytes(), 1 + 1 + 64);
 }

@@ -24,7 +24,7 @@ use metcd::state::outcome::{
 };
 use metcd::state::reader::{RangeQuery, ReadError};
 use metcd::state::{ConfDecision, LeaseChange, State, StateError};
-use metcd::store::{KvStore, MemoryStore, WriteBatch};
+use metcd::storage::store::{KvStore, MemoryStore, WriteBatch};
 use prost::Message;
 use protobuf::Message as ProtobufMessage;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState, Entry, EntryType};

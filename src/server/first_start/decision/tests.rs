@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use super::*;
 use crate::config::{Flag, FlagValue, Sources};
 use crate::datadir::unbound::{Ballot, Proposal, RestoredState};
-use crate::runtime::{CheckReport, CheckState};
+use crate::replication::raft_loop::{CheckReport, CheckState};
 
 const URLS: [&str; 3] = ["http://a:1", "http://b:1", "http://c:1"];
 /// A member that no setting names.

@@ -1,0 +1,55 @@
+//! See [`crate::testing::fuzzing`].
+
+#![cfg(any(feature = "fuzzing", debug_assertions))]
+
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use prost_reflect::MessageDescriptor;
+
+use super::json::scanner::Scanner;
+use super::json::{codec, descriptions};
+use super::message::{FRAME_HEAD, decode};
+use super::{kv, range, txn, watch};
+
+static MESSAGES: LazyLock<Vec<MessageDescriptor>> = LazyLock::new(|| {
+    let descriptions = descriptions();
+    let calls = descriptions
+        .services()
+        .flat_map(|service| service.methods().collect::<Vec<_>>())
+        .map(|method| method.input());
+    calls.collect()
+});
+
+/// Decodes the input as a protobuf request and as a JSON request. For JSON, the first byte selects the message type.
+pub(crate) fn messages(data: &[u8]) {
+    scan(data);
+    parse(&Bytes::copy_from_slice(data));
+    let Some((&which, json)) = data.split_first() else { return };
+    let descriptor = &MESSAGES[usize::from(which) % MESSAGES.len()];
+    let Ok(message) = codec::read(descriptor, json) else { return };
+    parse(&message);
+    let frame = [&[0; FRAME_HEAD], &message[..]].concat();
+    let written = codec::write(descriptor.clone(), frame.into());
+    let again = written.and_then(|json| codec::read(descriptor, &json));
+    assert_eq!(again, Ok(message), "the JSON round trip changed the message");
+}
+
+/// Checks that the scanner finds the same end as the parser when it gets one byte at a time.
+fn scan(data: &[u8]) {
+    let mut scanner = Scanner::default();
+    let end = (0..=data.len()).find_map(|length| scanner.find_end(&data[..length]));
+    let mut documents = serde_json::Deserializer::from_slice(data).into_iter::<serde::de::IgnoredAny>();
+    if data.starts_with(b"{") && matches!(documents.next(), Some(Ok(_))) {
+        assert_eq!(end, Some(documents.byte_offset()));
+    }
+}
+
+/// Runs all request conversions. They must not panic.
+fn parse(message: &Bytes) {
+    let _ = decode(message.clone()).map(range::query);
+    let _ = decode(message.clone()).map(kv::put);
+    let _ = decode(message.clone()).map(kv::delete);
+    let _ = decode(message.clone()).map(|request| txn::txn(request, 128));
+    let _ = decode(message.clone()).map(watch::filter);
+}

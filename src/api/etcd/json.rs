@@ -1,0 +1,271 @@
+//! The JSON gateway (`POST /v3/…`). Requests and responses are translated to and from protobuf using the message descriptors. Fields that
+//! are zero, false or empty are omitted, because clients test for their absence.
+
+pub(super) mod codec;
+mod once;
+pub(super) mod scanner;
+mod stream;
+
+use std::collections::HashMap;
+
+use axum::body::Body;
+use axum::response::Response;
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use http::header::{AUTHORIZATION, CONTENT_TYPE};
+use http::request::Parts;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version};
+use prost_reflect::{DescriptorPool, MessageDescriptor};
+use serde_json::json;
+
+use super::auth::authenticated_by;
+use super::call::Head;
+use super::message::ResponseFrames;
+use super::services::has_request_stream;
+use super::status::{Code, Status};
+use super::{Etcd, error};
+use crate::api::{Authenticated, Caller};
+use crate::listener::{ReadBodyError, read_body};
+
+const DESCRIPTORS: &[u8] = include_bytes!("../../etcd_proto/descriptors.bin");
+const JSON: HeaderValue = HeaderValue::from_static("application/json");
+/// Prefix of headers that are passed on as gRPC metadata.
+const METADATA: &str = "grpc-metadata-";
+static GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+/// Larger responses are serialized on a blocking thread.
+const LARGE_ANSWER: usize = 256 << 10;
+
+/// Path, service and method of each call. Paths are relative to `/v3/` or, for older clients, `/v3beta/`.
+const PATHS: &[(&str, &str, &str)] = &[
+    ("kv/range", "etcdserverpb.KV", "Range"),
+    ("kv/put", "etcdserverpb.KV", "Put"),
+    ("kv/deleterange", "etcdserverpb.KV", "DeleteRange"),
+    ("kv/txn", "etcdserverpb.KV", "Txn"),
+    ("kv/compaction", "etcdserverpb.KV", "Compact"),
+    ("watch", "etcdserverpb.Watch", "Watch"),
+    ("lease/grant", "etcdserverpb.Lease", "LeaseGrant"),
+    ("lease/revoke", "etcdserverpb.Lease", "LeaseRevoke"),
+    ("kv/lease/revoke", "etcdserverpb.Lease", "LeaseRevoke"),
+    ("lease/keepalive", "etcdserverpb.Lease", "LeaseKeepAlive"),
+    ("lease/timetolive", "etcdserverpb.Lease", "LeaseTimeToLive"),
+    ("kv/lease/timetolive", "etcdserverpb.Lease", "LeaseTimeToLive"),
+    ("lease/leases", "etcdserverpb.Lease", "LeaseLeases"),
+    ("kv/lease/leases", "etcdserverpb.Lease", "LeaseLeases"),
+    ("cluster/member/add", "etcdserverpb.Cluster", "MemberAdd"),
+    ("cluster/member/remove", "etcdserverpb.Cluster", "MemberRemove"),
+    ("cluster/member/update", "etcdserverpb.Cluster", "MemberUpdate"),
+    ("cluster/member/list", "etcdserverpb.Cluster", "MemberList"),
+    ("cluster/member/promote", "etcdserverpb.Cluster", "MemberPromote"),
+    ("maintenance/alarm", "etcdserverpb.Maintenance", "Alarm"),
+    ("maintenance/status", "etcdserverpb.Maintenance", "Status"),
+    ("maintenance/defragment", "etcdserverpb.Maintenance", "Defragment"),
+    ("maintenance/hash", "etcdserverpb.Maintenance", "Hash"),
+    ("maintenance/hashkv", "etcdserverpb.Maintenance", "HashKV"),
+    ("maintenance/snapshot", "etcdserverpb.Maintenance", "Snapshot"),
+    ("maintenance/transfer-leadership", "etcdserverpb.Maintenance", "MoveLeader"),
+    ("maintenance/downgrade", "etcdserverpb.Maintenance", "Downgrade"),
+    ("auth/enable", "etcdserverpb.Auth", "AuthEnable"),
+    ("auth/disable", "etcdserverpb.Auth", "AuthDisable"),
+    ("auth/status", "etcdserverpb.Auth", "AuthStatus"),
+    ("auth/authenticate", "etcdserverpb.Auth", "Authenticate"),
+    ("auth/user/add", "etcdserverpb.Auth", "UserAdd"),
+    ("auth/user/get", "etcdserverpb.Auth", "UserGet"),
+    ("auth/user/list", "etcdserverpb.Auth", "UserList"),
+    ("auth/user/delete", "etcdserverpb.Auth", "UserDelete"),
+    ("auth/user/changepw", "etcdserverpb.Auth", "UserChangePassword"),
+    ("auth/user/grant", "etcdserverpb.Auth", "UserGrantRole"),
+    ("auth/user/revoke", "etcdserverpb.Auth", "UserRevokeRole"),
+    ("auth/role/add", "etcdserverpb.Auth", "RoleAdd"),
+    ("auth/role/get", "etcdserverpb.Auth", "RoleGet"),
+    ("auth/role/list", "etcdserverpb.Auth", "RoleList"),
+    ("auth/role/delete", "etcdserverpb.Auth", "RoleDelete"),
+    ("auth/role/grant", "etcdserverpb.Auth", "RoleGrantPermission"),
+    ("auth/role/revoke", "etcdserverpb.Auth", "RoleRevokePermission"),
+    ("lock/lock", "v3lockpb.Lock", "Lock"),
+    ("lock/unlock", "v3lockpb.Lock", "Unlock"),
+    ("election/campaign", "v3electionpb.Election", "Campaign"),
+    ("election/proclaim", "v3electionpb.Election", "Proclaim"),
+    ("election/leader", "v3electionpb.Election", "Leader"),
+    ("election/observe", "v3electionpb.Election", "Observe"),
+    ("election/resign", "v3electionpb.Election", "Resign"),
+];
+
+/// Returns whether the JSON gateway serves this path.
+pub fn is_call(path: &str) -> bool {
+    named(path).is_some()
+}
+
+fn without_version(path: &str) -> Option<&str> {
+    path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))
+}
+
+/// Returns the service and method for a gateway path.
+pub(super) fn named(path: &str) -> Option<(&'static str, &'static str)> {
+    let rest = without_version(path)?;
+    PATHS
+        .iter()
+        .find(|(known, _, _)| *known == rest)
+        .map(|&(_, service, name)| (service, name))
+}
+
+/// Returns the unverified caller of a gateway request.
+pub fn caller_of_json(parts: &Parts) -> Caller {
+    Head::of(parts, &metadata(&parts.headers)).caller()
+}
+
+/// Returns the descriptors of all services and messages.
+pub(super) fn descriptions() -> DescriptorPool {
+    // The descriptors are compiled in and checked by a test.
+    DescriptorPool::decode(DESCRIPTORS).unwrap_or_default()
+}
+
+/// Gateway methods by path.
+pub(super) struct Calls(HashMap<&'static str, RpcCall>);
+
+/// A gateway method.
+struct RpcCall {
+    /// gRPC path without the leading `/`.
+    name: String,
+    request: MessageDescriptor,
+    answer: MessageDescriptor,
+    /// The request or the response is a stream.
+    is_stream: bool,
+}
+
+impl RpcCall {
+    /// Maximum size of a JSON request: the largest message in base64, plus field names.
+    fn max_bytes(&self, etcd: &Etcd) -> usize {
+        etcd.front.max_message_bytes(&self.name) * 3 / 2
+    }
+}
+
+impl Calls {
+    /// Resolves [`PATHS`] against the descriptors.
+    pub(super) fn new(descriptions: &DescriptorPool) -> Calls {
+        let calls = PATHS.iter().filter_map(|&(path, service, name)| {
+            let described = descriptions.get_service_by_name(service)?;
+            let method = described.methods().find(|method| method.name() == name)?;
+            let call = RpcCall {
+                name: format!("{service}/{name}"),
+                request: method.input(),
+                answer: method.output(),
+                is_stream: method.is_client_streaming() || method.is_server_streaming(),
+            };
+            Some((path, call))
+        });
+        Calls(calls.collect())
+    }
+}
+
+impl Etcd {
+    /// Serves a JSON request below `/v3/` or `/v3beta/`.
+    pub async fn json(&self, parts: &Parts, mut body: Body) -> Response {
+        let Some(call) = without_version(parts.uri.path()).and_then(|rest| self.json.0.get(rest)) else {
+            return refuse(StatusCode::NOT_FOUND, &Status::new(Code::NotFound, "Not Found"));
+        };
+        if parts.method != Method::POST {
+            return refuse(StatusCode::NOT_IMPLEMENTED, &Status::unimplemented("Method Not Allowed"));
+        }
+        let headers = metadata(&parts.headers);
+        let head = Head::of(parts, &headers);
+        if parts.version == Version::HTTP_2 && has_request_stream(&call.name) && self.front.accepts(&head.caller()) {
+            body = self.front.shared.read_ahead.wrap(body);
+        }
+        if call.is_stream {
+            return stream::serve(self, call, head, body).await;
+        }
+        match self.unary(call, head, body).await {
+            Ok((answer, authenticated)) => {
+                let mut response = document(StatusCode::OK, answer.into());
+                if let Some(authenticated) = authenticated {
+                    response.extensions_mut().insert(authenticated);
+                }
+                response
+            }
+            Err(status) => refuse(http_status(status.code), &status),
+        }
+    }
+
+    async fn unary(&self, call: &RpcCall, head: Head<'_>, body: Body) -> Result<(Bytes, Option<Authenticated>), Status> {
+        let (descriptor, max_bytes) = (call.request.clone(), call.max_bytes(self));
+        // The body is read only after authentication.
+        let message = async move {
+            let body = read_body(body, max_bytes).await.map_err(|error| match error {
+                ReadBodyError::TooLarge => error::invalid("request is too large"),
+                ReadBodyError::Broken(_) => Status::new(Code::Canceled, "the request body was aborted"),
+            })?;
+            codec::read(&descriptor, &body)
+        };
+        let messages = futures_util::stream::once(message).boxed();
+        let ResponseFrames::One(frame) = self.answer(&call.name, head, messages).await? else {
+            return Err(Status::internal("a unary method returned a stream"));
+        };
+        let authenticated = authenticated_by(&call.name, &frame);
+        let descriptor = call.answer.clone();
+        let written = if frame.len() < LARGE_ANSWER {
+            codec::write(descriptor, frame)
+        } else {
+            let written = tokio::task::spawn_blocking(move || codec::write(descriptor, frame)).await;
+            written.unwrap_or_else(|_| Err(Status::internal("cannot serialize the response")))
+        };
+        Ok((written?, authenticated))
+    }
+}
+
+/// Extracts gRPC metadata: `Authorization`, `Grpc-Timeout` and headers with the metadata prefix.
+fn metadata(headers: &HeaderMap) -> HeaderMap {
+    let mut metadata = HeaderMap::new();
+    for (name, value) in headers {
+        let name = match name.as_str().strip_prefix(METADATA) {
+            Some(rest) => rest.parse().ok().filter(|name| *name != GRPC_TIMEOUT),
+            None => Some(name.clone()).filter(|name| [&AUTHORIZATION, &GRPC_TIMEOUT].contains(&name)),
+        };
+        if let Some(name) = name {
+            metadata.append(name, value.clone());
+        }
+    }
+    metadata
+}
+
+fn document(status: StatusCode, body: Body) -> Response {
+    let mut response = Response::new(body);
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, JSON);
+    response
+}
+
+/// Builds an error response with the fields of both old and new gateway versions.
+fn refuse(status: StatusCode, rejection: &Status) -> Response {
+    let (code, message) = (rejection.code as i32, &rejection.message);
+    let body = json!({"error": message, "code": code, "message": message});
+    document(status, body.to_string().into())
+}
+
+/// Maps a gRPC code to an HTTP status.
+fn http_status(code: Code) -> StatusCode {
+    match code {
+        Code::Ok => StatusCode::OK,
+        // nginx's status for a request that the client closed.
+        Code::Canceled => StatusCode::from_u16(499).unwrap_or(StatusCode::BAD_REQUEST),
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
+        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        Code::Unknown | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_path_has_a_method() {
+        assert_eq!(Calls::new(&descriptions()).0.len(), PATHS.len());
+    }
+}

@@ -1,0 +1,270 @@
+//! Range requests: paginated lists, NDJSON streams and range deletes.
+
+use std::io;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::response::Response;
+use bytes::Bytes;
+use futures_util::stream;
+use http::{HeaderName, HeaderValue, StatusCode, header};
+
+use super::accept::{Form, negotiate};
+use super::call::{HttpCall, Reply};
+use super::error::ApiError;
+use super::folders;
+use super::json::{self, invalid};
+use super::lock;
+use super::page::PageToken;
+use super::respond;
+use super::span;
+use crate::api::{CHUNK_BYTES, DeleteRange, FolderQuery, KeySpan, RangePage, RangeQuery, RangeStream};
+use crate::listener::WriteTimeout;
+use crate::v1::Deleted;
+
+const PATH: &str = "/v1/kv";
+/// The path prefix that a proxy removed.
+static X_FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
+
+/// Default and maximum number of keys per JSON page.
+pub(super) const DEFAULT_LIMIT: u64 = 1000;
+pub(super) const MAX_LIMIT: u64 = 10_000;
+/// A JSON page ends early, with `more`, when its keys and values exceed this.
+const MAX_PAGE_BYTES: usize = 16 << 20;
+
+/// `GET /v1/kv`
+pub(super) async fn list(call: &mut HttpCall<'_>) -> Reply {
+    let mut context = call.read_context()?;
+    let span = span::from_params(&mut call.params)?.unwrap_or_else(|| KeySpan::prefix(b""));
+    let mut query = RangeQuery {
+        revision: call.params.revision("revision")?,
+        descending: descending(call.params.bytes("order").as_deref())?,
+        keys_only: call.params.flag("keys_only")?,
+        count_only: call.params.flag("count_only")?,
+        with_count: true,
+        max_bytes: MAX_PAGE_BYTES,
+        ..RangeQuery::of(span)
+    };
+    let limit = call.params.number("limit")?;
+    let after = call.params.bytes("after");
+    let (prefix, delimiter) = (call.params.bytes("prefix"), call.params.bytes("delimiter"));
+    call.params.finish()?;
+    if limit.is_some_and(|limit| !(1..=MAX_LIMIT).contains(&limit)) {
+        return Err(invalid(format!("`limit` must be 1 to {MAX_LIMIT}")));
+    }
+    let mut counted = None;
+    if let Some(after) = &after {
+        counted = continue_after(&mut query, after)?;
+        context.consistency.follow(query.revision.unwrap_or(0));
+    }
+    let folders = delimiter
+        .map(|delimiter| folders::query(query.clone(), prefix, delimiter))
+        .transpose()?;
+    let form = negotiate(call.headers(), Form::Json, Form::Ndjson);
+    if form == Form::Ndjson && folders.is_some() {
+        return Err(invalid("`delimiter` is not supported with NDJSON: request `application/json`"));
+    }
+    if form == Form::Ndjson {
+        query.with_count = query.count_only || (limit.is_some() && counted.is_none());
+        let range = call.app.api.stream_range(&context, query.clone(), limit).await?;
+        return Ok(stream_range(range, query, counted, call.app.config.limits.max_stream));
+    }
+    query.limit = usize::try_from(limit.unwrap_or(DEFAULT_LIMIT)).unwrap_or(usize::MAX);
+    let links = Links {
+        path: match call.headers().contains_key(&X_FORWARDED_PREFIX) {
+            true => "",
+            false => PATH,
+        },
+        query: call.params.without("after"),
+    };
+    if let Some(mut folders) = folders {
+        folders.range.limit = query.limit;
+        let encode = move |query: &FolderQuery, page| folders::respond_with_page(query, &page, counted, &links);
+        return Ok(call.app.api.folders(&context, folders, encode).await?);
+    }
+    let encode = move |query: &RangeQuery, page| respond_with_page(query, &page, counted, &links);
+    Ok(call.app.api.range(&context, query, encode).await?)
+}
+
+fn descending(order: Option<&[u8]>) -> Result<bool, ApiError> {
+    match order {
+        None | Some(b"asc") => Ok(false),
+        Some(b"desc") => Ok(true),
+        Some(_) => Err(invalid("`order` must be `asc` or `desc`")),
+    }
+}
+
+/// Applies a page token to the query. Returns the number of keys in the range if the token contains it.
+fn continue_after(query: &mut RangeQuery, after: &[u8]) -> Result<Option<u64>, ApiError> {
+    let token = PageToken::decode(after, &query.span, query.descending)?;
+    if query.revision.is_some_and(|revision| revision != token.revision) {
+        return Err(invalid("`revision` differs from the revision of the previous page"));
+    }
+    query.revision = Some(token.revision);
+    query.after = Some(token.last_key);
+    // Older releases put no count into the tokens of folder lists.
+    let counted = Some(token.count).filter(|count| *count > 0);
+    query.with_count = counted.is_none();
+    Ok(counted)
+}
+
+/// Builds the `Link` to the next page. The link contains the path, so that scripts can append it to `http://host:port`. If a proxy adds a
+/// path prefix, the link contains only the query.
+pub(super) struct Links {
+    path: &'static str,
+    query: String,
+}
+
+impl Links {
+    pub(super) fn next(&self, token: &str) -> Option<HeaderValue> {
+        let separator = if self.query.is_empty() { "" } else { "&" };
+        HeaderValue::try_from(format!("<{}?{}{separator}after={token}>; rel=\"next\"", self.path, self.query)).ok()
+    }
+}
+
+fn next_token(query: &RangeQuery, page: &RangePage, count: u64) -> Option<String> {
+    let last = page.kvs.last().filter(|_| page.more)?;
+    Some(token_after(query, &last.key, page.revision, count))
+}
+
+/// Returns the token of the page that starts after `last_key`.
+pub(super) fn token_after(query: &RangeQuery, last_key: &[u8], revision: u64, count: u64) -> String {
+    let last_key = last_key.to_vec();
+    PageToken { revision, count, last_key }.encode(&query.span, query.descending)
+}
+
+fn respond_with_page(query: &RangeQuery, page: &RangePage, counted: Option<u64>, links: &Links) -> Response {
+    let count = counted.unwrap_or(page.count);
+    let next = next_token(query, page, count);
+    let bytes: usize = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len() + 120).sum();
+    let mut body = Vec::with_capacity(bytes + 128);
+    json::write_number(&mut body, "{\"revision\":", page.revision);
+    json::write_kvs(&mut body, ",\"kvs\":", &page.kvs, !query.keys_only);
+    finish_page(body, page.revision, count, next, links)
+}
+
+/// Closes the array `kvs`, appends the pagination fields and builds the response.
+pub(super) fn finish_page(mut body: Vec<u8>, revision: u64, count: u64, next: Option<String>, links: &Links) -> Response {
+    json::write_number(&mut body, ",\"count\":", count);
+    match &next {
+        Some(token) => {
+            body.extend_from_slice(b",\"more\":true,\"next\":");
+            json::write_text(&mut body, token);
+        }
+        None => body.extend_from_slice(b",\"more\":false,\"next\":null"),
+    }
+    body.push(b'}');
+    let mut response = respond::at_revision(respond::with_body(StatusCode::OK, respond::JSON, body), revision);
+    response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept"));
+    if let Some(link) = next.and_then(|token| links.next(&token)) {
+        response.headers_mut().insert(header::LINK, link);
+    }
+    response
+}
+
+/// The state of an NDJSON response.
+struct Lines {
+    range: RangeStream,
+    /// The original query, to which the page token is bound.
+    query: RangeQuery,
+    /// The number of keys in the range, for the page token. Counted only if the request has a limit.
+    counted: Option<u64>,
+    sent: u64,
+}
+
+fn stream_range(range: RangeStream, query: RangeQuery, counted: Option<u64>, max_stream: Duration) -> Response {
+    let revision = range.revision();
+    let lines = Lines {
+        range,
+        query,
+        counted,
+        sent: 0,
+    };
+    let body = Body::from_stream(stream::unfold(lines, |mut lines| async move {
+        let chunk = lines.next().await?;
+        Some((chunk, lines))
+    }));
+    let mut response = respond::at_revision(respond::stream(respond::NDJSON, body), revision);
+    response.extensions_mut().insert(WriteTimeout(Some(max_stream)));
+    response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept"));
+    response
+}
+
+impl Lines {
+    /// Returns the next chunk. An error aborts the body, so that clients can detect the truncation.
+    async fn next(&mut self) -> Option<Result<Bytes, io::Error>> {
+        if self.range.is_over() {
+            return None;
+        }
+        let page = self.range.next().await;
+        Some(match page {
+            Ok(page) => Ok(self.encode(&page)),
+            Err(failed) => Err(io::Error::other(ApiError::from(failed).problem.code())),
+        })
+    }
+
+    fn encode(&mut self, page: &RangePage) -> Bytes {
+        let mut out = Vec::with_capacity(CHUNK_BYTES);
+        for kv in &page.kvs {
+            json::write_kv(&mut out, kv, !self.query.keys_only);
+            out.push(b'\n');
+        }
+        if self.query.with_count && self.sent == 0 {
+            self.counted = Some(page.count);
+        }
+        self.sent += page.kvs.len() as u64;
+        if self.range.is_over() {
+            let count = if self.query.count_only { page.count } else { self.sent };
+            json::write_number(&mut out, "{\"end\":true,\"count\":", count);
+            // The `limit` was reached. The token works with both JSON and NDJSON.
+            if let Some(token) = next_token(&self.query, page, self.counted.unwrap_or(count)) {
+                out.extend_from_slice(b",\"more\":true,\"next\":");
+                json::write_text(&mut out, &token);
+            }
+            out.extend_from_slice(b"}\n");
+        }
+        out.into()
+    }
+}
+
+/// `DELETE /v1/kv`
+pub(super) async fn delete_range(call: &mut HttpCall<'_>) -> Reply {
+    let context = call.context()?;
+    let span = span::from_params(&mut call.params)?;
+    let (start, end) = (call.params.bytes("start"), call.params.bytes("end"));
+    span::reject_bare_start(start.as_deref(), end.as_deref())?;
+    if call.params.is_bare("prefix") {
+        return Err(invalid("`prefix` has no value; to delete all keys, use `prefix=`"));
+    }
+    let fence = lock::fence(&mut call.params)?;
+    call.params.finish()?;
+    let Some(span) = span else {
+        return Err(invalid("`prefix`, `start` or `end` is required; `prefix=` deletes all keys"));
+    };
+    call.reject_conditions()?;
+    let idempotency = call.idempotency(None, b"")?;
+    let delete = DeleteRange {
+        span,
+        ..DeleteRange::default()
+    };
+    let api = &call.app.api;
+    let applied = match &fence {
+        None => api.delete_range(&context, delete, idempotency).await?,
+        Some(fence) => Box::pin(api.fenced_delete_range(&context, fence, delete, idempotency)).await?,
+    };
+    let body = Deleted {
+        revision: applied.revision,
+        deleted: applied.result.deleted,
+    };
+    Ok(respond::applied(&applied, respond::ok(&body)))
+}
+
+/// `GET /v1/hash`
+pub(super) async fn hash(call: &mut HttpCall<'_>) -> Reply {
+    let context = call.read_context()?;
+    let revision = call.params.revision("revision")?;
+    call.params.finish()?;
+    let (revision, hash) = call.app.api.hash(&context, revision).await?;
+    let body = serde_json::json!({"revision": revision, "hash": format!("{hash:032x}")});
+    Ok(respond::at_revision(respond::ok(&body), revision))
+}

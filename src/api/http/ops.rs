@@ -1,0 +1,303 @@
+//! Operational endpoints for operators and dashboards. For uniformity all of them accept `timeout`, even if they never wait.
+
+use axum::response::Response;
+use http::{HeaderMap, HeaderValue, StatusCode, header};
+use serde_json::json;
+
+use super::call::{HttpCall, Reply};
+use super::error::{ApiError, Problem};
+use super::json::invalid;
+use super::member::cluster_id;
+use super::respond;
+use super::route::Route;
+use crate::api::{FEATURE_LEVEL, Sample};
+use crate::config::{Config, Ui};
+use crate::telemetry::LogHandle;
+use crate::v1::Compact;
+
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+const OPENAPI: &str = include_str!("openapi.json");
+
+/// `GET /`
+pub(super) async fn welcome(call: &mut HttpCall<'_>) -> Reply {
+    call.finish_params()?;
+    let mut response = match call.app.config.http.ui != Ui::Off && accepts_html(call.headers()) {
+        true => {
+            let mut response = respond::empty(StatusCode::FOUND);
+            // A relative URL also works behind the path prefix of a proxy.
+            response.headers_mut().insert(header::LOCATION, HeaderValue::from_static("ui"));
+            response
+        }
+        false => overview(call),
+    };
+    response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept"));
+    Ok(response)
+}
+
+/// Returns whether a browser navigates. Browsers put `text/html` first, followed by XHTML. Java's default list continues with images.
+fn accepts_html(headers: &HeaderMap) -> bool {
+    let accept = headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok());
+    let mut types = accept.unwrap_or_default().split(',').map(str::trim);
+    types.next() == Some("text/html") && types.next() != Some("image/gif")
+}
+
+fn overview(call: &HttpCall<'_>) -> Response {
+    let (id, url) = (call.app.api.id(), &call.app.config.advertise.client_url);
+    let page = match call.app.config.http.ui {
+        Ui::On | Ui::ReadOnly => format!("in a browser      {url}/ui\n"),
+        Ui::Off => String::new(),
+    };
+    let text = format!(
+        "metcd {VERSION}, member {id}\n\n\
+         set a key         curl -X PUT --data-binary world {url}/hello\n\
+         get it            curl {url}/hello\n\
+         list all keys     curl {url}/v1/kv\n\
+         the cluster       curl {url}/members\n\
+         this member       curl {url}/status\n\
+         {page}\
+         everything else   curl {url}/openapi.json\n"
+    );
+    respond::text(text)
+}
+
+/// `GET /status`
+pub(super) async fn status(call: &mut HttpCall<'_>) -> Reply {
+    let with_samples = call.params.flag("samples")?;
+    call.finish_params()?;
+    let status = call.app.api.status(&call.caller)?;
+    let node = status.node;
+    let mut body = json!({
+        "id": node.id,
+        "name": status.name,
+        "version": VERSION,
+        "cluster_id": cluster_id(status.cluster_id),
+        "role": node.role,
+        "witness": call.app.config.node.witness,
+        "term": node.term,
+        "leader": node.leader,
+        "commit_index": node.commit_index,
+        "applied_index": node.applied_index,
+        "revision": status.revision,
+        "compacted_revision": status.compacted_revision,
+        "store": {"backend": call.app.config.store.backend.name(), "bytes": status.store_bytes, "max_bytes": call.app.config.limits.max_store_bytes},
+        "writes_refused": call.app.api.quota_error(),
+        "store_warning": call.app.api.store_warning(),
+        "wal": {
+            "engine": node.wal_engine,
+            "bytes": node.wal_bytes,
+            "first_index": node.first_index,
+            "last_index": node.last_index,
+            "syncs": node.wal_syncs,
+        },
+        "ready": node.ready,
+        "not_ready_reason": node.not_ready_reason,
+        "quarantined": node.quarantined,
+        "cluster_conflict": node.cluster_conflict,
+        "boot_id": node.boot,
+        "proposals_pending": node.proposals_pending,
+        "leases": status.leases,
+        "watchers": status.watchers,
+        "peers": node.peers,
+        "feature_level": status.feature_level,
+        "own_feature_level": status.own_feature_level,
+        "data_age_seconds": status.data_age.map(|age| age.as_millis() as f64 / 1000.0),
+        "uptime_seconds": status.uptime.as_secs(),
+        "backup": status.backup.as_ref().map(super::backup::status),
+    });
+    if with_samples {
+        let describe = |sample: &Sample| {
+            let age = sample.at.elapsed().as_millis() as f64 / 1000.0;
+            json!({"age_seconds": age, "revision": sample.revision, "term": sample.term, "leader": sample.leader, "lag": sample.lag})
+        };
+        body["samples"] = call.app.api.samples(&call.caller)?.iter().map(describe).collect();
+    }
+    Ok(respond::ok(&body))
+}
+
+/// Responds to `GET /status` and `GET /metrics` while the first start waits. Returns `None` for all other routes.
+pub(crate) fn without_cluster(route: Route, config: &Config, id: u64, reason: &str) -> Option<Response> {
+    if route == Route::Metrics {
+        return Some(respond::text(
+            "metcd_ready 0\nmetcd_raft_leader 0\netcd_server_has_leader 0\n".to_owned(),
+        ));
+    }
+    let mut body = json!({
+        "id": id,
+        "name": config.name().unwrap_or_default(),
+        "version": VERSION,
+        "cluster_id": cluster_id(0),
+        "role": "follower",
+        "witness": config.node.witness,
+        "leader": null,
+        "store": {"backend": config.store.backend.name(), "bytes": 0},
+        "wal": {"engine": config.wal.engine.name(), "bytes": 0, "first_index": 0, "last_index": 0, "syncs": 0},
+        "ready": false,
+        "not_ready_reason": format!("this member has no cluster yet: {reason}"),
+        "quarantined": null,
+        "cluster_conflict": null,
+        "peers": [],
+        "own_feature_level": FEATURE_LEVEL,
+        "data_age_seconds": null,
+        "backup": null,
+    });
+    let counts =
+        "term commit_index applied_index revision compacted_revision proposals_pending leases watchers feature_level uptime_seconds";
+    counts.split(' ').for_each(|field| body[field] = 0.into());
+    (route == Route::Status).then(|| respond::ok(&body))
+}
+
+/// `GET /openapi.json`
+pub(super) async fn openapi(call: &mut HttpCall<'_>) -> Reply {
+    call.finish_params()?;
+    Ok(respond::with_body(StatusCode::OK, respond::JSON, OPENAPI))
+}
+
+/// Upper limit of a revision jump. The etcd API uses i64, and JSON numbers are exact only up to 2^53.
+const MAX_LEAP: u64 = 1 << 50;
+
+/// `POST /v1/compact`
+pub(super) async fn compact(call: &mut HttpCall<'_>) -> Reply {
+    let (context, Compact { revision, leap }, idempotency) = call.read_command().await?;
+    if revision == 0 {
+        return Err(invalid("`revision` must be at least 1"));
+    }
+    if leap && revision > MAX_LEAP {
+        return Err(invalid(format!("`revision` must be at most {MAX_LEAP} with `leap`")));
+    }
+    let applied = match leap {
+        true => call.app.api.leap(&context, revision, idempotency).await?,
+        false => call.app.api.compact(&context, revision, idempotency).await?,
+    };
+    let body = json!({"revision": applied.revision, "compacted_revision": applied.result});
+    Ok(respond::applied(&applied, respond::ok(&body)))
+}
+
+/// `GET /debug/log`
+pub(super) async fn log_filter(call: &mut HttpCall<'_>) -> Reply {
+    call.finish_params()?;
+    Ok(respond::text(format!("{}\n", log_control(call)?.filter())))
+}
+
+/// `PUT /debug/log`
+pub(super) async fn set_log_filter(call: &mut HttpCall<'_>) -> Reply {
+    let context = call.finish_params()?;
+    let body = call.read_body(context.deadline).await?;
+    let filter = std::str::from_utf8(&body)
+        .map_err(|_| invalid("the log filter is not valid UTF-8"))?
+        .trim();
+    if filter.is_empty() {
+        return Err(invalid(
+            "the log filter is empty: use, for example, `info` or `info,metcd::http=debug`",
+        ));
+    }
+    let log = log_control(call)?;
+    log.set_filter(filter)
+        .map_err(|why| invalid(format!("invalid log filter: {why}")))?;
+    tracing::info!(target: "metcd::http::ops", filter, "log filter changed");
+    Ok(respond::text(format!("{}\n", log.filter())))
+}
+
+fn log_control<'a>(call: &HttpCall<'a>) -> Result<&'a LogHandle, ApiError> {
+    call.app.api.authorize_log_filter(&call.caller)?;
+    call.app.log.as_deref().ok_or_else(|| Problem::UnknownRoute(None).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use serde_json::Value;
+
+    use super::*;
+    use crate::api::http::route::Route;
+
+    /// Returns `METHOD path` for each operation in the document.
+    fn described() -> BTreeSet<String> {
+        let document: Value = serde_json::from_str(OPENAPI).unwrap();
+        let mut described = BTreeSet::new();
+        for (path, item) in document["paths"].as_object().unwrap() {
+            for method in item
+                .as_object()
+                .unwrap()
+                .keys()
+                .filter(|key| *key != "parameters" && *key != "summary")
+            {
+                described.insert(format!("{} {path}", method.to_uppercase()));
+            }
+        }
+        described
+    }
+
+    #[test]
+    fn the_openapi_document_has_every_route_and_method_and_no_other() {
+        let mut served = BTreeSet::new();
+        for route in Route::ALL
+            .into_iter()
+            .filter(|route| ![Route::Etcd, Route::Unknown].contains(route))
+        {
+            for method in route.allow().split(", ").filter(|&method| method != "OPTIONS") {
+                served.insert(format!("{method} {}", route.template()));
+            }
+        }
+        assert_eq!(described(), served);
+    }
+
+    #[test]
+    fn operation_ids_are_unique_and_head_has_the_parameters_of_get() {
+        let document: Value = serde_json::from_str(OPENAPI).unwrap();
+        let mut names = BTreeSet::new();
+        for (path, item) in document["paths"].as_object().unwrap() {
+            let operations = item.as_object().unwrap().iter().filter(|(method, _)| *method != "parameters");
+            for (method, operation) in operations {
+                let name = operation["operationId"].as_str().unwrap_or_else(|| panic!("{method} {path}"));
+                assert!(names.insert(name.to_owned()), "{name}");
+            }
+            if !item["head"].is_null() {
+                assert_eq!(item["head"]["parameters"], item["get"]["parameters"], "{path}");
+            }
+        }
+    }
+
+    #[test]
+    fn every_code_of_a_problem_is_in_the_openapi_document() {
+        // These two files define all problem codes.
+        let sources = [include_str!("error.rs"), include_str!("../../listener/problem.rs")].concat();
+        let document: Value = serde_json::from_str(OPENAPI).unwrap();
+        let listed = document.pointer("/components/schemas/Problem/properties/code/examples").unwrap();
+        let listed: BTreeSet<&str> = listed.as_array().unwrap().iter().filter_map(Value::as_str).collect();
+        let in_use = |code: &&&str| sources.contains(&format!("\"{code}\""));
+        let unused: Vec<_> = listed.iter().filter(|code| !in_use(code)).collect();
+        assert!(unused.is_empty(), "{unused:?}");
+        let table = sources.split("fn status_and_code").nth(1).unwrap();
+        let table = table.split("fn code").next().unwrap();
+        let codes: Vec<&str> = table.split('"').skip(1).step_by(2).collect();
+        assert!(codes.len() > 25, "{codes:?}");
+        for code in codes {
+            assert!(listed.contains(code), "{code}");
+        }
+    }
+
+    #[test]
+    fn every_reference_in_the_openapi_document_resolves() {
+        fn references<'a>(value: &'a Value, found: &mut Vec<&'a str>) {
+            match value {
+                Value::Object(fields) => {
+                    found.extend(fields.get("$ref").and_then(Value::as_str));
+                    fields.values().for_each(|field| references(field, found));
+                }
+                Value::Array(elements) => elements.iter().for_each(|element| references(element, found)),
+                Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
+            }
+        }
+        let document: Value = serde_json::from_str(OPENAPI).unwrap();
+        let mut found = Vec::new();
+        references(&document, &mut found);
+        assert!(!found.is_empty());
+        for reference in found {
+            let pointer = reference.strip_prefix('#').unwrap_or(reference);
+            assert!(document.pointer(pointer).is_some(), "{reference}");
+        }
+        assert_eq!(document["openapi"], "3.1.0");
+        assert_eq!(document["info"]["version"], VERSION);
+    }
+}

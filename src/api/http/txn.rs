@@ -1,0 +1,368 @@
+//! `POST /v1/txn`: evaluates comparisons and runs one of two branches atomically.
+
+mod response;
+
+use http::StatusCode;
+use serde::Deserialize;
+
+use self::response::Shape;
+use super::call::{HttpCall, Reply};
+use super::error::ApiError;
+use super::json::{Object, bytes_of, each, invalid, optional_bytes};
+use super::list::{DEFAULT_LIMIT, MAX_LIMIT};
+use super::lock;
+use super::params::decimal;
+use super::respond;
+use super::span;
+use crate::api::{self, Compare, CompareOp, CompareTarget, DeleteRange, KeySpan, Put, SortBy, Txn, TxnGet, TxnOp, TxnOpBody};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct TxnJson {
+    #[serde(default)]
+    compare: Vec<Object<CompareJson>>,
+    #[serde(default)]
+    then: Vec<Object<OpJson>>,
+    #[serde(default, rename = "else")]
+    or_else: Vec<Object<OpJson>>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct CompareJson {
+    key: Option<String>,
+    key_base64: Option<String>,
+    prefix: Option<String>,
+    prefix_base64: Option<String>,
+    start: Option<String>,
+    start_base64: Option<String>,
+    end: Option<String>,
+    end_base64: Option<String>,
+    target: CompareTarget,
+    op: CompareOp,
+    value: Option<ScalarJson>,
+    value_base64: Option<String>,
+}
+
+/// Revisions are numbers, values are strings, and lease IDs can be either.
+#[derive(Deserialize)]
+#[serde(untagged, expecting = "expected a string or a non-negative number")]
+enum ScalarJson {
+    Number(u64),
+    Text(String),
+}
+
+/// Exactly one field must be set. With an enum, serde would reject a second field without naming it.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct OpJson {
+    put: Option<Object<PutJson>>,
+    get: Option<Object<GetJson>>,
+    delete: Option<Object<DeleteJson>>,
+    txn: Option<Object<TxnJson>>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct PutJson {
+    key: Option<String>,
+    key_base64: Option<String>,
+    value: Option<String>,
+    value_base64: Option<String>,
+    lease: Option<ScalarJson>,
+    #[serde(default)]
+    prev: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct GetJson {
+    key: Option<String>,
+    key_base64: Option<String>,
+    prefix: Option<String>,
+    prefix_base64: Option<String>,
+    start: Option<String>,
+    start_base64: Option<String>,
+    end: Option<String>,
+    end_base64: Option<String>,
+    limit: Option<u64>,
+    order: Option<OrderJson>,
+    sort_by: Option<SortBy>,
+    revision: Option<u64>,
+    #[serde(default)]
+    keys_only: bool,
+    #[serde(default)]
+    count_only: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct DeleteJson {
+    key: Option<String>,
+    key_base64: Option<String>,
+    prefix: Option<String>,
+    prefix_base64: Option<String>,
+    start: Option<String>,
+    start_base64: Option<String>,
+    end: Option<String>,
+    end_base64: Option<String>,
+    #[serde(default)]
+    prev: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum OrderJson {
+    Asc,
+    Desc,
+}
+
+/// `POST /v1/txn`
+pub(super) async fn txn(call: &mut HttpCall<'_>) -> Reply {
+    let fence = lock::fence(&mut call.params)?;
+    let (context, txn, idempotency) = call.read_command().await?;
+    let txn = into_command(txn)?;
+    api::changes_each_key_once(&txn)?;
+    let shape = Shape::of(&txn);
+    let api = &call.app.api;
+    let applied = match &fence {
+        None => api.txn(&context, txn, idempotency).await?,
+        Some(fence) => Box::pin(api.fenced_txn(&context, fence, txn, idempotency)).await?,
+    };
+    let body = response::encode(applied.revision, &applied.result, &shape);
+    Ok(respond::applied(&applied, respond::with_body(StatusCode::OK, respond::JSON, body)))
+}
+
+/// Converts the body to a command. The `api` module sets the limits.
+pub(super) fn into_command(txn: TxnJson) -> Result<Txn, ApiError> {
+    Ok(Txn {
+        compare: each("compare", txn.compare, compare)?,
+        then: each("then", txn.then, operation)?,
+        or_else: each("else", txn.or_else, operation)?,
+        ..Txn::default()
+    })
+}
+
+fn key_of(text: Option<String>, base64: Option<String>) -> Result<Vec<u8>, ApiError> {
+    let key = bytes_of("key", text, base64)?;
+    api::check_key(&key)?;
+    Ok(key)
+}
+
+fn compare(compare: CompareJson) -> Result<Compare, ApiError> {
+    let prefix = optional_bytes("prefix", compare.prefix, compare.prefix_base64)?;
+    let start = optional_bytes("start", compare.start, compare.start_base64)?;
+    let end = optional_bytes("end", compare.end, compare.end_base64)?;
+    let (key, span) = match span::from_bounds(prefix, start, end)? {
+        None => (key_of(compare.key, compare.key_base64)?, None),
+        Some(_) if compare.key.is_some() || compare.key_base64.is_some() => return Err(key_and_range()),
+        Some(span) => (Vec::new(), Some(span)),
+    };
+    let (target, lease) = (compare.target, compare.target == CompareTarget::Lease);
+    let (number, value) = match (target, compare.value, compare.value_base64) {
+        (CompareTarget::Value, Some(ScalarJson::Text(text)), None) => (0, text.into_bytes()),
+        (CompareTarget::Value, None, base64 @ Some(_)) => (0, bytes_of("value", None, base64)?),
+        (CompareTarget::Value, _, _) => {
+            return Err(invalid("exactly one of `value` (a string) and `value_base64` is required"));
+        }
+        (_, Some(scalar), None) => (number_of("value", &scalar, lease)?, Vec::new()),
+        _ => return Err(invalid("`value` must be a number")),
+    };
+    Ok(Compare {
+        key: key.into(),
+        target: target as i32,
+        op: compare.op as i32,
+        number,
+        value: value.into(),
+        span,
+        is_negative: false,
+    })
+}
+
+/// Returns a number. A lease ID can also be a string, as in responses.
+fn number_of(name: &str, scalar: &ScalarJson, lease: bool) -> Result<u64, ApiError> {
+    match scalar {
+        ScalarJson::Number(number) => Ok(*number),
+        ScalarJson::Text(text) if lease => decimal(text.as_bytes()).ok_or_else(|| invalid(format!("`{name}` must be a decimal lease ID"))),
+        ScalarJson::Text(_) => Err(invalid(format!("`{name}` must be a number"))),
+    }
+}
+
+fn operation(op: OpJson) -> Result<TxnOp, ApiError> {
+    let body = match (op.put, op.get, op.delete, op.txn) {
+        (Some(Object(op)), None, None, None) => TxnOpBody::Put(put(op).map_err(|error| error.within("put"))?),
+        (None, Some(Object(op)), None, None) => TxnOpBody::Get(get(op).map_err(|error| error.within("get"))?),
+        (None, None, Some(Object(op)), None) => TxnOpBody::Delete(delete(op).map_err(|error| error.within("delete"))?),
+        (None, None, None, Some(Object(op))) => TxnOpBody::Txn(into_command(op).map_err(|error| error.within("txn"))?),
+        _ => return Err(invalid("exactly one of `put`, `get`, `delete` and `txn` is required")),
+    };
+    Ok(TxnOp { body: Some(body) })
+}
+
+fn put(put: PutJson) -> Result<Put, ApiError> {
+    let value = bytes_of("value", put.value, put.value_base64)?;
+    let lease = match put.lease {
+        None => 0,
+        Some(lease) => match number_of("lease", &lease, true)? {
+            0 => return Err(invalid("`lease` must be a lease ID; omit it for a key without a lease")),
+            id => id,
+        },
+    };
+    let key = key_of(put.key, put.key_base64)?.into();
+    Ok(Put {
+        key,
+        value: value.into(),
+        lease,
+        want_prev: put.prev,
+        ..Put::default()
+    })
+}
+
+fn get(get: GetJson) -> Result<TxnGet, ApiError> {
+    if get.limit.is_some_and(|limit| !(1..=MAX_LIMIT).contains(&limit)) {
+        return Err(invalid(format!("`limit` must be 1 to {MAX_LIMIT}")));
+    }
+    let prefix = optional_bytes("prefix", get.prefix, get.prefix_base64)?;
+    let start = optional_bytes("start", get.start, get.start_base64)?;
+    let end = optional_bytes("end", get.end, get.end_base64)?;
+    let key = optional_bytes("key", get.key, get.key_base64)?;
+    let (span, single) = key_or_range(key, span::from_bounds(prefix, start, end)?)?;
+    Ok(TxnGet {
+        span,
+        limit: get.limit.unwrap_or(DEFAULT_LIMIT),
+        descending: get.order == Some(OrderJson::Desc),
+        keys_only: get.keys_only,
+        count_only: get.count_only,
+        single,
+        sort_by: get.sort_by.unwrap_or(SortBy::Key) as i32,
+        revision: get.revision,
+        ..TxnGet::default()
+    })
+}
+
+fn delete(delete: DeleteJson) -> Result<DeleteRange, ApiError> {
+    let prefix = optional_bytes("prefix", delete.prefix, delete.prefix_base64)?;
+    let start = optional_bytes("start", delete.start, delete.start_base64)?;
+    let end = optional_bytes("end", delete.end, delete.end_base64)?;
+    span::reject_bare_start(start.as_deref(), end.as_deref())?;
+    let key = optional_bytes("key", delete.key, delete.key_base64)?;
+    let (span, _single) = key_or_range(key, span::from_bounds(prefix, start, end)?)?;
+    Ok(DeleteRange {
+        span,
+        want_prev: delete.prev,
+        ..DeleteRange::default()
+    })
+}
+
+/// Returns the key range and whether it is a single key.
+fn key_or_range(key: Option<Vec<u8>>, range: Option<KeySpan>) -> Result<(KeySpan, bool), ApiError> {
+    match (key, range) {
+        (Some(key), None) => {
+            api::check_key(&key)?;
+            Ok((KeySpan::single(&key), true))
+        }
+        (None, Some(span)) => Ok((span, false)),
+        (Some(_), Some(_)) => Err(key_and_range()),
+        (None, None) => Err(invalid("`key`, `prefix`, `start` or `end` is required")),
+    }
+}
+
+fn key_and_range() -> ApiError {
+    invalid("`key` and a range exclude each other")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::api::http::json;
+
+    fn parse(body: &Value) -> Result<Txn, String> {
+        json::parse(body.to_string().as_bytes())
+            .and_then(into_command)
+            .map_err(|error| error.problem.detail())
+    }
+
+    fn refused(body: Value, named: &str) {
+        let detail = parse(&body).expect_err(&body.to_string());
+        assert!(detail.contains(named), "{body}: {detail}");
+    }
+
+    #[test]
+    fn a_typical_transaction_parses() {
+        let txn = parse(&json!({
+            "compare": [{"key": "a", "target": "mod_revision", "op": "=", "value": 3},
+                        {"key_base64": "/w==", "target": "value", "op": "!=", "value_base64": "AA=="},
+                        {"key": "l", "target": "lease", "op": ">", "value": "17"}],
+            "then": [{"put": {"key": "a", "value": "x", "lease": "17"}}, {"get": {"prefix": "a/"}}, {"delete": {"prefix": "b/"}}],
+            "else": [{"get": {"key": "a"}}],
+        }))
+        .unwrap();
+        assert_eq!((txn.compare[0].number, txn.compare[2].number), (3, 17));
+        assert_eq!((&txn.compare[1].key[..], &txn.compare[1].value[..]), (&b"\xff"[..], &b"\0"[..]));
+        assert!(matches!(&txn.then[0].body, Some(TxnOpBody::Put(put)) if put.lease == 17));
+        assert!(matches!(&txn.or_else[0].body, Some(TxnOpBody::Get(get)) if get.single && get.span == KeySpan::single(b"a")));
+        parse(&json!({})).unwrap();
+    }
+
+    #[test]
+    fn range_comparisons_historical_reads_and_nested_transactions_parse() {
+        let txn = parse(&json!({
+            "compare": [{"prefix": "a/", "target": "create_revision", "op": "=", "value": 0}],
+            "then": [{"put": {"key": "a/1", "value": "", "prev": true}}, {"delete": {"key": "b", "prev": true}}],
+            "else": [{"txn": {"then": [{"get": {"prefix": "a/", "sort_by": "create_revision", "limit": 1, "revision": 7}}]}}],
+        }))
+        .unwrap();
+        assert_eq!(txn.compare[0].span, Some(KeySpan::prefix(b"a/")));
+        assert!(matches!(&txn.then[0].body, Some(TxnOpBody::Put(put)) if put.want_prev));
+        assert!(matches!(&txn.then[1].body, Some(TxnOpBody::Delete(delete)) if delete.want_prev));
+        let Some(TxnOpBody::Txn(inner)) = &txn.or_else[0].body else {
+            panic!("{txn:?}")
+        };
+        let Some(TxnOpBody::Get(get)) = &inner.then[0].body else {
+            panic!("{inner:?}")
+        };
+        assert_eq!((get.sort_by(), get.revision, get.limit), (SortBy::CreateRevision, Some(7), 1));
+    }
+
+    #[test]
+    fn errors_name_the_invalid_field() {
+        refused(json!({"thn": []}), "thn");
+        refused(json!({"then": [{"put": {"key": "a", "value": "", "ttl": 3}}]}), "ttl");
+        refused(json!({"then": [{"put": {"key": "a"}}]}), "then[0]: put: ");
+        refused(json!({"then": [{"put": {"key": "", "value": ""}}]}), "then[0]: put: ");
+        refused(
+            json!({"then": [{"put": {"key": "a", "value": ""}, "get": {"key": "a"}}]}),
+            "then[0]",
+        );
+        refused(json!({"then": [{"move": {}}]}), "move");
+        refused(
+            json!({"then": [{"txn": {"else": [{"put": {"key": ""}}]}}]}),
+            "then[0]: txn: else[0]: put: ",
+        );
+        refused(
+            json!({"compare": [{"key": "a", "prefix": "a", "target": "version", "op": "=", "value": 3}]}),
+            "exclude",
+        );
+        refused(json!({"then": [{"get": {"prefix": "a", "limit": 0}}]}), "limit");
+        refused(json!({"else": [{"delete": {}}]}), "else[0]: delete: ");
+        refused(json!({"else": [{"get": {"key": "a", "prefix": "b"}}]}), "exclude");
+        refused(
+            json!({"compare": [{"key": "a", "target": "version", "op": "=", "value": "3"}]}),
+            "compare[0]",
+        );
+        refused(
+            json!({"compare": [{"key": "a", "target": "value", "op": "=", "value": 3}]}),
+            "compare[0]",
+        );
+        refused(
+            json!({"compare": [{"key": "a", "target": "version", "op": "==", "value": 3}]}),
+            "==",
+        );
+        refused(
+            json!({"compare": [{"key": "a", "target": "version", "op": "=", "value": -1}]}),
+            "number",
+        );
+    }
+}

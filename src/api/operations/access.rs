@@ -1,0 +1,575 @@
+//! Authorizes every write, read and watch before it reaches the node.
+//!
+//! If authentication is enabled, the permissions that [`super::permissions`] requires are checked
+//! - before a command is proposed, so that rejected commands stay out of the log. The check at apply is the authoritative one;
+//! - before a request is forwarded to the leader, after a read barrier. The leader does not check again;
+//! - before and after a read, so that newer data is never returned under older permissions;
+//! - before each chunk of a streamed response.
+//!
+//! A lagging member may not have applied the caller's credentials yet. A request is therefore rejected only after a read barrier, unless it
+//! is serializable.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+
+use super::activity::Activity;
+use super::context::{Caller, Context, IdempotencyKey, WriteResult, Written};
+use super::error::{FailedRequest, RequestError};
+use super::node::Node;
+use super::passwords::{Algorithm, Passwords};
+use super::permits::{Permit, Permits};
+use super::{Api, CommandError, TimeoutCause, Unavailable, blocking, permissions};
+use crate::replication::raft_loop::{ProposeError, WalShare};
+use crate::replication::replica::{LeaderReply, LeaderRequest};
+use crate::state::auth::command::CallerId;
+use crate::state::auth::reader::KnownPassword;
+use crate::state::auth::share::{Consumer, MIN_SHARE, Tier};
+use crate::state::auth::{AuthError, Credentials};
+use crate::state::command::{Body, Idempotency, KeySpan, Txn};
+use crate::state::outcome::{self, Success};
+use crate::state::reader::ReadError;
+use crate::state::{SnapshotView, StateReader, facts, level};
+
+/// The part of a request that determines the required permissions.
+#[derive(Debug, Clone, Copy)]
+pub enum Request<'a> {
+    /// A command for the Raft log.
+    Command(&'a Body),
+    /// A request that the leader handles.
+    Leader(&'a LeaderRequest),
+    /// Reads or long-polls a key.
+    Key(&'a [u8]),
+    /// Reads or watches a range.
+    Range(&'a KeySpan),
+    /// Runs a read-only transaction.
+    Txn(&'a Txn),
+    /// Reads a lease and its keys.
+    Lease(u64),
+    /// Lists all leases.
+    Leases,
+    /// Reads the member list or the leader.
+    Members,
+    /// Reads the hash of the store.
+    Hash,
+    /// Downloads a snapshot.
+    Backup,
+    /// Reads the status of this member.
+    Status,
+    /// Reads the metrics.
+    Figures,
+    /// Reads or changes the log filter.
+    Log,
+    /// Store maintenance, such as a change of quotas, or defragmentation, which has no effect in metcd.
+    Maintenance,
+    /// Reads the caller's identity, or data that all users may read.
+    Identity,
+    /// Reads one user, with its roles and tokens.
+    Account(&'a str),
+    /// Reads all users and roles.
+    Accounts,
+}
+
+impl Request<'_> {
+    /// A cluster conflict blocks these requests. Operators need the other requests to resolve it.
+    fn uses_keys_or_leases(&self) -> bool {
+        if let Request::Command(body) = self {
+            return !matches!(body, Body::Auth(_) | Body::MemberUpdate(_));
+        }
+        matches!(
+            self,
+            Request::Key(_)
+                | Request::Range(_)
+                | Request::Txn(_)
+                | Request::Lease(_)
+                | Request::Leases
+                | Request::Leader(LeaderRequest::KeepAlive { .. } | LeaderRequest::TimeToLive { .. })
+        )
+    }
+}
+
+/// Size limit of all idempotency records. At the limit, new idempotency keys are rejected.
+const MAX_IDEMPOTENCY_BYTES: u64 = 256 << 20;
+
+/// Time after the start during which a member waits for its peers to publish their feature levels.
+const SETTLES_WITHIN: Duration = Duration::from_secs(5);
+
+/// First feature level at which commands carry their caller.
+const NAMES_CALLERS: u32 = 2;
+
+/// Wraps the node and checks permissions on each call.
+pub(super) struct AuthorizedNode {
+    node: Node,
+    passwords: Passwords,
+    pub(super) activity: Activity,
+    /// `idempotency.max_entries`
+    max_idempotency_entries: u64,
+    failed_proposals: AtomicU64,
+    /// See [`queue_permit`](Self::queue_permit).
+    proposals: Permits,
+    started: Instant,
+    /// See [`settle`](Self::settle).
+    is_settled: AtomicBool,
+    /// See [`super::Administration`].
+    awaits_auth: Option<Arc<AtomicBool>>,
+}
+
+/// Properties of the member that need no permission.
+impl Api {
+    /// Returns the ID of this member.
+    pub fn id(&self) -> u64 {
+        self.0.access.node.id()
+    }
+
+    /// Returns the current term of this member.
+    pub fn term(&self) -> u64 {
+        self.0.access.node.shared().term()
+    }
+
+    /// Returns the revision that this member has applied.
+    pub fn revision(&self) -> u64 {
+        self.0.access.node.reader().revision()
+    }
+
+    /// Returns whether a request can skip [`wait_for_auth_state`](Self::wait_for_auth_state).
+    pub fn is_auth_state_current(&self) -> bool {
+        self.0.access.node.shared().is_auth_state_current()
+    }
+
+    /// Returns the reason if writes are rejected because of low disk space or the store quota.
+    pub fn quota_error(&self) -> Option<String> {
+        let node = &self.0.access.node;
+        node.shared().quota.error_for(node.reader().logical_bytes())
+    }
+
+    /// Returns the time spent in slow log appends during an interval, for the slow request log.
+    pub fn wal_share(&self, from: std::time::Instant, to: std::time::Instant) -> WalShare {
+        self.0.access.node.shared().metrics.wal.share_of(from, to)
+    }
+
+    /// Returns the cluster ID.
+    pub fn cluster_id(&self) -> u64 {
+        self.0.access.node.reader().cluster_id()
+    }
+
+    /// Returns the cluster ID and `term` as the etcd API reports them. After a conversion, they continue those of etcd.
+    pub fn etcd_cluster_and_term(&self, term: u64) -> (u64, u64) {
+        match self.0.access.node.shared().cluster_check.etcd_past() {
+            Some(past) => (past.cluster_id, past.term.saturating_add(term)),
+            None => (self.cluster_id(), term),
+        }
+    }
+
+    /// Returns the ID of the leader, if it is known.
+    pub fn leader_id(&self) -> Option<u64> {
+        self.0.access.node.shared().leader()
+    }
+
+    /// Returns whether this member is the leader or has recently heard from it. A learner keeps the ID of a silent leader.
+    pub fn is_led(&self) -> bool {
+        self.0.access.node.shared().is_led()
+    }
+}
+
+impl AuthorizedNode {
+    pub(super) fn new(node: Node, max_idempotency_entries: u64, awaits_auth: Option<Arc<AtomicBool>>) -> AuthorizedNode {
+        AuthorizedNode {
+            node,
+            passwords: Passwords::new(),
+            activity: Activity::default(),
+            max_idempotency_entries,
+            failed_proposals: AtomicU64::new(0),
+            proposals: Permits::default(),
+            started: Instant::now(),
+            is_settled: AtomicBool::new(false),
+            awaits_auth,
+        }
+    }
+
+    /// Returns the number of proposals that found no leader or timed out.
+    pub(super) fn failed_proposals(&self) -> u64 {
+        self.failed_proposals.load(Ordering::Relaxed)
+    }
+
+    /// Subscribes to leader changes. Requires no permission.
+    pub(super) fn leaderships(&self) -> watch::Receiver<(u64, u64)> {
+        self.node.shared().leaderships()
+    }
+
+    /// Authorizes the request without a read barrier and returns the node. Not for reads of the store.
+    pub(super) fn look(&self, caller: &Caller, request: Request<'_>) -> Result<&Node, FailedRequest> {
+        self.authorize(caller, request)?;
+        Ok(&self.node)
+    }
+
+    /// Returns whether authentication is enabled.
+    pub(super) fn is_auth_enabled(&self) -> bool {
+        self.node.reader().is_auth_enabled()
+    }
+
+    pub(super) async fn wait_for_auth_state(&self, deadline: Instant, needs_quorum: bool) -> Result<(), FailedRequest> {
+        Ok(self.node.shared().wait_for_auth_state(deadline, needs_quorum).await?)
+    }
+
+    /// Returns the caller's user name according to the local state.
+    pub(super) fn name_of(&self, caller: &Caller) -> Option<String> {
+        let remembered = self.remembered(caller, None);
+        let credentials = remembered.as_ref().unwrap_or(caller).credentials()?;
+        self.node.reader().user_of(Some(credentials)).ok()
+    }
+
+    /// Waits until all members have published their names and feature levels, at most until [`SETTLES_WITHIN`] after the start.
+    pub(super) async fn settle(&self) {
+        if self.is_settled.load(Ordering::Relaxed) {
+            return;
+        }
+        let reader = self.node.reader();
+        let all_said = reader.wait_until(|| {
+            let members = reader.members();
+            !members.is_empty() && members.iter().all(|member| member.feature_level > 0)
+        });
+        // A member that is down must not block requests.
+        let _ = timeout_at(self.started + SETTLES_WITHIN, all_said).await;
+        self.is_settled.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns the ID of the token if using it renews its TTL.
+    pub(super) fn renewed_token(&self, caller: &Caller) -> Option<u64> {
+        self.node.reader().renewed_token(caller.credentials()?)
+    }
+
+    /// Checks permissions against the local state. Returns the caller's IDs if authentication is enabled.
+    fn authorize(&self, caller: &Caller, request: Request<'_>) -> Result<Option<CallerId>, FailedRequest> {
+        if let Some(conflict) = self.node.shared().cluster_check.blocking_conflict()
+            && request.uses_keys_or_leases()
+        {
+            return Err(Unavailable::NotReady(conflict).into());
+        }
+        let reader = self.node.reader();
+        if !reader.is_auth_enabled() {
+            return match &self.awaits_auth {
+                Some(awaits_auth) if awaits_auth.load(Ordering::Relaxed) => Err(RequestError::not_ready(
+                    "this cluster requires authentication, and this member has not loaded the users yet; in a new cluster, start \
+                     the initial members",
+                )
+                .into()),
+                Some(_) | None => Ok(None),
+            };
+        }
+        if *caller == Caller::Local {
+            return Ok(Some(CallerId::local()));
+        }
+        let remembered = self.remembered(caller, None);
+        let caller = remembered.as_ref().unwrap_or(caller);
+        let judged = reader.authorize(caller.credentials(), |need| permissions::of_request(request, need));
+        Ok(Some(judged.map_err(RequestError::from)?))
+    }
+
+    /// Checks permissions. A failed check is repeated after a read barrier, because this member may lag.
+    pub(super) async fn admit(&self, context: &Context<'_>, request: Request<'_>) -> Result<Option<CallerId>, FailedRequest> {
+        match self.authorize(&context.caller, request) {
+            Ok(known) => Ok(known),
+            Err(_) => {
+                self.catch_up(context.deadline).await?;
+                self.recognize(context).await?;
+                self.authorize(&context.caller, request)
+            }
+        }
+    }
+
+    /// Checks permissions again after a read: the data may be newer than the permissions of the first check.
+    pub(super) fn confirm(&self, caller: &Caller, request: Request<'_>) -> Result<(), FailedRequest> {
+        self.authorize(caller, request).map(drop)
+    }
+
+    /// Waits until this member has applied all entries that were committed before the call. Requires no permission.
+    pub(super) async fn catch_up(&self, deadline: Instant) -> Result<(), FailedRequest> {
+        Ok(self.node.read_barrier(deadline).await?)
+    }
+
+    /// Waits for the last step of a revocation that began at `revision`. Returns a revision at which all keys of the lease are deleted.
+    pub(super) async fn wait_for_lease_deletion(&self, id: u64, revision: u64, deadline: Instant) -> Result<u64, FailedRequest> {
+        let reader = self.node.reader();
+        if reader.feature_level() < level::FOURTH {
+            return Ok(revision);
+        }
+        let deleted = async {
+            reader.wait_until(|| reader.lease(id).is_none_or(|lease| lease.ttl_ms != 0)).await;
+            // The revision is published after the leases, but together with this applied index.
+            reader.wait_applied(reader.applied().index).await;
+        };
+        tokio::select! {
+            () = deleted => Ok(reader.revision()),
+            _ = timeout_at(deadline, self.node.shutting_down()) => Err(Unavailable::Timeout(TimeoutCause::Command).into()),
+        }
+    }
+
+    /// Resolves when graceful shutdown begins.
+    pub(super) async fn shutting_down(&self) {
+        self.node.shutting_down().await;
+    }
+
+    /// Proposes a command and waits for its result.
+    pub(super) async fn propose(&self, context: &Context<'_>, body: Body, idempotency: Option<IdempotencyKey>) -> Written<Success> {
+        let mut caller = self.admit(context, Request::Command(&body)).await?;
+        self.activity.note(Request::Command(&body), caller, context.address);
+        if caller.is_none() && facts::is_internal(&body) {
+            // Without a caller, apply treats this command as internal. Authentication may already be enabled in an entry that this member
+            // has not applied.
+            self.catch_up(context.deadline).await?;
+            caller = self.admit(context, Request::Command(&body)).await?;
+            if caller.is_none() && self.node.reader().feature_level() >= NAMES_CALLERS {
+                // Authentication may also be enabled between the proposal and its apply.
+                caller = Some(CallerId::default());
+            }
+        }
+        let reader = self.node.reader();
+        let idempotency = idempotency.map(|named| Idempotency {
+            // Authentication may have been disabled since the first attempt.
+            key: reader.stored_result_key(&named.key, &named.fingerprint).unwrap_or(named.key),
+            fingerprint: named.fingerprint,
+            max_entries: self.max_idempotency_entries,
+            max_bytes: MAX_IDEMPOTENCY_BYTES,
+        });
+        // A lagging member may propose without a caller although authentication is enabled. It has caught up when the command is rejected,
+        // and retries with the caller.
+        let again = (caller.is_none() && context.caller != Caller::Anonymous).then(|| (body.clone(), idempotency.clone()));
+        let mut outcome = self.submit(context, caller, body, idempotency).await?;
+        if let (Some((body, idempotency)), Err(CommandError::Auth(AuthError::NoCredentials | AuthError::Denied(_)))) =
+            (again, &outcome.result)
+        {
+            caller = self.admit(context, Request::Command(&body)).await?;
+            outcome = self.submit(context, caller, body, idempotency).await?;
+        }
+        match outcome.result {
+            Ok(result) => Ok(WriteResult {
+                revision: outcome.revision,
+                replayed: outcome.replayed,
+                result,
+            }),
+            Err(rejection) => Err(FailedRequest {
+                rejection: rejection.into(),
+                revision: Some(outcome.revision),
+                replayed: outcome.replayed,
+            }),
+        }
+    }
+
+    /// Charges a proposal to its user if the queue is at least half full. Below that, writes take no lock here.
+    fn queue_permit(&self, caller: Option<CallerId>) -> Result<Option<Permit>, ProposeError> {
+        let Some(caller) = caller else { return Ok(None) };
+        let (pending, limit) = self.node.proposal_queue();
+        if pending < limit.div_ceil(2) || !self.is_auth_enabled() {
+            return Ok(None);
+        }
+        let consumer = self.node.reader().consumer(caller);
+        if consumer.tier == Tier::Unprivileged {
+            return Err(ProposeError::Overloaded);
+        }
+        let uncharged = pending.saturating_sub(self.proposals.in_use());
+        self.proposals
+            .acquire(Some(consumer), uncharged, limit)
+            .map(Some)
+            .ok_or(ProposeError::Overloaded)
+    }
+
+    /// Returns the user to whom the caller's resources are charged, or `None` if authentication is disabled.
+    pub(super) fn consumer(&self, caller: &Caller) -> Option<Consumer> {
+        match self.authorize(caller, Request::Identity) {
+            Ok(known) => known.map(|caller| self.node.reader().consumer(caller)),
+            Err(_) => self.is_auth_enabled().then_some(Consumer::UNKNOWN),
+        }
+    }
+
+    /// Returns the granted TTL of a token that the caller has just created.
+    pub(super) fn token_ttl(&self, id: u64) -> Option<u64> {
+        self.node.reader().token_ttl(id)
+    }
+
+    /// Returns whether a user exists in the local state. The result must not be revealed to the client.
+    pub(super) fn user_exists(&self, name: &str) -> bool {
+        self.node.reader().user(name).is_some()
+    }
+
+    async fn submit(
+        &self,
+        context: &Context<'_>,
+        caller: Option<CallerId>,
+        body: Body,
+        idempotency: Option<Idempotency>,
+    ) -> Result<outcome::CommandResult, ProposeError> {
+        let permit = self.queue_permit(caller)?;
+        // Proposals of cancelled requests stay queued without a permit, so the node still needs a hard limit.
+        let reserve = if permit.is_some() {
+            self.node.proposal_queue().1 + MIN_SHARE as usize
+        } else {
+            0
+        };
+        let proposed = self
+            .node
+            .propose_as(caller, reserve, body, idempotency, context.deadline, context.stages)
+            .await;
+        proposed.inspect_err(|error| {
+            if matches!(error, ProposeError::Unavailable(Unavailable::NoLeader | Unavailable::Timeout(_))) {
+                self.failed_proposals.fetch_add(1, Ordering::Relaxed);
+            }
+        })
+    }
+
+    /// Forwards a request to the leader. The leader checks no permissions, so a change is authorized here after a read barrier. While
+    /// authentication is disabled, the barrier is skipped for lease renewals (too expensive) and on the leader (not needed).
+    pub(super) async fn ask_leader(&self, context: &Context<'_>, request: LeaderRequest) -> Result<LeaderReply, FailedRequest> {
+        let knows_enough = matches!(request, LeaderRequest::KeepAlive { .. }) || self.node.shared().leader() == Some(self.node.id());
+        if context.caller != Caller::Local && is_change(&request) && (self.is_auth_enabled() || !knows_enough) {
+            self.catch_up(context.deadline).await?;
+        }
+        self.admit(context, Request::Leader(&request)).await?;
+        Ok(self.node.call_leader(request, context.deadline).await?)
+    }
+
+    /// Returns a snapshot of the state with the requested consistency.
+    pub(super) async fn backup(&self, context: &Context<'_>) -> Result<SnapshotView, FailedRequest> {
+        self.read(context, Request::Backup).await?;
+        Ok(self.node.snapshot_view(context.deadline).await?)
+    }
+
+    /// Waits for the requested consistency, checks permissions and returns the reader.
+    pub(super) async fn read(&self, context: &Context<'_>, request: Request<'_>) -> Result<&StateReader, FailedRequest> {
+        let reader = self.node.reader();
+        let consistency = context.consistency;
+        if consistency.serializable {
+            self.node.ensure_serving()?;
+        } else {
+            let begun = Instant::now();
+            let confirmed = self.node.read_barrier(context.deadline).await;
+            context.stages.note(|times| times.barrier = begun.elapsed());
+            confirmed?;
+        }
+        if reader.revision() < consistency.min_revision {
+            context.stages.note(|times| times.waited = true);
+            tokio::select! {
+                reached = timeout_at(context.deadline, reader.wait_revision(consistency.min_revision)) => {
+                    reached.map_err(|_elapsed| RequestError::Unavailable(Unavailable::Timeout(TimeoutCause::Behind)))?;
+                }
+                () = self.node.shutting_down() => return Err(Unavailable::ShuttingDown.into()),
+            }
+        }
+        self.recognize(context).await?;
+        let caller = self.authorize(&context.caller, request)?;
+        self.activity.note(request, caller, context.address);
+        if consistency.serializable {
+            // The age is taken before the data, so that it is an upper bound.
+            context.stages.note(|times| times.data_age = self.node.shared().data_age());
+        }
+        Ok(reader)
+    }
+
+    /// Runs `find` after [`read`](Self::read), and checks permissions again if they changed in the meantime.
+    pub(super) async fn find<T>(
+        &self,
+        context: &Context<'_>,
+        request: Request<'_>,
+        find: impl FnOnce(&StateReader) -> T,
+    ) -> Result<T, FailedRequest> {
+        let before = self.node.reader().auth_stamp();
+        let reader = self.read(context, request).await?;
+        let found = find(reader);
+        if reader.auth_stamp() != before {
+            self.confirm(&context.caller, request)?;
+        }
+        Ok(found)
+    }
+
+    /// Like [`find`](Self::find), for a read that can take long. It runs on a blocking thread unless `is_quick` is set.
+    pub(super) async fn scan<T: Send + 'static>(
+        &self,
+        context: &Context<'_>,
+        request: Request<'_>,
+        is_quick: bool,
+        scan: impl FnOnce(&StateReader) -> Result<T, ReadError> + Send + 'static,
+    ) -> Result<T, FailedRequest> {
+        let reader = self.read(context, request).await?.clone();
+        let scan = move || Ok(scan(&reader)?);
+        let found = if is_quick { scan() } else { blocking(scan).await };
+        self.confirm(&context.caller, request)?;
+        found
+    }
+
+    /// Checks permissions for the next chunk of a response that [`read`](Self::read) started.
+    pub(super) fn read_on(&self, caller: &Caller, request: Request<'_>) -> Result<&StateReader, FailedRequest> {
+        self.node.ensure_serving()?;
+        self.authorize(caller, request)?;
+        Ok(self.node.reader())
+    }
+}
+
+// ---- passwords
+
+impl AuthorizedNode {
+    /// Verifies the caller's password, unless it is cached, and returns the verified caller. Other callers are returned unchanged.
+    pub(super) async fn compared(&self, context: &Context<'_>) -> Result<Caller, FailedRequest> {
+        let Some((user, password)) = context.caller.password() else {
+            return Ok(context.caller.clone());
+        };
+        if let Some(caller) = self.remembered(&context.caller, context.address) {
+            return Ok(caller);
+        }
+        if !context.consistency.serializable {
+            // The user or the password may be newer than the local state.
+            self.catch_up(context.deadline).await?;
+        }
+        match self.check_password(context, user, password).await? {
+            Some(known) => Ok(Caller::Known(Arc::new(Credentials::compared(user, known.id)))),
+            None => Err(CommandError::Auth(AuthError::WrongCredentials).into()),
+        }
+    }
+
+    /// Returns the verified caller if the password is cached.
+    fn remembered(&self, caller: &Caller, address: Option<std::net::IpAddr>) -> Option<Caller> {
+        let (user, password) = caller.password()?;
+        let known = self.node.reader().password_of(user)?;
+        let is_right = self.passwords.is_cached(password, &known, address);
+        is_right.then(|| Caller::Known(Arc::new(Credentials::compared(user, known.id))))
+    }
+
+    /// Verifies a password that was ignored on arrival, because authentication was not yet enabled on this member.
+    async fn recognize(&self, context: &Context<'_>) -> Result<(), FailedRequest> {
+        if context.caller.password().is_some() && self.is_auth_enabled() {
+            self.compared(context).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the user's password record if `given` matches it.
+    pub(super) async fn check_password(
+        &self,
+        context: &Context<'_>,
+        user: &str,
+        given: &str,
+    ) -> Result<Option<KnownPassword>, FailedRequest> {
+        let known = self.node.reader().password_of(user);
+        let is_right = self.passwords.compare(user, given, known.as_ref(), context).await?;
+        Ok(known.filter(|_| is_right))
+    }
+
+    /// Hashes a new password for storage.
+    pub(super) async fn hash_password(&self, context: &Context<'_>, password: &str, algorithm: Algorithm) -> Result<String, FailedRequest> {
+        self.passwords.hash(password, algorithm, context).await
+    }
+}
+
+fn is_change(request: &LeaderRequest) -> bool {
+    match request {
+        LeaderRequest::TimeToLive { .. } | LeaderRequest::Progress => false,
+        LeaderRequest::KeepAlive { .. }
+        | LeaderRequest::AddMember(_)
+        | LeaderRequest::Promote { .. }
+        | LeaderRequest::Remove { .. }
+        | LeaderRequest::Replace { .. }
+        | LeaderRequest::ReplaceLost(_)
+        | LeaderRequest::Transfer { .. } => true,
+    }
+}

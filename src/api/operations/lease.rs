@@ -1,0 +1,155 @@
+//! Leases. Grants and revocations go through the log. Renewals and TTL queries go to the leader, whose clock determines expiry.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::access::Request;
+use super::context::{Caller, Context, IdempotencyKey, Written};
+use super::error::{FailedRequest, RequestError};
+use super::member::odd_reply;
+use super::{Api, CommandError};
+use crate::replication::replica::{LeaderReply, LeaderRequest};
+use crate::state::StateReader;
+use crate::state::auth::AuthError;
+use crate::state::auth::share::Tier;
+use crate::state::command::{Body, LeaseGrant, LeaseRevoke};
+use crate::state::lease::MAX_ATOMIC_KEYS;
+use crate::state::outcome::{LeaseGrantResult, Success};
+use crate::state::reader::LeaseInfo;
+
+/// Maximum TTL of a lease: 285 years, as in etcd.
+pub const MAX_TTL: Duration = Duration::from_secs(9_000_000_000);
+
+/// Maximum number of leases of a user without permission on any key. Such a user cannot attach keys.
+const MAX_UNPRIVILEGED_LEASES: u64 = 100;
+
+/// The leases at a revision of the store.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Leases {
+    /// The revision of the read.
+    pub revision: u64,
+    /// Sorted by ID.
+    pub leases: Vec<LeaseInfo>,
+}
+
+/// One lease at a revision of the store.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Lease {
+    /// The revision of the read.
+    pub revision: u64,
+    /// ID and granted TTL.
+    pub info: LeaseInfo,
+    /// The remaining TTL. `None` for a serializable read, which does not contact the leader.
+    pub remaining_ms: Option<u64>,
+    /// The attached keys, in byte order.
+    pub keys: Vec<Bytes>,
+}
+
+impl Api {
+    /// Grants a lease with a TTL of 1 ms to [`MAX_TTL`]. If `id` is 0, the cluster assigns the ID.
+    pub async fn grant_lease(
+        &self,
+        context: &Context<'_>,
+        grant: LeaseGrant,
+        idempotency: Option<IdempotencyKey>,
+    ) -> Written<LeaseGrantResult> {
+        self.check_lease_limit(context, idempotency.as_ref()).await?;
+        self.write(context, Body::LeaseGrant(grant), idempotency, Success::into_lease_grant)
+            .await
+    }
+
+    /// Enforces `limits.max_leases_per_user`. Like the store quota, it is checked before the proposal, so grants in flight can exceed it.
+    async fn check_lease_limit(&self, context: &Context<'_>, idempotency: Option<&IdempotencyKey>) -> Result<(), FailedRequest> {
+        let access = &self.0.access;
+        let Some(caller) = access.admit(context, Request::Identity).await? else {
+            return Ok(());
+        };
+        let reader = access.look(&context.caller, Request::Identity)?.reader();
+        let check = || {
+            // Otherwise any client that reaches the port could write to the log and use up the leases of `anonymous`.
+            if context.caller == Caller::Anonymous && !reader.anonymous_can_write() {
+                return Err(RequestError::from(CommandError::Auth(AuthError::NoCredentials)));
+            }
+            let consumer = reader.consumer(caller);
+            let max = match consumer.tier {
+                Tier::Admin => u64::MAX,
+                Tier::Regular => self.0.config.limits.max_leases_per_user,
+                Tier::Unprivileged => self.0.config.limits.max_leases_per_user.min(MAX_UNPRIVILEGED_LEASES),
+            };
+            let is_retry = || idempotency.is_some_and(|idempotency| reader.has_stored_result(&idempotency.key, Some(caller)));
+            if reader.leases_of(consumer.user) < max || is_retry() {
+                Ok(())
+            } else {
+                Err(RequestError::TooManyLeases { max })
+            }
+        };
+        if check().is_ok() {
+            return Ok(());
+        }
+        // This member may not have applied a revocation, or the first attempt of a retry.
+        access.catch_up(context.deadline).await?;
+        Ok(check()?)
+    }
+
+    /// Revokes a lease and returns the number of deleted keys.
+    pub async fn revoke_lease(&self, context: &Context<'_>, id: u64, idempotency: Option<IdempotencyKey>) -> Written<u64> {
+        let revoke = Body::LeaseRevoke(LeaseRevoke { id });
+        let mut revoked = self.write(context, revoke, idempotency, Success::into_lease_revoke).await?;
+        if revoked.result > MAX_ATOMIC_KEYS as u64 {
+            // The leader deletes the remaining keys of a large lease, also if this request times out.
+            revoked.revision = self
+                .0
+                .access
+                .wait_for_lease_deletion(id, revoked.revision, context.deadline)
+                .await?;
+        }
+        Ok(revoked)
+    }
+
+    /// Renews a lease and returns its granted TTL in milliseconds. `left_ms` caps the new remaining TTL.
+    pub async fn keep_lease_alive(&self, context: &Context<'_>, id: u64, left_ms: Option<u64>) -> Result<u64, FailedRequest> {
+        let request = LeaderRequest::KeepAlive { lease: id, left_ms };
+        Ok(self.ask_about_lease(context, request).await?.0)
+    }
+
+    /// Lists all leases.
+    pub async fn leases(&self, context: &Context<'_>) -> Result<Leases, FailedRequest> {
+        let find = |reader: &StateReader| Leases {
+            revision: reader.revision(),
+            leases: reader.leases(),
+        };
+        self.0.access.find(context, Request::Leases, find).await
+    }
+
+    /// Returns a lease, optionally with its keys. A linearizable read also gets the remaining TTL from the leader.
+    pub async fn lease(&self, context: &Context<'_>, id: u64, wants_keys: bool) -> Result<Lease, FailedRequest> {
+        let reader = self.0.access.read(context, Request::Lease(id)).await?;
+        let revision = reader.revision();
+        let info = reader
+            .lease(id)
+            .ok_or_else(|| RequestError::State(CommandError::LeaseNotFound { id }).at(revision))?;
+        let remaining_ms = if context.consistency.serializable {
+            None
+        } else {
+            Some(self.ask_about_lease(context, LeaderRequest::TimeToLive { lease: id }).await?.1)
+        };
+        let keys = if wants_keys { reader.lease_keys(id)? } else { Vec::new() };
+        self.0.access.confirm(&context.caller, Request::Lease(id))?;
+        Ok(Lease {
+            revision,
+            info,
+            remaining_ms,
+            keys,
+        })
+    }
+
+    /// Returns the TTL and the remaining time of a lease, in milliseconds. Only the leader tracks the remaining time.
+    async fn ask_about_lease(&self, context: &Context<'_>, request: LeaderRequest) -> Result<(u64, u64), FailedRequest> {
+        let reply = self.0.access.ask_leader(context, request).await?;
+        let LeaderReply::Lease { ttl_ms, remaining_ms, .. } = reply else {
+            return Err(odd_reply(&reply));
+        };
+        Ok((ttl_ms, remaining_ms))
+    }
+}

@@ -1,0 +1,79 @@
+//! Lists the locks below a prefix. The names come from the keys of all leases, so the cost does not depend on the other keys.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::acquire::GENERATED_ID;
+use super::{Dialect, Queue, read_queue};
+use crate::api::operations::access::Request;
+use crate::api::operations::{Api, Context, FailedRequest, KeySpan, LeaseInfo};
+use crate::state::reader::{ReadError, StateReader};
+
+/// A page ends early when its keys and values exceed this size.
+const MAX_PAGE_BYTES: usize = 16 << 20;
+
+/// A page of locks and elections that have a holder.
+#[derive(Debug, Clone, PartialEq)]
+pub struct LockPage {
+    /// The revision of the read.
+    pub revision: u64,
+    /// Sorted by name.
+    pub queues: Vec<Queue>,
+    /// Whether a page follows.
+    pub more: bool,
+}
+
+impl Api {
+    /// Lists up to `limit` locks whose names have a prefix and follow `after`, each with the values of up to `values` entries.
+    pub async fn locks(
+        &self,
+        context: &Context<'_>,
+        prefix: Bytes,
+        after: Bytes,
+        limit: usize,
+        values: usize,
+    ) -> Result<LockPage, FailedRequest> {
+        let span = KeySpan::prefix(&prefix);
+        let scan = move |reader: &StateReader| {
+            let pin = reader.pin(None)?;
+            let mut names = names(reader, |name| name.starts_with(&prefix) && *name > *after)?.into_iter();
+            let (mut queues, mut bytes) = (Vec::new(), 0);
+            while queues.len() < limit
+                && bytes < MAX_PAGE_BYTES
+                && let Some(name) = names.next()
+            {
+                let queue = read_queue(reader, name, Dialect::Native, pin.revision, values)?;
+                bytes += queue.entries.iter().map(|entry| entry.key.len() + entry.value.len()).sum::<usize>();
+                queues.extend((!queue.entries.is_empty()).then_some(queue));
+            }
+            Ok(LockPage {
+                revision: pin.revision,
+                queues,
+                more: names.next().is_some(),
+            })
+        };
+        self.0.access.scan(context, Request::Range(&span), false, scan).await
+    }
+}
+
+fn names(reader: &StateReader, is_wanted: impl Fn(&[u8]) -> bool) -> Result<BTreeSet<Bytes>, ReadError> {
+    let mut names = BTreeSet::new();
+    for lease in reader.leases() {
+        let keys = reader.lease_keys(lease.id)?;
+        names.extend(keys.iter().filter_map(|key| name_of(key, &lease)).filter(|name| is_wanted(name)));
+    }
+    Ok(names)
+}
+
+/// Returns the name of the lock if a client of locks created the key. Other leased keys can end in hexadecimal digits too.
+fn name_of(key: &Bytes, lease: &LeaseInfo) -> Option<Bytes> {
+    let slash = key.iter().rposition(|byte| *byte == b'/')?;
+    let id = std::str::from_utf8(&key[slash + 1..]).ok()?;
+    let hexadecimal = u64::from_str_radix(id, 16).ok();
+    let is_entry = match lease.owned {
+        true => hexadecimal.is_some_and(|id| id >= GENERATED_ID),
+        false => hexadecimal == Some(lease.id) || id.parse() == Ok(lease.id),
+    };
+    is_entry.then(|| key.slice(..slash))
+}

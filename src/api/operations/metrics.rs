@@ -1,0 +1,94 @@
+//! Current metrics of a member.
+
+use std::sync::atomic::Ordering;
+
+use super::access::Request;
+use super::context::Caller;
+use super::error::FailedRequest;
+use super::{Api, KeySpan, RangeQuery, blocking};
+use crate::replication::raft_loop::HistogramView;
+use crate::replication::transport::PeerMetrics;
+
+/// Metrics that are not part of [`super::Status`].
+#[derive(Debug, Clone)]
+pub struct MemberMetrics {
+    /// Duration of log appends, including the sync.
+    pub wal_appends: HistogramView,
+    /// Duration of log syncs.
+    pub wal_syncs: HistogramView,
+    /// Entries appended.
+    pub wal_entries: u64,
+    /// Bytes appended.
+    pub wal_entry_bytes: u64,
+    /// Duration of applying a batch of committed entries.
+    pub applies: HistogramView,
+    /// Duration of writing a snapshot.
+    pub snapshots_written: HistogramView,
+    /// Duration of sending a snapshot to a peer.
+    pub snapshots_sent: HistogramView,
+    /// Duration of installing a snapshot from the leader.
+    pub snapshots_installed: HistogramView,
+    /// Leader changes observed, including losses of the leader.
+    pub leader_changes: u64,
+    /// Leader changes observed, excluding losses of the leader.
+    pub leaders_seen: u64,
+    /// Proposals that found no leader or timed out.
+    pub failed_proposals: u64,
+    /// `limits.max_store_bytes`; 0 is no limit.
+    pub max_store_bytes: u64,
+    /// Writes are rejected because disk space is low.
+    pub is_refusing_writes: bool,
+    /// Writes that the quota of a prefix rejected.
+    pub quota_rejections: u64,
+    /// Puts that this process has applied.
+    pub puts: u64,
+    /// Keys that this process has deleted.
+    pub deletes: u64,
+    /// Stored idempotency keys.
+    pub idempotency_keys: usize,
+    /// Plaintext peer connections during a migration to or from TLS.
+    pub plain_peer_connections: usize,
+    /// Send queues by peer.
+    pub peers: Vec<PeerMetrics>,
+}
+
+impl Api {
+    /// Returns the current metrics.
+    pub fn metrics(&self, caller: &Caller) -> Result<MemberMetrics, FailedRequest> {
+        let node = self.0.access.look(caller, Request::Figures)?;
+        let shared = node.shared();
+        let (wal, metrics) = (&shared.metrics.wal, &shared.metrics);
+        let (puts, deletes) = node.reader().applied_changes();
+        Ok(MemberMetrics {
+            puts,
+            deletes,
+            wal_appends: wal.appends.view(),
+            wal_syncs: wal.syncs.view(),
+            wal_entries: wal.entries.load(Ordering::Relaxed),
+            wal_entry_bytes: wal.entry_bytes.load(Ordering::Relaxed),
+            applies: metrics.applies.view(),
+            snapshots_written: metrics.snapshots_written.view(),
+            snapshots_sent: metrics.snapshots_sent.view(),
+            snapshots_installed: metrics.snapshots_installed.view(),
+            leader_changes: metrics.leader_changes.load(Ordering::Relaxed),
+            leaders_seen: metrics.leaders_seen.load(Ordering::Relaxed),
+            failed_proposals: self.0.access.failed_proposals(),
+            max_store_bytes: shared.quota.max_store_bytes,
+            is_refusing_writes: shared.quota.is_refused(),
+            quota_rejections: shared.prefix_quotas.rejections.load(Ordering::Relaxed),
+            idempotency_keys: node.reader().idempotency_len(),
+            plain_peer_connections: node.plain_peer_connections(),
+            peers: node.peer_queues(),
+        })
+    }
+
+    /// Returns the number of keys in the local state. The count does not scan them.
+    pub async fn count_keys(&self, caller: &Caller) -> Result<u64, FailedRequest> {
+        let reader = self.0.access.look(caller, Request::Figures)?.reader().clone();
+        let query = RangeQuery {
+            count_only: true,
+            ..RangeQuery::of(KeySpan::prefix(b""))
+        };
+        blocking(move || Ok(reader.range(&query)?.count)).await
+    }
+}

@@ -1,0 +1,142 @@
+//! Watches deliver complete revisions in order and without gaps. Slow watchers read from history.
+//!
+//! Events are produced on demand, so a client that does not read costs no memory or CPU time.
+
+use std::net::IpAddr;
+
+use tokio::time::{Instant, sleep_until};
+
+use super::access::Request;
+use super::context::{Caller, Consistency, Context};
+use super::error::FailedRequest;
+use super::{Api, Unavailable, WatchPermit};
+use crate::replication::raft_loop::Stages;
+use crate::state::command::KeySpan;
+use crate::state::watch::{Changes, WatchFilter, WatchMark, Watcher};
+
+/// A requested watch that has not read the store yet.
+pub struct NewWatch {
+    permit: WatchPermit,
+    caller: Caller,
+    address: Option<IpAddr>,
+    consistency: Consistency,
+    filter: WatchFilter,
+    after: Option<u64>,
+    /// `after` may be a future revision.
+    is_ahead: bool,
+}
+
+/// An open watch.
+pub struct Watch {
+    permit: WatchPermit,
+    caller: Caller,
+    span: KeySpan,
+    watcher: Watcher,
+    after: u64,
+}
+
+impl Api {
+    /// Prepares a watch of the changes after a revision, by default the current one. [`NewWatch::open`] starts it.
+    pub fn watch(&self, context: &Context<'_>, filter: WatchFilter, after: Option<u64>) -> Result<NewWatch, FailedRequest> {
+        Ok(NewWatch {
+            permit: self.watch_permit(&context.caller)?,
+            caller: context.caller.clone(),
+            address: context.address,
+            consistency: context.consistency,
+            filter,
+            after,
+            is_ahead: false,
+        })
+    }
+
+    /// Prepares a watch that starts at a revision. For a future revision, the watch is silent until then.
+    pub fn watch_from(&self, context: &Context<'_>, filter: WatchFilter, revision: u64) -> Result<NewWatch, FailedRequest> {
+        Ok(NewWatch {
+            is_ahead: true,
+            ..self.watch(context, filter, Some(revision.saturating_sub(1)))?
+        })
+    }
+
+    /// Like [`Watch::confirm`], for use while another task owns the watch.
+    pub fn confirm_watch(&self, caller: &Caller, span: &KeySpan) -> Result<(), FailedRequest> {
+        self.0.access.confirm(caller, Request::Range(span))
+    }
+}
+
+impl NewWatch {
+    /// Waits until the local state has the requested consistency. May be retried.
+    pub async fn ready(&self, deadline: Instant, stages: &Stages) -> Result<(), FailedRequest> {
+        let context = Context {
+            caller: self.caller.clone(),
+            address: self.address,
+            deadline,
+            consistency: self.consistency,
+            stages,
+        };
+        if self.consistency.serializable && self.caller != Caller::Local {
+            self.permit.access().wait_for_auth_state(deadline, false).await?;
+        }
+        self.permit.access().read(&context, Request::Range(&self.filter.span)).await?;
+        Ok(())
+    }
+
+    /// Starts the watch.
+    pub fn open(self) -> Result<Watch, FailedRequest> {
+        let span = self.filter.span.clone();
+        let reader = self.permit.access().read_on(&self.caller, Request::Range(&span))?;
+        let after = self.after.unwrap_or_else(|| reader.revision());
+        let watcher = match self.is_ahead {
+            true => reader.watch_ahead(self.filter, after)?,
+            false => reader.watch(self.filter, after)?,
+        };
+        Ok(Watch {
+            permit: self.permit,
+            caller: self.caller,
+            span,
+            watcher,
+            after,
+        })
+    }
+
+    /// Resolves when graceful shutdown begins.
+    pub async fn shutting_down(&self) {
+        self.permit.access().shutting_down().await;
+    }
+}
+
+impl Watch {
+    /// Returns the revision after which the watch started.
+    pub fn after(&self) -> u64 {
+        self.after
+    }
+
+    /// Returns the revision up to which all matching events were returned. Undefined until a future start revision is reached.
+    pub fn position(&self) -> u64 {
+        self.watcher.position()
+    }
+
+    /// Returns a handle through which another task reads the position. See [`WatchMark::common_position`].
+    pub fn mark(&self) -> WatchMark {
+        self.watcher.mark()
+    }
+
+    /// Checks permissions again before buffered events are sent to a slow watcher.
+    pub fn confirm(&self) -> Result<(), FailedRequest> {
+        self.permit.access().confirm(&self.caller, Request::Range(&self.span))
+    }
+
+    /// Returns the next events, or `None` at `until`. Cancel safe.
+    pub async fn next(&mut self, until: Instant) -> Result<Option<Changes>, FailedRequest> {
+        let access = self.permit.access();
+        let changes = tokio::select! {
+            // After a blocked connection resumes, pending events take priority over a progress notification.
+            biased;
+            () = access.shutting_down() => Err(Unavailable::ShuttingDown.into()),
+            changes = self.watcher.next() => changes.map(Some).map_err(FailedRequest::from),
+            () = sleep_until(until) => Ok(None),
+        };
+        // The reason why the member is not serving is more useful than the watcher's error.
+        access.read_on(&self.caller, Request::Range(&self.span))?;
+        changes
+    }
+}

@@ -1,0 +1,389 @@
+//! `status`, `health`, `compact`, `hash`.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+
+use crate::cli::CliError;
+use crate::cli::client::{Session, advice};
+use crate::cli::io::output::{self, Format, Table, age, size};
+use crate::client::{Client, ClientError, Member};
+use crate::v1::usage::Usage;
+
+/// Default time after which a member is shown as unreachable.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Minimum timeout for members that are discovered shortly before the deadline.
+const LEAST_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// `metcd health`
+#[derive(Debug, Default, Args)]
+#[command(after_help = "\
+Examples:
+  metcd health --timeout 2s && echo fine
+  metcd health --live --local               # liveness check in a container")]
+pub struct HealthArgs {
+    /// Liveness check: the process responds.
+    #[arg(long, conflicts_with = "ready")]
+    live: bool,
+    /// Readiness check that does not wait for a leader.
+    #[arg(long)]
+    ready: bool,
+}
+
+/// `metcd compact`
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  metcd compact 12000")]
+pub struct CompactArgs {
+    /// Oldest revision to keep.
+    revision: u64,
+}
+
+/// `metcd hash`
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  for n in 3379 4379 5379; do metcd hash --revision 12000 --endpoints http://127.0.0.1:$n; done")]
+pub struct HashArgs {
+    /// Revision to hash [default: the current revision].
+    #[arg(long, value_name = "N")]
+    revision: Option<u64>,
+}
+
+/// One member's row.
+struct MemberRow {
+    url: String,
+    status: Result<Value, ClientError>,
+    /// The entry in the member list, if the status request failed.
+    known: Option<Member>,
+    is_witness: bool,
+}
+
+impl MemberRow {
+    fn reported_id(&self) -> Option<u64> {
+        self.status.as_ref().ok()?["id"].as_u64()
+    }
+
+    /// Marks the note of a witness.
+    fn with_role(&self, note: String) -> String {
+        match (self.is_witness, note.is_empty()) {
+            (false, _) => note,
+            (true, true) => "witness".to_owned(),
+            (true, false) => format!("witness, {note}"),
+        }
+    }
+}
+
+pub(crate) async fn status(session: &Session) -> Result<(), CliError> {
+    let seen = query_all_members(session).await?;
+    if seen.iter().all(|seen| seen.status.is_err()) {
+        if let Some(error) = seen
+            .iter()
+            .filter_map(|seen| seen.status.as_ref().err())
+            .find(|error| error.problem().is_some())
+        {
+            return Err(error.clone().into());
+        }
+        let reasons: Vec<String> = seen.iter().map(|seen| reason(&seen.status)).collect();
+        if reasons.iter().any(|reason| reason.contains(crate::tls::TLS_FAILED)) {
+            return Err(ClientError::Unreachable(reasons.join("; ")).into());
+        }
+        return Err(CliError::Failed(format!(
+            "no member responds ({}): check that the server is running, or set --endpoints",
+            reasons.join("; ")
+        )));
+    }
+    warn_of_conflicts(&seen);
+    warn_of_witness_outage(&seen);
+    let reports = seen.iter().filter_map(|seen| Some((&seen.url, seen.status.as_ref().ok()?)));
+    let mut fullest = reports.filter_map(|(url, status)| Some((url, store_problem(status)?, status["writes_refused"].is_string())));
+    if let Some((url, problem, _)) = fullest.clone().find(|(_, _, is_full)| *is_full).or_else(|| fullest.next()) {
+        warn_of_full_store(session, &format!("{url}: {problem}")).await;
+    }
+    if session.format != Format::Json {
+        return table(&seen);
+    }
+    let members: Vec<Value> = seen
+        .iter()
+        .map(|seen| match &seen.status {
+            Ok(status) => json!({"endpoint": seen.url, "status": status}),
+            Err(error) => match &seen.known {
+                Some(member) => json!({"endpoint": seen.url, "id": member.id, "name": member.name, "error": error.to_string()}),
+                None => json!({"endpoint": seen.url, "error": error.to_string()}),
+            },
+        })
+        .collect();
+    output::json(&json!({"members": members}))
+}
+
+/// Returns the warning for a response of `/status` or `/health` if the store or the disk is full or nearly full.
+fn store_problem(response: &Value) -> Option<String> {
+    let full = response["writes_refused"].as_str().map(|reason| format!("writes fail, {reason}"));
+    full.or_else(|| response["store_warning"].as_str().map(str::to_owned))
+}
+
+/// Prints the warning, and the largest prefixes if the user can read all keys and the scan is fast.
+async fn warn_of_full_store(session: &Session, problem: &str) {
+    output::warn(&advice::with_flags(format!("warning: {problem}"), &session.flags));
+    let client = session.client.clone().with_serializable_reads(true);
+    if let Ok(usage) = client.usage(&Usage::overview()).await
+        && !usage.entries.is_empty()
+    {
+        output::warn(&format!("largest: {}", usage.largest()));
+    }
+}
+
+/// Returns the URL of each member that stores keys, with the error if it does not respond.
+pub(crate) async fn data_members(session: &Session) -> Result<Vec<(String, Result<(), ClientError>)>, CliError> {
+    let mut seen = query_all_members(session).await?;
+    // Two endpoints can lead to one member.
+    seen.dedup_by(|later, earlier| later.reported_id().is_some() && later.reported_id() == earlier.reported_id());
+    let with_data = seen.into_iter().filter(|seen| !seen.is_witness);
+    Ok(with_data.map(|seen| (seen.url, seen.status.map(drop))).collect())
+}
+
+/// Prints the cluster conflicts that members report, and compares the cluster IDs of all endpoints.
+fn warn_of_conflicts(seen: &[MemberRow]) {
+    let mut processes = BTreeMap::new();
+    let mut clusters = BTreeMap::<&str, Vec<&str>>::new();
+    for seen in seen {
+        let Ok(status) = &seen.status else { continue };
+        if let Some(conflict) = status["cluster_conflict"].as_str() {
+            output::warn(&format!("warning: {}: {conflict}", seen.url));
+        }
+        // A joining member reports ID 0 until it has received a snapshot.
+        if let Some(id) = status["cluster_id"].as_str().filter(|id| id.bytes().any(|digit| digit != b'0')) {
+            clusters.entry(id).or_default().push(&seen.url);
+            // Single members with the default peer URL have the same cluster ID on every host.
+            let boot = &status["boot_id"];
+            if let Some((url, other_boot)) = processes.insert((id, status["id"].as_u64()), (&seen.url, boot))
+                && other_boot != boot
+            {
+                output::warn(&format!(
+                    "warning: {url} and {} are separate servers with the same member ID and belong to different clusters: restart one of them with an empty data directory and --join",
+                    seen.url
+                ));
+            }
+        }
+    }
+    if clusters.len() > 1 {
+        let clusters: Vec<String> = clusters.iter().map(|(id, urls)| format!("{id} at {}", urls.join(", "))).collect();
+        output::warn(&format!(
+            "warning: the endpoints belong to {} different clusters ({}): correct --endpoints, or restart the wrong members with an empty data directory and --join",
+            clusters.len(),
+            clusters.join("; ")
+        ));
+    }
+}
+
+/// Explains an outage in which a data member and a witness respond. They look like a quorum, but the witness can lack the missing writes.
+fn warn_of_witness_outage(seen: &[MemberRow]) {
+    let (witnesses, data): (Vec<&MemberRow>, Vec<&MemberRow>) = seen.iter().partition(|seen| seen.is_witness);
+    let is_witness = |id: u64| witnesses.iter().any(|witness| witness.reported_id() == Some(id));
+    let statuses: Vec<&Value> = data.iter().filter_map(|seen| seen.status.as_ref().ok()).collect();
+    let is_led = statuses
+        .iter()
+        .any(|status| status["leader"].as_u64().is_some_and(|id| !is_witness(id)));
+    if !is_led && !statuses.is_empty() && witnesses.iter().any(|witness| witness.status.is_ok()) {
+        output::warn(
+            "warning: no data member is the leader, so writes fail. If this persists, start the data member that was running last",
+        );
+    }
+}
+
+fn reason(status: &Result<Value, ClientError>) -> String {
+    match status {
+        Err(ClientError::Unreachable(reason)) => reason.clone(),
+        Err(error) => error.to_string(),
+        Ok(_) => String::new(),
+    }
+}
+
+/// Queries the endpoints and the other members in their member list.
+async fn query_all_members(session: &Session) -> Result<Vec<MemberRow>, CliError> {
+    let timeout = session.timeout.unwrap_or(STATUS_TIMEOUT);
+    let deadline = Instant::now() + timeout;
+    let given: Vec<String> = session.client.endpoints().map(str::to_owned).collect();
+    // Query concurrently, so that an unresponsive member does not delay other requests.
+    let (seen, rest) = tokio::join!(query_status(&session.client, given.clone(), timeout), async {
+        let client = session.client.clone().with_serializable_reads(true).with_timeout(timeout);
+        let listed = client.member_list().await.map(|known| known.members).unwrap_or_default();
+        let witnesses: Vec<u64> = listed.iter().filter(|one| one.witness).map(|one| one.member.id).collect();
+        let members: Vec<Member> = listed.into_iter().map(|one| one.member).collect();
+        let others: Vec<&Member> = members.iter().filter(|member| is_elsewhere(member, &given)).collect();
+        let urls = others.iter().map(|member| member.client_url.clone()).collect();
+        let left = deadline.saturating_duration_since(Instant::now()).max(LEAST_TIMEOUT);
+        let looks = query_status(&session.client, urls, left).await?;
+        let ids: Vec<u64> = others.iter().map(|member| member.id).collect();
+        Ok::<_, CliError>((members, witnesses, ids.into_iter().zip(looks)))
+    });
+    let mut seen = seen?;
+    let (members, witnesses, others) = rest?;
+    let responded: Vec<u64> = seen.iter().filter_map(MemberRow::reported_id).collect();
+    // Skip members that already responded at another URL.
+    seen.extend(others.filter(|(id, _)| !responded.contains(id)).map(|(_, seen)| seen));
+    for seen in seen.iter_mut().filter(|seen| seen.status.is_err()) {
+        seen.known = members.iter().find(|member| is_at(member, &seen.url)).cloned();
+    }
+    let silent = members
+        .into_iter()
+        .filter(|member| member.client_url.is_empty() && !responded.contains(&member.id));
+    seen.extend(silent.map(|member| MemberRow {
+        url: format!("member {}", member.id),
+        status: Err(ClientError::Unreachable("no client URL is registered yet".to_owned())),
+        known: Some(member),
+        is_witness: false,
+    }));
+    for seen in &mut seen {
+        seen.is_witness |= seen.known.as_ref().is_some_and(|member| witnesses.contains(&member.id));
+    }
+    seen.sort_by_key(|seen| {
+        seen.reported_id()
+            .or(seen.known.as_ref().map(|member| member.id))
+            .unwrap_or(u64::MAX)
+    });
+    Ok(seen)
+}
+
+fn is_at(member: &Member, url: &str) -> bool {
+    member.client_url.trim_end_matches('/') == url.trim_end_matches('/')
+}
+
+/// Returns whether the member has a client URL that is not in `urls`.
+fn is_elsewhere(member: &Member, urls: &[String]) -> bool {
+    !member.client_url.is_empty() && !urls.iter().any(|url| is_at(member, url))
+}
+
+async fn query_status(client: &Client, urls: Vec<String>, timeout: Duration) -> Result<Vec<MemberRow>, CliError> {
+    let looks = urls.into_iter().map(|url| async move {
+        let client = client.with_discovered_endpoint(&url)?.with_timeout(timeout);
+        let status = client.status().await;
+        let is_witness = status.as_ref().is_ok_and(|status| status["witness"] == true);
+        Ok(MemberRow {
+            url,
+            status,
+            known: None,
+            is_witness,
+        })
+    });
+    join_all(looks).await.into_iter().collect()
+}
+
+fn table(seen: &[MemberRow]) -> Result<(), CliError> {
+    let mut table = Table::new(&[
+        "ENDPOINT",
+        "ID",
+        "NAME",
+        "ROLE",
+        "TERM",
+        "REVISION",
+        "COMMITTED",
+        "APPLIED",
+        "STORE",
+        "WAL",
+        "UPTIME",
+        "NOTE",
+    ]);
+    for seen in seen {
+        let Ok(status) = &seen.status else {
+            let note = match seen.status.as_ref().err().and_then(ClientError::problem) {
+                Some(problem) if matches!(problem.status, 401 | 403) => {
+                    format!("responds, no details ({}): the token is sent only to --endpoints", problem.code)
+                }
+                Some(_) => format!("error: {}", reason(&seen.status)),
+                None => format!("unreachable: {}", reason(&seen.status)),
+            };
+            let known = match &seen.known {
+                Some(member) => [member.id.to_string(), member.name.clone(), member.role.clone()],
+                None => ["-", "-", "-"].map(str::to_owned),
+            };
+            let dashes = std::iter::repeat_n("-".to_owned(), 7);
+            table.row(
+                std::iter::once(seen.url.clone())
+                    .chain(known)
+                    .chain(dashes)
+                    .chain([seen.with_role(note)]),
+            );
+            continue;
+        };
+        let text = |pointer: &str| match status.pointer(pointer) {
+            None | Some(Value::Null) => "-".to_owned(),
+            Some(Value::String(text)) => text.clone(),
+            Some(other) => other.to_string(),
+        };
+        let bytes = |pointer: &str| size(status.pointer(pointer).and_then(Value::as_u64).unwrap_or(0));
+        table.row([
+            seen.url.clone(),
+            text("/id"),
+            text("/name"),
+            text("/role"),
+            text("/term"),
+            text("/revision"),
+            text("/commit_index"),
+            text("/applied_index"),
+            format!("{} {}", text("/store/backend"), bytes("/store/bytes")),
+            format!("{} {}", text("/wal/engine"), bytes("/wal/bytes")),
+            age(status.pointer("/uptime_seconds").and_then(Value::as_u64).unwrap_or(0)),
+            seen.with_role(note(status)),
+        ]);
+    }
+    table.print()
+}
+
+/// Returns the problem that a member reports, if any.
+fn note(status: &Value) -> String {
+    let text = |name: &str| status.get(name).and_then(Value::as_str);
+    match (text("quarantined"), text("not_ready_reason")) {
+        (Some(reason), _) => format!("quarantined: {reason}"),
+        (None, Some(_)) if text("cluster_conflict").is_some() => "not ready: cluster mismatch".to_owned(),
+        (None, None) if text("cluster_conflict").is_some() => "cluster mismatch".to_owned(),
+        (None, Some(reason)) => format!("not ready: {reason}"),
+        (None, None) if status.get("leader").is_none_or(Value::is_null) => "no leader".to_owned(),
+        (None, None) if text("writes_refused").is_some() => "full, writes are rejected".to_owned(),
+        (None, None) if text("store_warning").is_some() => "store nearly full".to_owned(),
+        (None, None) => {
+            let backup = &status["backup"];
+            let error = ["error", "verification_error", "retention_error"]
+                .iter()
+                .find_map(|field| backup[field].as_str());
+            error.map_or_else(String::new, |error| format!("backup: {error}"))
+        }
+    }
+}
+
+pub(crate) async fn health(session: &Session, args: &HealthArgs) -> Result<(), CliError> {
+    let (word, health) = match args {
+        HealthArgs { live: true, .. } => ("live", session.client.live().await.map(|()| json!({"live": true}))?),
+        HealthArgs { ready: true, .. } => ("ready", session.client.ready().await.map(|()| json!({"ready": true}))?),
+        HealthArgs { .. } => ("healthy", session.client.health().await?),
+    };
+    session.show(&health, word, [("HEALTH", &word)])?;
+    if let Some(problem) = store_problem(&health) {
+        warn_of_full_store(session, &problem).await;
+    }
+    Ok(())
+}
+
+pub(crate) async fn compact(session: &Session, args: &CompactArgs) -> Result<(), CliError> {
+    let (response, already) = match session.client.compact(args.revision).await {
+        Ok(response) => (response, ""),
+        // The history is already compacted, which is the requested result.
+        Err(error) if error.code() == Some("compacted") => {
+            let known = error.problem().and_then(|problem| problem.compacted_revision);
+            (json!({"compacted_revision": known.unwrap_or(args.revision)}), " already")
+        }
+        Err(error) => return Err(error.into()),
+    };
+    let compacted = response.get("compacted_revision").and_then(Value::as_u64).unwrap_or(args.revision);
+    let line = format!("compacted to revision {compacted}{already}");
+    session.show(&response, &line, [("COMPACTED REVISION", &compacted)])
+}
+
+pub(crate) async fn hash(session: &Session, args: &HashArgs) -> Result<(), CliError> {
+    let response = session.client.hash(args.revision).await?;
+    let hash = response.get("hash").and_then(Value::as_str).unwrap_or("-");
+    let revision = response.get("revision").and_then(Value::as_u64).unwrap_or(0);
+    let line = format!("{hash} revision {revision}");
+    session.show(&response, &line, [("REVISION", &revision), ("HASH", &hash)])
+}

@@ -1,0 +1,129 @@
+//! `metcd backup list`, `verify` and `restore`: commands that read the continuous backup.
+
+mod list;
+mod restore;
+mod undo;
+mod verify;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use clap::{Args, Subcommand};
+use signal_hook::consts::{SIGINT, SIGTERM};
+use tempfile::TempDir;
+
+use crate::backup::{BackupError, Destination};
+use crate::cli::CliError;
+use crate::cli::client::ClientArgs;
+use crate::cli::io::output::warn;
+use crate::config::{BackupConfig, BackupUrl};
+
+/// `metcd backup …`
+#[derive(Debug, Subcommand)]
+pub enum BackupCommand {
+    /// Show the periods that can be restored, their full backups, and the gaps.
+    List(list::ListArgs),
+    /// Restore the newest backup into a temporary directory, and compare its hash with the cluster.
+    Verify(verify::VerifyArgs),
+    /// Restore any moment into a new cluster, a snapshot file, or one prefix of a running cluster.
+    Restore(Box<restore::RestoreArgs>),
+}
+
+/// The location and the key of a backup.
+#[derive(Debug, Args)]
+struct SourceArgs {
+    /// s3://bucket/prefix, gs://bucket/prefix, az://container/prefix or a directory [default: backup.url].
+    url: Option<String>,
+    /// File with the encryption key [default: backup.key_file].
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+}
+
+impl SourceArgs {
+    /// Opens the backup. The arguments take precedence over the configuration.
+    fn open(&self, config: &BackupConfig) -> Result<Destination, CliError> {
+        let given: Option<BackupUrl> = self.url.as_deref().map(str::parse).transpose().map_err(CliError::Usage)?;
+        let url = given.as_ref().or(config.url.as_ref());
+        let url = url.ok_or_else(|| CliError::usage("specify the URL of the backup, or a --config file with backup.url"))?;
+        let destination = Destination::new(url, self.key_file.as_deref().or(config.key_file.as_deref()), 0)?;
+        let destination = destination.waiting_for_outages(|text| warn(&format!("warning: {text}")));
+        crate::backup::check_key(&destination)?;
+        Ok(destination)
+    }
+
+    /// Like [`open`](Self::open), with the settings of a configuration file and of the environment.
+    fn open_with_file(&self, file: Option<&Path>) -> Result<Destination, CliError> {
+        self.open(&crate::cli::config::load(file)?.backup)
+    }
+}
+
+pub(crate) fn run(client: &ClientArgs, command: &BackupCommand) -> Result<(), CliError> {
+    match command {
+        BackupCommand::List(args) => list::run(client, args),
+        BackupCommand::Verify(args) => Interrupt::guard(|interrupt| verify::run(client, args, interrupt)),
+        BackupCommand::Restore(args) => Interrupt::guard(|interrupt| restore::run(client, args, interrupt)),
+    }
+}
+
+/// Turns the first SIGINT or SIGTERM into an error, so that the temporary copy of the data is deleted. A second signal terminates the process.
+struct Interrupt {
+    signal: Arc<AtomicUsize>,
+}
+
+impl Interrupt {
+    fn guard(work: impl FnOnce(&Interrupt) -> Result<(), CliError>) -> Result<(), CliError> {
+        let (interrupt, is_repeated) = (Interrupt { signal: Arc::default() }, Arc::new(AtomicBool::new(false)));
+        for signal in [SIGINT, SIGTERM] {
+            if !crate::cli::io::signals::is_ignored(tokio::signal::unix::SignalKind::from_raw(signal)) {
+                // Without a handler, the default action applies.
+                let _ = signal_hook::flag::register_conditional_default(signal, is_repeated.clone());
+                let _ = signal_hook::flag::register(signal, is_repeated.clone());
+                let _ = signal_hook::flag::register_usize(signal, interrupt.signal.clone(), signal as usize);
+            }
+        }
+        work(&interrupt).map_err(|error| match interrupt.signal.load(Ordering::Relaxed) {
+            0 => error,
+            signal => CliError::Interrupted(signal as u8),
+        })
+    }
+
+    fn check(&self) -> Result<(), BackupError> {
+        (self.signal.load(Ordering::Relaxed) == 0)
+            .then_some(())
+            .ok_or(BackupError::Cancelled)
+    }
+}
+
+/// Creates a private directory in `$TMPDIR` that is deleted on drop.
+fn temporary_directory() -> Result<TempDir, CliError> {
+    let permissions = std::os::unix::fs::PermissionsExt::from_mode(0o700);
+    tempfile::Builder::new()
+        .prefix("metcd-backup-")
+        .permissions(permissions)
+        .tempdir()
+        .map_err(|error| {
+            CliError::Failed(format!(
+                "cannot create a temporary directory: {error}: set TMPDIR to a directory with space for the store"
+            ))
+        })
+}
+
+/// Adds the location and the remedy to an error of the temporary files in `directory`.
+fn in_temporary_files(directory: &Path, error: BackupError) -> CliError {
+    let BackupError::Local(cause) = &error else { return error.into() };
+    let remedy = match directory.parent() == Some(&std::env::temp_dir()) {
+        true => "set TMPDIR to a directory with more space",
+        false => "free disk space",
+    };
+    let directory = directory.parent().unwrap_or(directory).display();
+    CliError::Failed(format!(
+        "cannot rebuild the store in {directory}: {cause}. It needs about four times the size of the store: if that disk is full, {remedy}"
+    ))
+}
+
+impl From<BackupError> for CliError {
+    fn from(error: BackupError) -> CliError {
+        CliError::Failed(error.to_string())
+    }
+}

@@ -1,0 +1,219 @@
+//! `metcd backup restore`
+
+use std::ffi::OsString;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use serde_json::json;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use super::{Interrupt, SourceArgs, in_temporary_files, temporary_directory, undo};
+use crate::backup::{self, BackupError, Catalog, Destination, Rebuilt, Target, format_time};
+use crate::cli::CliError;
+use crate::cli::backup::offline::{described, report_effects};
+use crate::cli::client::{ClientArgs, runtime};
+use crate::cli::io::atomic_file::AtomicFile;
+use crate::cli::io::output::{Format, warn};
+use crate::cli::serve::ConfigArgs;
+use crate::config::Config;
+use crate::recovery;
+use crate::snapshot::{self, SnapshotWriter};
+
+/// `metcd backup restore`
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  # One member of a new cluster; repeat for each member with the same moment\n  \
+                        metcd backup restore s3://backups/metcd --at 2027-01-31T14:05:00Z --config config/node1.toml\n  \
+                        # A snapshot file for `metcd snapshot restore`\n  \
+                        metcd backup restore /mnt/backup --revision 4711 --file backup.snap\n  \
+                        # Old values of one prefix, written to the running cluster\n  \
+                        metcd backup restore /mnt/backup --revision 4711 --prefix app/ --into 10.0.0.1:3379\n\n\
+                        Without --at and --revision, the command restores the end of the backup. --file and --into use $TMPDIR."
+)]
+pub struct RestoreArgs {
+    #[command(flatten)]
+    source: SourceArgs,
+    /// Restore the state at this time, such as 2027-01-31T14:05:00Z.
+    #[arg(long, value_name = "TIME", value_parser = time_ms, conflicts_with = "revision")]
+    at: Option<u64>,
+    /// Restore the state at this revision.
+    #[arg(long, value_name = "N")]
+    revision: Option<u64>,
+    /// Write a snapshot file instead of a data directory.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["into", "drop_tokens", "data_dir"])]
+    file: Option<PathBuf>,
+    /// Write the keys of --prefix to the running cluster with these client URLs.
+    #[arg(long, value_name = "URL", requires = "prefix", conflicts_with_all = ["drop_tokens", "data_dir"])]
+    into: Option<String>,
+    /// The keys for --into.
+    #[arg(long, value_name = "PREFIX", requires = "into")]
+    prefix: Option<OsString>,
+    /// With --into, also delete the keys of the prefix that did not exist at the restored moment.
+    #[arg(long, requires = "into")]
+    delete_new: bool,
+    /// With --into, also overwrite and delete keys that are attached to a live lease, such as held locks.
+    #[arg(long, requires = "into")]
+    include_leased: bool,
+    /// With --into, print the changes without writing them.
+    #[arg(long, requires = "into")]
+    dry_run: bool,
+    /// Omit all tokens, which may have been revoked since the restored moment.
+    #[arg(long)]
+    drop_tokens: bool,
+    #[command(flatten)]
+    config: ConfigArgs,
+}
+
+/// Parses RFC 3339. The time zone is required, because a guess could restore the wrong hour.
+fn time_ms(text: &str) -> Result<u64, String> {
+    let time = OffsetDateTime::parse(text.trim(), &Rfc3339).ok();
+    let time_ms = time.and_then(|time| u64::try_from(time.unix_timestamp_nanos() / 1_000_000).ok());
+    time_ms.ok_or_else(|| {
+        "write the date, the time with seconds and the time zone, like 2027-01-31T14:05:00Z or 2027-01-31T15:05:00+01:00".to_owned()
+    })
+}
+
+/// A backup that covers the requested moment according to its listing.
+struct Source<'a> {
+    destination: Destination,
+    catalog: Catalog,
+    target: Target,
+    interrupt: &'a Interrupt,
+}
+
+impl Source<'_> {
+    fn rebuild(&mut self, scratch: &Path) -> Result<Rebuilt, CliError> {
+        let (store, pace) = (scratch.join("store"), &mut || self.interrupt.check());
+        let rebuilt = backup::rebuild(&self.destination, &mut self.catalog, self.target, &store, pace);
+        let rebuilt = rebuilt.map_err(|error| in_temporary_files(scratch, error))?;
+        if let Some(full) = self.catalog.failed_full_in_use(self.target) {
+            let point = full.point;
+            warn(&format!(
+                "warning: the only usable full backup, at {point}, has failed a verification. The objects of this restore passed all checks"
+            ));
+        }
+        for problem in self.catalog.corrupted() {
+            warn(&format!("warning: {problem}. The restore did not need this object"));
+        }
+        if let (Target::Time(time_ms), Some(head)) = (self.target, self.catalog.head())
+            && head.time_ms < time_ms
+        {
+            warn(&format!(
+                "warning: the backup ends at {head}, before the requested time. Any later changes are missing"
+            ));
+        }
+        Ok(rebuilt)
+    }
+}
+
+pub(super) fn run(client: &ClientArgs, args: &RestoreArgs, interrupt: &Interrupt) -> Result<(), CliError> {
+    let config = args.config.load()?.config;
+    let destination = args.source.open(&config.backup)?;
+    let target = args
+        .at
+        .map(Target::Time)
+        .or(args.revision.map(Target::Revision))
+        .unwrap_or(Target::Latest);
+    let catalog = Catalog::load(&destination)?;
+    catalog.ensure_covers(target)?;
+    let mut source = Source {
+        destination,
+        catalog,
+        target,
+        interrupt,
+    };
+    match (&args.file, &args.into, &args.prefix) {
+        (Some(file), _, _) => to_file(&mut source, file, client.format()),
+        (None, Some(endpoints), Some(prefix)) => {
+            let session = client.with_endpoints(endpoints).session()?;
+            let options = undo::Options {
+                prefix: prefix.as_encoded_bytes(),
+                target,
+                deletes_new: args.delete_new,
+                includes_leased: args.include_leased,
+                is_dry_run: args.dry_run,
+            };
+            let (runtime, scratch) = (runtime()?, temporary_directory()?);
+            runtime.block_on(undo::check_access(&session, &options))?;
+            let rebuilt = source.rebuild(scratch.path())?;
+            let end = source.catalog.head().unwrap_or(rebuilt.point);
+            runtime.block_on(undo::run(&session, &rebuilt, end, &options, interrupt))
+        }
+        (None, _, _) => to_data_directory(&mut source, &config, args.drop_tokens, client.format()),
+    }
+}
+
+fn to_file(source: &mut Source<'_>, file: &Path, format: Format) -> Result<(), CliError> {
+    let (output, scratch) = (AtomicFile::create(file, "specify a regular file")?, temporary_directory()?);
+    let rebuilt = source.rebuild(scratch.path())?;
+    let mut writer = SnapshotWriter::new(rebuilt.state.snapshot_view());
+    while let Some(chunk) = writer.next_chunk().map_err(BackupError::from)? {
+        source.interrupt.check()?;
+        output.file().write_all(&chunk).map_err(|error| output.unwritable(&error))?;
+    }
+    runtime()?.block_on(output.keep())?;
+    let (file, point) = (file.display().to_string(), rebuilt.point);
+    let (time, hash) = (format_time(point.time_ms), format!("{:032x}", rebuilt.hash));
+    format.show(
+        &json!({"file": file, "restored_revision": point.revision, "time": time, "hash": hash}),
+        &format!("{file} contains {point}, hash {hash}"),
+        [("FILE", &file), ("REVISION", &point.revision), ("TIME", &time), ("HASH", &hash)],
+    )
+}
+
+fn to_data_directory(source: &mut Source<'_>, config: &Config, drops_tokens: bool, format: Format) -> Result<(), CliError> {
+    recovery::prepare_restore(config).map_err(BackupError::from)?;
+    // `/tmp` can be in memory, so temporary files use the disk of the data directory.
+    let scratch = backup::scratch_directory(&config.node.data_dir).map_err(BackupError::from)?;
+    let file = scratch.join("restored.snap");
+    let restored = source.rebuild(&scratch).and_then(|Rebuilt { state, point, hash }| {
+        snapshot::write_file(state.snapshot_view(), &file).map_err(BackupError::from)?;
+        drop(state);
+        source.interrupt.check()?;
+        Ok((
+            recovery::restore(&file, config, drops_tokens).map_err(BackupError::from)?,
+            point,
+            hash,
+        ))
+    });
+    // If this fails, the next restore or start removes the directory.
+    let _ = std::fs::remove_dir_all(&scratch);
+    let (restored, point, hash) = restored?;
+    report_effects(&restored, config, !drops_tokens, true);
+    let (dir, cluster) = (config.node.data_dir.display().to_string(), format!("{:016x}", restored.cluster_id));
+    let (time, hash) = (format_time(point.time_ms), format!("{hash:032x}"));
+    let (id, revision) = (restored.id, point.revision);
+    let json = json!({
+        "data_dir": dir, "id": id, "cluster_id": cluster, "revision": restored.revision,
+        "restored_revision": revision, "time": time, "hash": hash,
+    });
+    let text = format!("restored {point}, hash {hash}\n{dir} is member {id} of {}", described(&restored));
+    format.show(
+        &json,
+        &text,
+        [
+            ("DATA DIRECTORY", &dir),
+            ("ID", &id),
+            ("CLUSTER", &cluster),
+            ("RESTORED REVISION", &revision),
+            ("TIME", &time),
+        ],
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_needs_its_zone() {
+        for text in ["2027-01-15T08:00:00Z", "2027-01-15 09:00:00+01:00", " 2027-01-15T08:00:00.0009Z\n"] {
+            assert_eq!(time_ms(text), Ok(1_800_000_000_000), "{text}");
+        }
+        for text in ["2027-01-15T08:00:00", "2027-01-15", "1969-01-01T00:00:00Z", "yesterday"] {
+            assert!(time_ms(text).unwrap_err().contains("time zone"), "{text}");
+        }
+    }
+}

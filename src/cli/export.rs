@@ -1,0 +1,147 @@
+//! `metcd export` and the progress bars.
+//!
+//! An export has the JSON lines format of `GET /v1/kv` with `Accept: application/x-ndjson`. The last line contains the number of keys, so
+//! that truncation can be detected.
+
+use std::ffi::OsString;
+use std::io::{self, BufWriter, Write};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use indicatif::ProgressBar;
+use serde_json::json;
+
+use super::client::Session;
+use super::client::args::{PrefixFlag, warn_of_unmatched_wildcard};
+use super::io::atomic_file::AtomicFile;
+use super::io::output::{json_text, progress_bar};
+use super::io::process::unless_interrupted;
+use crate::cli::CliError;
+use crate::client::ListOptions;
+use crate::config::expand_home;
+
+/// `metcd export`
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  metcd export > all.jsonl\n  metcd export config/ --file config.jsonl\n  metcd export --revision 12000 | gzip > then.jsonl.gz"
+)]
+pub struct ExportArgs {
+    /// Key prefix [default: all keys].
+    #[arg(value_name = "PREFIX")]
+    begins: Option<OsString>,
+    #[command(flatten)]
+    prefix: PrefixFlag,
+    /// Output file, written atomically [default: - for standard output].
+    #[arg(long, value_name = "FILE")]
+    file: Option<PathBuf>,
+    /// Export the keys at this revision.
+    #[arg(long, value_name = "N")]
+    revision: Option<u64>,
+}
+
+pub(crate) async fn export(session: &Session, args: &ExportArgs) -> Result<(), CliError> {
+    let Some(file) = args.file.as_deref().filter(|file| *file != Path::new("-")) else {
+        let unwritable = |error: io::Error| match error.kind() == io::ErrorKind::BrokenPipe {
+            // A closed pipe (`metcd export | head`) is not an error.
+            true => CliError::ReaderGone,
+            false => CliError::Failed(format!("cannot write stdout: {error}")),
+        };
+        let mut stdout = BufWriter::new(io::stdout().lock());
+        return write_all(session, args, &mut stdout, unwritable).await.map(drop);
+    };
+    // Shells do not expand `~` after `--file=`.
+    let file = &expand_home(file).map_err(CliError::Usage)?;
+    let Exported { count, revision } = unless_interrupted(write_file(session, args, file)).await?;
+    let file = file.display().to_string();
+    let json = json!({"exported": count, "revision": revision, "file": file});
+    session.show(&json, &format!("exported {count} keys"), [("FILE", &file), ("EXPORTED", &count)])
+}
+
+struct Exported {
+    count: u64,
+    revision: u64,
+}
+
+async fn write_file(session: &Session, args: &ExportArgs, file: &Path) -> Result<Exported, CliError> {
+    let output = AtomicFile::create(file, "specify a regular file, or - for standard output")?;
+    let exported = write_all(session, args, &mut BufWriter::new(output.file()), |error| output.unwritable(&error)).await?;
+    output.keep().await?;
+    Ok(exported)
+}
+
+async fn write_all(
+    session: &Session,
+    args: &ExportArgs,
+    out: &mut impl Write,
+    unwritable: impl Fn(io::Error) -> CliError,
+) -> Result<Exported, CliError> {
+    let range = args.prefix.or_all(args.begins.as_ref())?;
+    let page = session.client.count(&range, args.revision).await?;
+    warn_of_unmatched_wildcard(&range, page.count);
+    let revision = args.revision.unwrap_or(page.revision);
+    let options = ListOptions {
+        revision: Some(revision),
+        ..ListOptions::default()
+    };
+    let bar = progress("export", Unit::Keys, page.count);
+    let mut scan = session.client.scan(&range, &options).await?;
+    let mut count = 0;
+    while let Some(kv) = scan.next().await? {
+        writeln!(out, "{}", json_text(&kv)?).map_err(&unwritable)?;
+        count += 1;
+        bar.inc(1);
+    }
+    writeln!(out, "{}", json!({"end": true, "count": count})).map_err(&unwritable)?;
+    out.flush().map_err(&unwritable)?;
+    bar.finish_and_clear();
+    Ok(Exported { count, revision })
+}
+
+/// The unit of a progress bar.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Unit {
+    Bytes,
+    /// The total is an estimate.
+    EstimatedBytes,
+    Keys,
+}
+
+impl Unit {
+    fn template(self, is_total_known: bool) -> &'static str {
+        match (self, is_total_known) {
+            (Self::Bytes, true) => "{prefix} {wide_bar} {binary_bytes} of {binary_total_bytes}, {binary_bytes_per_sec} {eta}",
+            (Self::EstimatedBytes, true) => {
+                "{prefix} {wide_bar} {binary_bytes} of about {binary_total_bytes}, {binary_bytes_per_sec} {eta}"
+            }
+            (Self::Bytes | Self::EstimatedBytes, false) => "{prefix} {spinner} {binary_bytes}, {binary_bytes_per_sec}",
+            (Self::Keys, true) => "{prefix} {wide_bar} {pos} of {len} keys, {per_sec} {eta}",
+            (Self::Keys, false) => "{prefix} {spinner} {pos} keys, {per_sec}",
+        }
+    }
+}
+
+/// Creates a progress bar that is shown if stderr is a terminal. A total of 0 gives a spinner.
+pub(crate) fn progress(name: &str, unit: Unit, total: u64) -> ProgressBar {
+    progress_bar(name, (total > 0).then_some(total), unit.template(total > 0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_has_units() {
+        for (unit, known, needed) in [
+            (Unit::Bytes, true, "{binary_total_bytes}"),
+            (Unit::Bytes, false, "{binary_bytes}"),
+            (Unit::EstimatedBytes, true, "of about {binary_total_bytes}"),
+            (Unit::EstimatedBytes, false, "{binary_bytes}"),
+            (Unit::Keys, true, " keys"),
+            (Unit::Keys, false, " keys"),
+        ] {
+            let template = unit.template(known);
+            assert!(template.contains(needed), "{template}");
+            assert!(indicatif::ProgressStyle::with_template(template).is_ok(), "{template}");
+        }
+    }
+}

@@ -1,0 +1,290 @@
+//! Writes many keys in transactions that fit the limits of the server. Used by both kinds of `metcd import` and by `backup restore --into`.
+//!
+//! The limits are not published, and members can have different limits. A transaction that the server rejects for its size, or whose
+//! comparison fails, is therefore split in half. A single key is sent as a raw value, so each value that `metcd put` can write is accepted.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+
+use crate::api::MAX_KEY_BYTES;
+use crate::client::{Client, ClientError, Condition, PutOptions, delete_operation, put_operation};
+
+/// Keys per batch, below the default of `limits.max_txn_ops`.
+const BATCH_KEYS: usize = 100;
+/// Bytes per batch, below the default of `limits.max_request_bytes` even if JSON escapes every byte.
+const BATCH_BYTES: usize = 1 << 20;
+/// Concurrent puts with a TTL, which transactions do not support.
+const CONCURRENT_PUTS: usize = 32;
+
+/// The new state of a key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Change {
+    /// `lease` is an existing lease, or 0.
+    Put {
+        value: Bytes,
+        lease: u64,
+    },
+    /// The key gets its own lease, as with `put --ttl`.
+    Expiring {
+        value: Bytes,
+        ttl: Duration,
+    },
+    Delete,
+}
+
+impl Change {
+    pub(crate) fn value(&self) -> Option<&Bytes> {
+        match self {
+            Self::Put { value, .. } | Self::Expiring { value, .. } => Some(value),
+            Self::Delete => None,
+        }
+    }
+}
+
+/// A change of one key.
+#[derive(Debug)]
+pub(crate) struct Write<T> {
+    pub(crate) key: Bytes,
+    pub(crate) change: Change,
+    /// The `mod_revision` that the key must still have, or 0 if it must not exist.
+    pub(crate) expected_revision: Option<u64>,
+    /// Data of the caller, such as a line number.
+    pub(crate) origin: T,
+}
+
+impl<T> Write<T> {
+    fn bytes(&self) -> usize {
+        let keys = 1 + usize::from(self.expected_revision.is_some());
+        keys * self.key.len() + self.change.value().map_or(0, Bytes::len)
+    }
+
+    fn comparison(&self) -> Option<Value> {
+        let mut comparison = json!({"target": "mod_revision", "op": "=", "value": self.expected_revision?});
+        crate::v1::set_bytes(&mut comparison, "key", &self.key);
+        Some(comparison)
+    }
+
+    /// Returns `None` if a transaction cannot express the change.
+    fn operation(&self) -> Option<Value> {
+        match &self.change {
+            Change::Delete => Some(delete_operation(&self.key)),
+            Change::Expiring { .. } => None,
+            Change::Put { value, lease } => {
+                let mut operation = put_operation(&self.key, value);
+                if *lease != 0 {
+                    operation["put"]["lease"] = lease.to_string().into();
+                }
+                Some(operation)
+            }
+        }
+    }
+}
+
+/// Writes of distinct keys, which can be applied in any order.
+#[derive(Debug)]
+pub(crate) struct Batch<T> {
+    writes: Vec<Write<T>>,
+    bytes: usize,
+}
+
+impl<T> Default for Batch<T> {
+    fn default() -> Batch<T> {
+        Batch {
+            writes: Vec::new(),
+            bytes: 0,
+        }
+    }
+}
+
+impl<T> Batch<T> {
+    /// Adds a write. If the batch is full or contains the key, returns the earlier writes, which the caller must send first.
+    #[must_use]
+    pub(crate) fn push(&mut self, write: Write<T>) -> Option<Batch<T>> {
+        let is_full = self.writes.len() == BATCH_KEYS || (!self.writes.is_empty() && self.bytes + write.bytes() > BATCH_BYTES);
+        let earlier = (is_full || self.writes.iter().any(|other| other.key == write.key)).then(|| std::mem::take(self));
+        self.bytes += write.bytes();
+        self.writes.push(write);
+        earlier
+    }
+}
+
+/// The result of one write.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum KeyResult {
+    Written,
+    /// Another client has changed the key after `expected_revision`.
+    Conflict,
+    /// The key or the value exceeds a limit of the server. Contains the error message.
+    TooLarge(String),
+}
+
+/// An error that is not specific to one key, with the first and the last write of the failed request.
+#[derive(Debug)]
+pub(crate) struct BatchError<'a, T> {
+    pub(crate) first: &'a Write<T>,
+    pub(crate) last: &'a Write<T>,
+    pub(crate) error: ClientError,
+}
+
+/// Sends batches, and stores the sizes of the smallest transactions that the server has rejected. Clones share that knowledge.
+#[derive(Debug, Clone)]
+pub(crate) struct BatchWriter {
+    client: Client,
+    rejected_keys: Arc<AtomicUsize>,
+    rejected_bytes: Arc<AtomicUsize>,
+}
+
+impl BatchWriter {
+    pub(crate) fn new(client: Client) -> BatchWriter {
+        BatchWriter {
+            client: client.with_serializable_reads(false),
+            rejected_keys: Arc::new(AtomicUsize::new(usize::MAX)),
+            rejected_bytes: Arc::new(AtomicUsize::new(usize::MAX)),
+        }
+    }
+
+    /// Writes a batch and reports each result. After an error, the writes without a result may not have been applied.
+    pub(crate) async fn write<'a, T>(
+        &self,
+        batch: &'a Batch<T>,
+        mut report: impl FnMut(&'a Write<T>, KeyResult),
+    ) -> Result<(), BatchError<'a, T>> {
+        let is_expiring = |write: &&Write<T>| matches!(write.change, Change::Expiring { .. });
+        let (expiring, others): (Vec<_>, Vec<_>) = batch.writes.iter().partition(is_expiring);
+        let mut parts = vec![others.as_slice()];
+        while let Some(part) = parts.pop() {
+            let &[first, .., last] = part else {
+                self.write_each(part, &mut report).await?;
+                continue;
+            };
+            if self.try_txn(part).await.map_err(|error| BatchError { first, last, error })? {
+                part.iter().for_each(|write| report(write, KeyResult::Written));
+            } else {
+                let (front, back) = part.split_at(part.len() / 2);
+                parts.extend([back, front]);
+            }
+        }
+        for part in expiring.chunks(CONCURRENT_PUTS) {
+            self.write_each(part, &mut report).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns false if the transaction must be split.
+    async fn try_txn<T>(&self, writes: &[&Write<T>]) -> Result<bool, ClientError> {
+        let bytes = writes.iter().map(|write| write.bytes()).sum();
+        if writes.len() >= self.rejected_keys.load(Ordering::Relaxed) || bytes >= self.rejected_bytes.load(Ordering::Relaxed) {
+            return Ok(false);
+        }
+        let comparisons: Vec<Value> = writes.iter().filter_map(|write| write.comparison()).collect();
+        let operations: Vec<Value> = writes.iter().filter_map(|write| write.operation()).collect();
+        let error = match self.client.txn(&json!({"compare": comparisons, "then": operations})).await {
+            Ok(response) => return Ok(response["succeeded"] == true),
+            Err(error) => error,
+        };
+        match error.code() {
+            Some("key_too_large" | "value_too_large") => {}
+            // `limits.max_txn_ops` has no code of its own. Any other cause is reported for a single key.
+            Some("invalid_request") => _ = self.rejected_keys.fetch_min(writes.len(), Ordering::Relaxed),
+            _ if is_too_large(&error) => _ = self.rejected_bytes.fetch_min(bytes, Ordering::Relaxed),
+            _ => return Err(error),
+        }
+        Ok(false)
+    }
+
+    /// Sends one request per key, concurrently.
+    async fn write_each<'a, T>(
+        &self,
+        writes: &[&'a Write<T>],
+        report: &mut impl FnMut(&'a Write<T>, KeyResult),
+    ) -> Result<(), BatchError<'a, T>> {
+        let results = join_all(writes.iter().map(|write| self.write_one(write))).await;
+        let mut failure = None;
+        for (&write, result) in writes.iter().zip(results) {
+            let (first, last) = (write, write);
+            match result {
+                Ok(result) => report(write, result),
+                Err(error) => failure = failure.or(Some(BatchError { first, last, error })),
+            }
+        }
+        failure.map_or(Ok(()), Err)
+    }
+
+    async fn write_one<T>(&self, write: &Write<T>) -> Result<KeyResult, ClientError> {
+        // A much longer key does not fit in a URL.
+        if write.key.len() > MAX_KEY_BYTES {
+            let bytes = write.key.len();
+            return Ok(KeyResult::TooLarge(format!(
+                "the key has {bytes} bytes, at most {MAX_KEY_BYTES} are allowed (key_too_large)"
+            )));
+        }
+        let condition = match write.expected_revision {
+            None => Condition::Always,
+            Some(0) => Condition::Absent,
+            Some(revision) => Condition::Revision(revision),
+        };
+        let put = async |value: &Bytes, lease, ttl| {
+            let options = PutOptions {
+                ttl,
+                lease,
+                condition,
+                prev: false,
+            };
+            self.client.put_with(&write.key, value.clone(), &options).await.map(drop)
+        };
+        let sent = match &write.change {
+            Change::Put { value, lease } => put(value, Some(*lease).filter(|&lease| lease != 0), None).await,
+            Change::Expiring { value, ttl } => put(value, None, Some(*ttl)).await,
+            Change::Delete => self.client.delete(&write.key, condition).await.map(drop),
+        };
+        match sent {
+            Ok(()) => Ok(KeyResult::Written),
+            Err(error) if is_too_large(&error) => Ok(KeyResult::TooLarge(error.to_string())),
+            // An earlier attempt whose response was lost can be the change that failed the condition.
+            Err(error) if error.code() == Some("precondition_failed") => {
+                let current = self.client.get(&write.key).await?;
+                let is_written = current.as_ref().map(|kv| &kv.value[..]) == write.change.value().map(|value| &value[..]);
+                Ok(if is_written { KeyResult::Written } else { KeyResult::Conflict })
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Also covers the limits of a proxy.
+fn is_too_large(error: &ClientError) -> bool {
+    error.problem().is_some_and(|problem| matches!(problem.status, 413 | 414))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the lengths of the batches for keys with values of these sizes.
+    fn lengths(writes: impl IntoIterator<Item = (usize, usize)>) -> Vec<usize> {
+        let mut batch = Batch::default();
+        let write = |(key, bytes): (usize, usize)| Write {
+            key: key.to_string().into(),
+            change: Change::Put {
+                value: vec![0; bytes].into(),
+                lease: 0,
+            },
+            expected_revision: None,
+            origin: (),
+        };
+        let full: Vec<_> = writes.into_iter().filter_map(|sizes| batch.push(write(sizes))).collect();
+        full.iter().chain([&batch]).map(|batch| batch.writes.len()).collect()
+    }
+
+    #[test]
+    fn batch_ends_at_its_limits_and_before_a_repeated_key() {
+        assert_eq!(lengths((0..250).map(|key| (key, 1))), [100, 100, 50]);
+        assert_eq!(lengths([(1, 2 * BATCH_BYTES), (2, 1), (3, 1), (4, BATCH_BYTES)]), [1, 2, 1]);
+        assert_eq!(lengths([(1, 1), (2, 1), (1, 1)]), [2, 1]);
+    }
+}

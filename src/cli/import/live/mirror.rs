@@ -1,0 +1,475 @@
+//! Copies a key range while it is being modified.
+//!
+//! A watch is opened before the first key is read. Each page is read at the latest revision, so compaction cannot fail a read. An event is
+//! applied if it is newer than the page of its key. Puts to unread keys are skipped, because a later page contains them. When the watch
+//! reaches the revision of the last page, the target equals the source at that revision.
+//!
+//! *Invariants*
+//! - At most one page and one batch of changes are in memory.
+//! - Every step is cancel safe: events stay in `pending` until they are written.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use tokio::time::timeout;
+
+use super::leases::{Ensured, Fault, Leases};
+use super::report::Report;
+use super::source::{Page, Source, Span, Watch, WatchMessage};
+use super::target::{Changes, Target, Written};
+use crate::api::etcd::client::{Code, Trouble};
+use crate::api::etcd::proto::mvccpb::event::EventType;
+use crate::api::etcd::proto::mvccpb::{Event, KeyValue};
+use crate::cli::CliError;
+use crate::cli::import::batch::Change;
+use crate::cli::keys::kv::shortened;
+use crate::client::{ClientError, Range};
+
+/// Limits of a batch of changes.
+const MAX_PENDING: usize = 1000;
+const MAX_PENDING_BYTES: usize = 4 << 20;
+/// Interval for requesting progress notifications from an idle watch.
+const ASK_EVERY: Duration = Duration::from_millis(200);
+/// The import fails if more keys than this are too large for the target.
+const MAX_REFUSED: usize = 1000;
+/// Number of oversized keys that are reported individually.
+const NAMED: usize = 10;
+
+const LOST: &str = "a lease and its keys expired only in metcd";
+
+/// Keeps a key range in the target equal to the source.
+pub(super) struct Mirror {
+    pub(super) source: Source,
+    pub(super) target: Target,
+    pub(super) leases: Leases,
+    report: Report,
+    span: Span,
+    /// Delete keys that exist only in the target.
+    deletes: bool,
+    /// Revision of the target before the import.
+    begun: u64,
+    watch: Option<Watch>,
+    pass: Option<Pass>,
+    /// Events that are not written yet.
+    pending: Changes,
+    pending_bytes: usize,
+    /// All events up to this revision were received. 0 before the first watch.
+    received: i64,
+    /// Everything up to this revision is written.
+    pub(super) position: i64,
+    /// The revision to reach.
+    goal: i64,
+    /// Changes applied since the last full pass.
+    changes: u64,
+    /// Keys that only the target has.
+    pub(super) others: u64,
+    /// Keys that are too large for the target, and why.
+    pub(super) refused: BTreeMap<Bytes, String>,
+}
+
+/// One paginated pass over all keys.
+struct Pass {
+    /// Start of the next page, or `None` after the last page.
+    next: Option<Bytes>,
+    /// Exclusive upper bound and revision of each page read. The last page has no bound.
+    read: Vec<(Option<Bytes>, i64)>,
+    /// Set if the target may already contain keys, so that pages must be compared.
+    compares: Option<Ours>,
+}
+
+/// Identifies keys that this import created. They are deleted if the source no longer has them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Ours {
+    None,
+    /// Keys modified after this revision of the target.
+    After(u64),
+}
+
+impl Pass {
+    fn new(span: &Span, compares: Option<Ours>) -> Pass {
+        Pass {
+            next: Some(span.start.clone()),
+            read: Vec::new(),
+            compares,
+        }
+    }
+
+    /// Returns whether an event must be applied, because it is newer than the page of its key. For an unread page, only deletions are
+    /// applied. A key from an earlier import could otherwise be mistaken for a key that belongs to the target.
+    fn lacks(&self, key: &[u8], revision: i64, is_delete: bool) -> bool {
+        let page = self
+            .read
+            .partition_point(|(end, _)| end.as_ref().is_some_and(|end| end[..] <= *key));
+        match self.read.get(page) {
+            Some(&(_, read_at)) => revision > read_at,
+            None => is_delete && self.compares.is_some(),
+        }
+    }
+
+    fn add(&mut self, end: Option<Bytes>, revision: i64) {
+        match self.read.last_mut() {
+            Some(last) if last.1 == revision => last.0 = end.clone(),
+            _ => self.read.push((end.clone(), revision)),
+        }
+        self.next = end;
+    }
+
+    /// Returns the revision of the last page, once all pages are read.
+    fn complete_at(&self) -> Option<i64> {
+        self.read.last().filter(|_| self.next.is_none()).map(|&(_, revision)| revision)
+    }
+}
+
+impl Mirror {
+    /// Creates a mirror. `there` is the number of keys in the target's range, and `begun` is the target's revision.
+    pub(super) fn new(source: Source, target: Target, report: Report, span: Span, deletes: bool, (there, begun): (u64, u64)) -> Mirror {
+        // Keys that exist only in the target are kept unless `--delete` is set.
+        let first = if deletes { Ours::After(0) } else { Ours::None };
+        Mirror {
+            pass: Some(Pass::new(&span, (there > 0).then_some(first))),
+            source,
+            target,
+            leases: Leases::default(),
+            report,
+            span,
+            deletes,
+            begun,
+            watch: None,
+            pending: Changes::new(),
+            pending_bytes: 0,
+            received: 0,
+            position: 0,
+            goal: 0,
+            changes: 0,
+            others: 0,
+            refused: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the key range in the format of etcd.
+    pub(super) fn span(&self) -> &Span {
+        &self.span
+    }
+
+    /// Returns the key range in the format of the metcd client.
+    pub(super) fn range(&self) -> Range {
+        Range::Between {
+            start: Some(self.span.start.to_vec()),
+            end: self.span.bound().map(|end| end.to_vec()),
+        }
+    }
+
+    /// Runs until the target has all changes up to `revision`.
+    pub(super) async fn reach(&mut self, revision: i64) -> Result<(), CliError> {
+        self.goal = revision;
+        while self.pass.is_some() || self.position < self.goal {
+            self.step().await?;
+        }
+        Ok(())
+    }
+
+    /// Applies changes indefinitely.
+    pub(super) async fn follow(&mut self) -> Result<(), CliError> {
+        loop {
+            self.step().await?;
+        }
+    }
+
+    /// Reads the next page, or waits for the next changes.
+    async fn step(&mut self) -> Result<(), CliError> {
+        self.look_for_lost_keys();
+        self.write().await?;
+        if self.watch.is_none() {
+            self.open().await?;
+        }
+        let reads = self.pass.as_ref().is_some_and(|pass| pass.next.is_some());
+        if !reads && let Some(watch) = &mut self.watch {
+            match timeout(ASK_EVERY, watch.next()).await {
+                Ok(message) => self.take(message),
+                Err(_elapsed) if self.pass.is_some() || self.position < self.goal => watch.ask_progress(),
+                Err(_elapsed) => {}
+            }
+        }
+        // Batch the events that have already arrived.
+        while self.pending.len() < MAX_PENDING && self.pending_bytes < MAX_PENDING_BYTES {
+            let Some(message) = self.watch.as_mut().and_then(|watch| watch.next().now_or_never()) else {
+                break;
+            };
+            self.take(message);
+        }
+        self.write().await?;
+        // Without a watch, a change between two pages could be missed.
+        if reads && self.watch.is_some() { self.read().await } else { Ok(()) }
+    }
+
+    /// Starts a new pass and returns true if a lease expired only in the target.
+    pub(super) fn look_for_lost_keys(&mut self) -> bool {
+        let is_lost = self.leases.take_lost();
+        if is_lost {
+            self.compare_again(LOST);
+        }
+        is_lost
+    }
+
+    /// Opens or resumes the watch.
+    async fn open(&mut self) -> Result<(), CliError> {
+        let from = if self.received == 0 { 0 } else { self.received + 1 };
+        let watch = match self.source.watch(&self.span, from).await {
+            Err(Trouble::Refused(status)) if status.code == Code::OutOfRange => {
+                self.begin_again("etcd has compacted changes that were not copied yet");
+                return Ok(());
+            }
+            watch => watch.map_err(Fault::Source)?,
+        };
+        if watch.revision < self.received {
+            // The member may be lagging, so confirm with a linearizable read.
+            let (_, revision) = self.source.count(&self.one_key()).await.map_err(Fault::Source)?;
+            if revision < self.received {
+                self.begin_again("the revision of etcd has decreased");
+                return Ok(());
+            }
+        }
+        if from == 0 {
+            (self.received, self.position) = (watch.revision, watch.revision);
+        }
+        self.watch = Some(watch);
+        Ok(())
+    }
+
+    /// Returns a single-key range that is covered by the read permission for the mirrored range.
+    fn one_key(&self) -> Span {
+        Span {
+            start: self.span.start.clone(),
+            end: Bytes::new(),
+        }
+    }
+
+    /// Discards the watch and its events, and starts a new pass.
+    fn begin_again(&mut self, why: &str) {
+        self.watch = None;
+        self.pending.clear();
+        self.pending_bytes = 0;
+        (self.received, self.position) = (0, 0);
+        self.compare_again(why);
+    }
+
+    fn compare_again(&mut self, why: &str) {
+        self.report.say(&format!("{why}: comparing all keys again"));
+        let ours = Ours::After(if self.deletes { 0 } else { self.begun });
+        self.pass = Some(Pass::new(&self.span, Some(ours)));
+        self.others = 0;
+    }
+
+    fn take(&mut self, message: Result<WatchMessage, Trouble>) {
+        match message {
+            Ok(WatchMessage::Changes { events, is_part }) => {
+                let last = events.last().and_then(|event| event.kv.as_ref()).map_or(0, |kv| kv.mod_revision);
+                for event in events {
+                    self.note(event);
+                }
+                self.received = self.received.max(last - i64::from(is_part));
+            }
+            Ok(WatchMessage::Progress(revision)) => self.received = self.received.max(revision),
+            Ok(WatchMessage::Compacted) => self.begin_again("etcd has compacted changes that were not copied yet"),
+            // The next step resumes the watch.
+            Err(_) => self.watch = None,
+        }
+    }
+
+    fn note(&mut self, event: Event) {
+        let is_delete = event.r#type == EventType::Delete as i32;
+        let Some(kv) = event.kv else { return };
+        if self
+            .pass
+            .as_ref()
+            .is_some_and(|pass| !pass.lacks(&kv.key, kv.mod_revision, is_delete))
+        {
+            return;
+        }
+        self.pending_bytes += kv.key.len() + kv.value.len();
+        let key = kv.key.clone();
+        let change = if is_delete { Change::Delete } else { put(kv) };
+        self.pending.insert(key, change);
+        self.changes += 1;
+    }
+
+    /// Writes the pending changes.
+    async fn write(&mut self) -> Result<(), CliError> {
+        if !self.pending.is_empty() {
+            let changes = self.pending.clone();
+            self.make(changes).await?;
+            self.pending.clear();
+            self.pending_bytes = 0;
+        }
+        self.position = self.received;
+        if let Some(pass) = &self.pass {
+            if pass.complete_at().is_some_and(|revision| revision <= self.position) {
+                self.pass = None;
+                self.changes = 0;
+            }
+        } else {
+            self.report.followed(self.position, self.changes);
+        }
+        Ok(())
+    }
+
+    /// Reads a page and applies it to the target.
+    async fn read(&mut self) -> Result<(), CliError> {
+        let Some(pass) = &self.pass else { return Ok(()) };
+        let (Some(next), compares) = (pass.next.clone(), pass.compares) else {
+            return Ok(());
+        };
+        let page = self.source.page(&self.span.from(next.clone())).await.map_err(Fault::Source)?;
+        let Page { kvs, revision, next: end } = page;
+        let keys = kvs.len() as u64;
+        let mut others = 0;
+        let changes = if let Some(ours) = compares {
+            let there = Range::Between {
+                start: Some(next.to_vec()),
+                end: end.as_ref().or(self.span.bound()).map(|end| end.to_vec()),
+            };
+            let found = self
+                .target
+                .persist(async || difference(&self.target, &there, &kvs, ours).await)
+                .await?;
+            others = found.others;
+            found.changes
+        } else {
+            kvs.into_iter().map(|kv| (kv.key.clone(), put(kv))).collect()
+        };
+        self.make(changes).await?;
+        // `make` may have started a new pass.
+        if let Some(pass) = self.pass.as_mut().filter(|pass| pass.next.as_ref() == Some(&next)) {
+            pass.add(end, revision);
+            self.others += others;
+            self.report.copied(keys);
+        }
+        Ok(())
+    }
+
+    /// Applies changes to the target, after granting their leases.
+    async fn make(&mut self, mut changes: Changes) -> Result<(), CliError> {
+        let lease = |change: &Change| match change {
+            Change::Put { lease, .. } if *lease != 0 => Some(lease.cast_signed()),
+            Change::Put { .. } | Change::Expiring { .. } | Change::Delete => None,
+        };
+        let leases: BTreeSet<i64> = changes.values().filter_map(lease).collect();
+        let mut has_lacked = false;
+        loop {
+            let Ensured { ended, is_any_new } = self.leases.ensure(&leases, &mut self.source, &self.target).await?;
+            if has_lacked && is_any_new {
+                self.compare_again(LOST);
+            }
+            // Skip the keys of expired leases. Their delete events follow.
+            changes.retain(|_, change| lease(change).is_none_or(|lease| !ended.contains(&lease)));
+            let Written { refused, lacks_lease } = self.target.write(&changes).await?;
+            if !self.refused.is_empty() {
+                self.refused.retain(|key, _| !changes.contains_key(key));
+            }
+            for (key, why) in refused {
+                self.refuse(key, why)?;
+            }
+            if !lacks_lease {
+                return Ok(());
+            }
+            // A lease expired in the target. If it still exists in the source, its keys must be copied again.
+            self.leases.forget(&leases);
+            has_lacked = true;
+        }
+    }
+
+    fn refuse(&mut self, key: Bytes, why: String) -> Result<(), CliError> {
+        if self.refused.len() < NAMED {
+            self.report.say(&format!("not copied: key {}: {why}", shortened(&key)));
+        }
+        // Copy the key, so that it does not keep the page buffer alive.
+        self.refused.insert(Bytes::copy_from_slice(&key), why);
+        if self.refused.len() > MAX_REFUSED {
+            return Err(CliError::Failed(format!(
+                "more than {MAX_REFUSED} keys are too large for this cluster: see limits.max_value_bytes in its configuration"
+            )));
+        }
+        Ok(())
+    }
+}
+
+fn put(kv: KeyValue) -> Change {
+    Change::Put {
+        value: kv.value,
+        lease: kv.lease.cast_unsigned(),
+    }
+}
+
+/// The changes that make a range of the target equal to a page.
+struct Difference {
+    changes: Changes,
+    /// Number of retained keys that exist only in the target.
+    others: u64,
+}
+
+/// Compares the target with a page. Keys that exist only in the target are deleted if they match `ours`.
+async fn difference(target: &Target, range: &Range, page: &[KeyValue], ours: Ours) -> Result<Difference, ClientError> {
+    let mut scan = target.scan(range).await?;
+    let mut difference = Difference {
+        changes: Changes::new(),
+        others: 0,
+    };
+    let mut page = page.iter().peekable();
+    while let Some(there) = scan.next().await? {
+        while let Some(kv) = page.next_if(|kv| kv.key[..] < there.key[..]) {
+            difference.changes.insert(kv.key.clone(), put(kv.clone()));
+        }
+        match page.next_if(|kv| kv.key[..] == there.key[..]) {
+            Some(kv) if kv.value[..] == there.value[..] && kv.lease.cast_unsigned() == there.lease.unwrap_or(0) => {}
+            Some(kv) => drop(difference.changes.insert(kv.key.clone(), put(kv.clone()))),
+            None if matches!(ours, Ours::After(revision) if there.mod_revision > revision) => {
+                difference.changes.insert(there.key.into(), Change::Delete);
+            }
+            None => difference.others += 1,
+        }
+    }
+    difference.changes.extend(page.map(|kv| (kv.key.clone(), put(kv.clone()))));
+    Ok(difference)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::command::KeySpan;
+
+    #[test]
+    fn event_is_applied_if_newer_than_its_page() {
+        let mut pass = Pass::new(&Span::prefix(b""), None);
+        assert!(!pass.lacks(b"a", 9, false), "it is read later");
+        pass.add(KeySpan::single(b"f").end, 10);
+        pass.add(KeySpan::single(b"m").end, 10);
+        pass.add(KeySpan::single(b"p").end, 12);
+        for (key, revision, lacks) in [
+            (&b"f"[..], 10, false),
+            (b"f", 11, true),
+            (b"f\0", 11, true),
+            (b"m", 11, true),
+            (b"m\0", 12, false),
+            (b"p", 13, true),
+            (b"q", 99, false),
+        ] {
+            assert_eq!(pass.lacks(key, revision, true), lacks, "{key:?} at {revision}");
+        }
+        assert_eq!(pass.read.len(), 2, "pages of the same revision are merged");
+        assert_eq!(pass.complete_at(), None);
+        pass.add(None, 14);
+        assert_eq!(
+            (pass.complete_at(), pass.lacks(b"q", 15, true), pass.lacks(b"q", 14, true)),
+            (Some(14), true, false)
+        );
+    }
+    #[test]
+    fn deletion_in_an_unread_page_is_applied_to_an_earlier_import() {
+        let mut pass = Pass::new(&Span::prefix(b""), Some(Ours::None));
+        pass.add(KeySpan::single(b"f").end, 10);
+        assert!(pass.lacks(b"g", 9, true) && !pass.lacks(b"g", 9, false));
+        assert!(!pass.lacks(b"f", 9, true), "its page was read later");
+    }
+}

@@ -1,0 +1,364 @@
+//! `import --from-etcd`: copies an etcd that is in use, and follows its changes until its clients have moved.
+//!
+//! ```text
+//! source (gRPC) → mirror (pages and changes) → target (transactions)
+//!               ↘ leases (concurrent renewal)  ↗
+//! ```
+
+mod leases;
+mod mirror;
+mod report;
+mod source;
+mod target;
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::pin::{Pin, pin};
+use std::time::Duration;
+
+use clap::Args;
+use serde_json::json;
+use tokio::time::sleep;
+
+use self::leases::Fault;
+use self::mirror::Mirror;
+use self::report::Report;
+use self::source::{Login, Source, Span};
+use self::target::Target;
+use crate::cli::CliError;
+use crate::cli::admin::password;
+use crate::cli::client::Session;
+use crate::cli::client::args::{bytes, file_or_variable};
+use crate::cli::io::output::warn;
+use crate::cli::io::process::{interrupted, unless_interrupted};
+use crate::client::{ClientError, Range, etcd_spelled_out};
+use crate::config::expand_home;
+use crate::member_url::{MemberUrl, without_password};
+use crate::tls::{Trust, private_key};
+
+/// The source counts as idle if its revision is unchanged for this time.
+const QUIET: Duration = Duration::from_secs(1);
+/// Number of idle checks. The leases of stopped clients may still be expiring.
+const QUIET_TRIES: u32 = 5;
+/// Maximum outage of the source during the final synchronization.
+const LAST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Size of the revision jump past the last revision of the source. A client with a source revision, even from after the import, then gets
+/// `compacted` and lists again instead of waiting for a future revision.
+const REVISION_JUMP: i64 = 1_000_000;
+
+/// Help heading of these flags.
+const HEADING: &str = "With --from-etcd";
+
+/// Options of `--from-etcd`.
+#[derive(Debug, Args)]
+pub(super) struct LiveArgs {
+    /// Copy keys and leases from a running etcd, then follow its changes until Ctrl-C. Takes comma-separated client URLs.
+    #[arg(long, value_name = "URL", conflicts_with_all = ["file", "format"])]
+    pub(super) from_etcd: Option<String>,
+    /// Copy only keys with this prefix.
+    #[arg(long, value_name = "PREFIX", requires = "from_etcd", help_heading = HEADING)]
+    prefix: Option<OsString>,
+    /// Exit after the initial copy.
+    #[arg(long, requires = "from_etcd", help_heading = HEADING)]
+    once: bool,
+    /// Delete keys in metcd that do not exist in etcd.
+    #[arg(long, requires = "from_etcd", help_heading = HEADING)]
+    delete: bool,
+    /// User name for etcd. Prompts for the password [env: ETCDCTL_USER, ETCDCTL_PASSWORD].
+    #[arg(long, value_name = "NAME", requires = "from_etcd", help_heading = HEADING)]
+    etcd_user: Option<String>,
+    /// CA certificate for verifying etcd [env: ETCDCTL_CACERT].
+    #[arg(long, value_name = "FILE", requires = "from_etcd", help_heading = HEADING)]
+    etcd_cacert: Option<PathBuf>,
+    /// Client certificate for etcd [env: ETCDCTL_CERT].
+    #[arg(long, value_name = "FILE", requires = "from_etcd", help_heading = HEADING)]
+    etcd_cert: Option<PathBuf>,
+    /// Private key of the client certificate [env: ETCDCTL_KEY].
+    #[arg(long, value_name = "FILE", requires = "from_etcd", help_heading = HEADING)]
+    etcd_key: Option<PathBuf>,
+}
+
+pub(super) async fn run(session: &Session, args: &LiveArgs, urls: &str) -> Result<(), CliError> {
+    let report = Report::new();
+    let source = args.source(urls, &report)?;
+    let target = Target::new(session.client.clone(), report.clone());
+    let mut stop = pin!(interrupted());
+    // Install the signal handlers before the work starts.
+    let begun = tokio::select! {
+        biased;
+        number = &mut stop => return Err(CliError::Interrupted(number)),
+        begun = begin(session, args, source, target, &report) => begun,
+    };
+    let mut mirror = begun?;
+    let renewals = mirror.leases.clone().keep(mirror.source.clone(), mirror.target.clone());
+    let caught_up = tokio::select! {
+        never = renewals => match never {},
+        caught_up = catch_up(&mut mirror, &report, args.once, stop) => caught_up,
+    };
+    let result = match caught_up {
+        Ok(last) => unless_interrupted(settle(&mut mirror, last)).await,
+        Err(error) => Err(error),
+    };
+    report.end();
+    match result {
+        Ok(end) => end.tell(session, &mirror),
+        Err(CliError::Failed(why)) => Err(CliError::Failed(format!("{why}; {}", so_far(&mirror)))),
+        Err(other) => {
+            report.say(&so_far(&mirror));
+            Err(other)
+        }
+    }
+}
+
+fn so_far(mirror: &Mirror) -> String {
+    let position = mirror.position;
+    format!("the copy is not complete (at revision {position} of etcd): run the import again to copy the rest")
+}
+
+/// Validates source and target before the first change.
+async fn begin(session: &Session, args: &LiveArgs, mut source: Source, target: Target, report: &Report) -> Result<Mirror, CliError> {
+    let prefix = args.prefix.as_ref().map(bytes).unwrap_or_default();
+    let span = Span::prefix(prefix);
+    let (keys, _) = source.count(&span).await.map_err(Fault::Source)?;
+    // No retries here, so that a wrong endpoint fails immediately.
+    let cluster = session.client.members().await?.cluster_id;
+    if u64::from_str_radix(&cluster, 16) == Ok(source.cluster()) {
+        return Err(CliError::usage(
+            "--from-etcd and --endpoints refer to the same cluster: set --endpoints to the target cluster",
+        ));
+    }
+    let there = target.count(&Range::Prefix(prefix.to_vec())).await?;
+    if args.delete && keys == 0 && there.0 > 0 {
+        return Err(CliError::failed(
+            "etcd has no matching keys, so --delete would delete everything: check --from-etcd and --prefix",
+        ));
+    }
+    report.begin(keys.cast_unsigned());
+    Ok(Mirror::new(source, target, report.clone(), span, args.delete, there))
+}
+
+/// Copies all keys. Unless `once` is set, follows changes until `stop` resolves.
+async fn catch_up(
+    mirror: &mut Mirror,
+    report: &Report,
+    once: bool,
+    mut stop: Pin<&mut impl Future<Output = u8>>,
+) -> Result<Last, CliError> {
+    tokio::select! {
+        biased;
+        number = &mut stop => return Err(CliError::Interrupted(number)),
+        // Completes the first pass, at any revision.
+        copied = mirror.reach(0) => copied?,
+    }
+    if !once {
+        report.say(
+            "all keys are copied, following changes. Stop all writes to etcd, then press Ctrl-C (or send SIGTERM) to copy the \
+             last changes and exit",
+        );
+        report.follow();
+        tokio::select! {
+            biased;
+            _ = stop => {}
+            failed = mirror.follow() => failed?,
+        }
+    }
+    unless_interrupted(last_changes(mirror, !once)).await
+}
+
+/// The last copied state of the source.
+struct Last {
+    keys: i64,
+    revision: i64,
+    /// The source never became idle.
+    is_written: bool,
+}
+
+async fn last_changes(mirror: &mut Mirror, is_switch: bool) -> Result<Last, CliError> {
+    mirror.source.timeout = Some(LAST_TIMEOUT);
+    let silent = |trouble| {
+        CliError::Failed(format!(
+            "cannot read the final revision of etcd ({trouble}): keep etcd running until the import exits"
+        ))
+    };
+    let span = mirror.span().clone();
+    let (mut keys, mut revision) = mirror.source.count(&span).await.map_err(silent)?;
+    mirror.reach(revision).await?;
+    let mut is_written = is_switch;
+    for _ in 0..QUIET_TRIES {
+        if !is_written {
+            break;
+        }
+        sleep(QUIET).await;
+        let last = mirror.source.count(&span).await.map_err(silent)?;
+        is_written = last.1 > revision;
+        (keys, revision) = last;
+        mirror.reach(revision).await?;
+    }
+    Ok(Last {
+        keys,
+        revision,
+        is_written,
+    })
+}
+
+/// The result of the import.
+struct End {
+    last: Last,
+    /// Number of keys in the target.
+    here: u64,
+    /// Result of the revision jump.
+    leap: Result<(), ClientError>,
+}
+
+/// Copies the remaining TTLs and moves the revision of the target past that of the source.
+async fn settle(mirror: &mut Mirror, last: Last) -> Result<End, CliError> {
+    loop {
+        mirror.leases.clone().settle(&mut mirror.source, &mirror.target).await;
+        if !mirror.look_for_lost_keys() {
+            break;
+        }
+        mirror.reach(last.revision).await?;
+    }
+    let (here, revision) = mirror.target.count(&mirror.range()).await?;
+    let leap = match mirror.target.compacted_revision().await.cast_signed() <= last.revision {
+        true => mirror.target.leap(last.revision.max(revision.cast_signed()) + REVISION_JUMP).await,
+        false => Ok(()),
+    };
+    Ok(End { last, here, leap })
+}
+
+impl End {
+    fn tell(&self, session: &Session, mirror: &Mirror) -> Result<(), CliError> {
+        let Last {
+            keys,
+            revision,
+            is_written,
+        } = self.last;
+        let (leases, here) = (mirror.leases.count(), self.here);
+        let missing = mirror.refused.len();
+        let json = json!({
+            "keys": keys,
+            "leases": leases,
+            "revision": revision,
+            "keys_here": here,
+            "not_copied": missing,
+            "was_written": is_written,
+        });
+        let urls = session.client.endpoints().collect::<Vec<_>>().join(",");
+        let text = format!(
+            "copied {keys} keys and {leases} leases, up to revision {revision} of etcd\nnext: switch the clients to metcd \
+             ({urls}). etcd is unchanged and can be stopped afterwards"
+        );
+        session.show(
+            &json,
+            &text,
+            [
+                ("KEYS", &keys),
+                ("LEASES", &leases),
+                ("REVISION", &revision),
+                ("KEYS IN METCD", &here),
+            ],
+        )?;
+        let extra = here.saturating_sub(keys.cast_unsigned());
+        if extra > 0 && missing == 0 {
+            warn(&format!(
+                "{extra} keys exist only in metcd. They existed before, or were deleted in etcd between imports. Use --delete to \
+                 remove them"
+            ));
+        }
+        if let Err(error) = &self.leap {
+            warn(&format!(
+                "the revision jump failed, so clients that store a revision (including all Kubernetes components) must be \
+                 restarted: {error}"
+            ));
+        }
+        if missing > 0 {
+            return Err(CliError::Failed(format!(
+                "{missing} keys are too large for this cluster and were not copied: raise limits.max_value_bytes on all its members and run the \
+                 import again"
+            )));
+        }
+        if is_written {
+            return Err(CliError::Failed(format!(
+                "etcd was still receiving writes, and changes after revision {revision} were not copied. Stop its clients and run \
+                 the import again"
+            )));
+        }
+        Ok(())
+    }
+}
+
+impl LiveArgs {
+    fn source(&self, urls: &str, report: &Report) -> Result<Source, CliError> {
+        let cacert = file(self.etcd_cacert.as_ref(), "ETCDCTL_CACERT")?;
+        let certificate = file(self.etcd_cert.as_ref(), "ETCDCTL_CERT")?;
+        let key = file(self.etcd_key.as_ref(), "ETCDCTL_KEY")?;
+        let wrong = |file: &Path, why: &dyn std::fmt::Display| CliError::Usage(format!("{}: {why}", file.display()));
+        let trust = match &cacert {
+            Some((file, pem)) => Trust::only(pem).map_err(|error| wrong(file, &error))?,
+            None => Trust::system(),
+        };
+        let login = self.login()?;
+        let read = |url: String| {
+            MemberUrl::parse(&url).map_err(|flaw| {
+                let shown = without_password(&url);
+                CliError::Usage(format!("--from-etcd {shown:?} {flaw}: expected http://host:2379"))
+            })
+        };
+        let read_as = |scheme| {
+            etcd_spelled_out(scheme, urls)
+                .into_iter()
+                .map(read)
+                .collect::<Result<Vec<MemberUrl>, _>>()
+        };
+        let has_certificates = cacert.is_some() || certificate.is_some();
+        // A password is sent to another machine in plaintext only if the URL starts with `http://`.
+        let is_plain = |url: &MemberUrl| !has_certificates && (login.is_none() || url.is_loopback());
+        let pairs = read_as("http")?.into_iter().zip(read_as("https")?);
+        let urls: Vec<MemberUrl> = pairs.map(|(plain, secure)| if is_plain(&plain) { plain } else { secure }).collect();
+        if urls.is_empty() {
+            return Err(CliError::usage("--from-etcd is empty: expected http://host:2379"));
+        }
+        // Plaintext connections must work on systems without CA certificates.
+        let is_secure = urls.iter().any(|url| url.to_string().starts_with("https:"));
+        let trust = match (&certificate, &key) {
+            _ if !is_secure => trust,
+            (None, None) => trust.for_http2(None).map_err(CliError::failed)?,
+            (Some((file, certificate)), Some((key_file, key))) => {
+                private_key(key).map_err(|error| CliError::Usage(format!("{} {error}", key_file.display())))?;
+                trust.for_http2(Some((certificate, key))).map_err(|error| wrong(file, &error))?
+            }
+            _ => return Err(CliError::usage("--etcd-cert and --etcd-key must be used together")),
+        };
+        Ok(Source::new(urls, trust, login, report.clone()))
+    }
+
+    /// Returns the etcd credentials. Accepts `name:password`, like etcdctl.
+    fn login(&self) -> Result<Option<Login>, CliError> {
+        let variable = |name: &str| std::env::var(name).ok().filter(|text| !text.is_empty());
+        let Some(user) = self.etcd_user.clone().or_else(|| variable("ETCDCTL_USER")) else {
+            return Ok(None);
+        };
+        let (name, password) = match user.split_once(':') {
+            Some((name, password)) => (name.to_owned(), Some(password.to_owned())),
+            None => (user, variable("ETCDCTL_PASSWORD")),
+        };
+        let password = match password {
+            Some(password) => password,
+            None => password::read(&format!("Password of {name} in etcd: "))?,
+        };
+        Ok(Some(Login { name, password }))
+    }
+}
+
+/// Returns the path and content of the file that a flag or an environment variable specifies.
+fn file(flag: Option<&PathBuf>, variable: &str) -> Result<Option<(PathBuf, Vec<u8>)>, CliError> {
+    let Some(file) = file_or_variable(flag, variable) else {
+        return Ok(None);
+    };
+    // Shells do not expand `~` after `--etcd-cert=`.
+    let file = expand_home(&file).map_err(CliError::Usage)?;
+    let content = std::fs::read(&file).map_err(|error| CliError::Usage(format!("{}: {error}", file.display())))?;
+    Ok(Some((file, content)))
+}

@@ -1,0 +1,465 @@
+//! The client for the source etcd. Calls are retried across member restarts and connection failures.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::report::Report;
+use crate::api::etcd::client::{Code, Connection, ResponseStream, Status, Trouble};
+use crate::api::etcd::proto::etcdserverpb::watch_request::RequestUnion;
+use crate::api::etcd::proto::etcdserverpb::{
+    AuthenticateRequest, AuthenticateResponse, LeaseLeasesRequest, LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+    RangeRequest, RangeResponse, ResponseHeader, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+};
+use crate::api::etcd::proto::mvccpb::{Event, KeyValue};
+use crate::member_url::MemberUrl;
+use crate::state::command::KeySpan;
+use crate::tls::Trust;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Long enough for a busy member to return a large page.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+const PAUSE: Duration = Duration::from_millis(500);
+/// A larger page is requested again with fewer keys.
+const MAX_PAGE_BYTES: usize = 64 << 20;
+/// Target size of a page.
+const PAGE_BYTES: usize = 4 << 20;
+const MAX_PAGE_KEYS: usize = 10_000;
+const FIRST_PAGE_KEYS: usize = 500;
+/// Approximate number of pages per requested subrange. Subranges are needed because etcd counts all keys in the range for every page.
+const PAGES_IN_A_PART: usize = 8;
+/// Size limit of other responses, including a watch event with a value of maximum size.
+const MAX_ANSWER_BYTES: usize = 64 << 20;
+/// Maximum number of concurrent TTL queries.
+const LEASES_AT_ONCE: usize = 64;
+/// Number of TTL queries that share one call timeout.
+const LEASES_IN_A_CALL: usize = 1000;
+
+/// A key range in the format of etcd.
+#[derive(Debug, Clone)]
+pub(super) struct Span {
+    pub(super) start: Bytes,
+    pub(super) end: Bytes,
+}
+
+impl Span {
+    pub(super) fn prefix(prefix: &[u8]) -> Span {
+        // `\0` means unbounded.
+        let end = KeySpan::prefix(prefix).end.unwrap_or(Bytes::from_static(b"\0"));
+        let start = if prefix.is_empty() { b"\0" } else { prefix };
+        Span {
+            start: Bytes::copy_from_slice(start),
+            end,
+        }
+    }
+
+    /// Returns the rest of the range from `start`.
+    pub(super) fn from(&self, start: Bytes) -> Span {
+        Span {
+            start,
+            end: self.end.clone(),
+        }
+    }
+
+    /// Returns the subrange of keys that share their first `shared` bytes with the start key.
+    fn part(&self, shared: usize) -> Span {
+        let prefix = Span::prefix(self.start.get(..shared).unwrap_or(&self.start));
+        let is_part = match (prefix.bound(), self.bound()) {
+            (Some(end), Some(bound)) => end < bound,
+            (end, _) => end.is_some(),
+        };
+        Span {
+            start: self.start.clone(),
+            end: if is_part { prefix.end } else { self.end.clone() },
+        }
+    }
+
+    /// Returns the exclusive upper bound, if any.
+    pub(super) fn bound(&self) -> Option<&Bytes> {
+        Some(&self.end).filter(|end| end[..] != *b"\0")
+    }
+}
+
+/// Credentials for etcd.
+pub(super) struct Login {
+    pub(super) name: String,
+    pub(super) password: String,
+}
+
+/// Sorted keys at one revision.
+pub(super) struct Page {
+    pub(super) kvs: Vec<KeyValue>,
+    pub(super) revision: i64,
+    /// Start of the next page, or `None` after the last page.
+    pub(super) next: Option<Bytes>,
+}
+
+/// Remaining and granted TTL of a lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct LeaseTime {
+    pub(super) left: Duration,
+    pub(super) granted: Duration,
+}
+
+/// An etcd cluster. Each clone has its own connection.
+pub(super) struct Source {
+    urls: Arc<[MemberUrl]>,
+    trust: Trust,
+    login: Option<Arc<Login>>,
+    report: Report,
+    /// Index of the current URL.
+    at: usize,
+    connection: Option<Connection>,
+    /// Cluster ID from the first response.
+    cluster: Option<u64>,
+    /// Maximum duration of an outage. Unlimited if `None`.
+    pub(super) timeout: Option<Duration>,
+    page_keys: usize,
+    /// Prefix length of the next subrange. See [`Span::part`].
+    shared: usize,
+    /// Suppresses outage messages.
+    pub(super) is_quiet: bool,
+}
+
+impl Clone for Source {
+    fn clone(&self) -> Source {
+        Source {
+            urls: self.urls.clone(),
+            trust: self.trust.clone(),
+            login: self.login.clone(),
+            report: self.report.clone(),
+            connection: None,
+            ..*self
+        }
+    }
+}
+
+impl Source {
+    /// Creates a source without connecting. `urls` must not be empty.
+    pub(super) fn new(urls: Vec<MemberUrl>, trust: Trust, login: Option<Login>, report: Report) -> Source {
+        Source {
+            urls: urls.into(),
+            trust,
+            login: login.map(Arc::new),
+            report,
+            at: 0,
+            connection: None,
+            cluster: None,
+            timeout: None,
+            page_keys: FIRST_PAGE_KEYS,
+            shared: 0,
+            is_quiet: false,
+        }
+    }
+
+    /// Returns the cluster ID, or 0 before the first response.
+    pub(super) fn cluster(&self) -> u64 {
+        self.cluster.unwrap_or_default()
+    }
+
+    /// Returns the number of keys and the current revision.
+    pub(super) async fn count(&mut self, span: &Span) -> Result<(i64, i64), Trouble> {
+        let request = RangeRequest {
+            key: span.start.clone(),
+            range_end: span.end.clone(),
+            count_only: true,
+            ..RangeRequest::default()
+        };
+        let response: RangeResponse = self.call("etcdserverpb.KV/Range", &request, MAX_ANSWER_BYTES).await?;
+        Ok((response.count, self.revision_of(response.header)?))
+    }
+
+    /// Reads the first page of a range at the current revision.
+    pub(super) async fn page(&mut self, span: &Span) -> Result<Page, Trouble> {
+        loop {
+            let part = span.part(self.shared);
+            let request = RangeRequest {
+                key: part.start.clone(),
+                range_end: part.end.clone(),
+                limit: self.page_keys as i64,
+                ..RangeRequest::default()
+            };
+            let response: RangeResponse = match self.call("etcdserverpb.KV/Range", &request, MAX_PAGE_BYTES).await {
+                Err(Trouble::TooLarge(_)) if self.page_keys > 1 => {
+                    self.page_keys = (self.page_keys / 8).max(1);
+                    continue;
+                }
+                response => response?,
+            };
+            let bytes: usize = response.kvs.iter().map(|kv| kv.key.len() + kv.value.len() + 1).sum();
+            if let Some(average) = bytes.checked_div(response.kvs.len()) {
+                let fitting = PAGE_BYTES / average.max(1);
+                self.page_keys = fitting.clamp(1, (self.page_keys * 4).min(MAX_PAGE_KEYS));
+            }
+            let next = match (response.kvs.first(), response.kvs.last()) {
+                (Some(first), Some(last)) if response.more => {
+                    if response.count.cast_unsigned() > (response.kvs.len() * PAGES_IN_A_PART) as u64 {
+                        let shared = first.key.iter().zip(&last.key).take_while(|(a, b)| a == b).count();
+                        self.shared = shared.max(self.shared + 1);
+                    }
+                    KeySpan::single(&last.key).end
+                }
+                _ => {
+                    self.shared = self.shared.saturating_sub(1);
+                    Some(part.end).filter(|end| *end != span.end)
+                }
+            };
+            return Ok(Page {
+                revision: self.revision_of(response.header)?,
+                next,
+                kvs: response.kvs,
+            });
+        }
+    }
+
+    /// Returns the TTL of each lease, or `None` if it no longer exists.
+    pub(super) async fn lease_times(&mut self, ids: &[i64]) -> Result<Vec<(i64, Option<LeaseTime>)>, Trouble> {
+        let mut times = Vec::with_capacity(ids.len());
+        for ids in ids.chunks(LEASES_IN_A_CALL) {
+            let responses = self.ask(async |connection| {
+                let ask = |&id| async move {
+                    let request = LeaseTimeToLiveRequest { id, keys: false };
+                    let name = "etcdserverpb.Lease/LeaseTimeToLive";
+                    let response: LeaseTimeToLiveResponse = connection.call(name, &request, MAX_ANSWER_BYTES).await?;
+                    Ok::<_, Trouble>(response)
+                };
+                let responses = stream::iter(ids).map(ask).buffered(LEASES_AT_ONCE);
+                responses.try_collect::<Vec<_>>().await
+            });
+            times.extend(responses.await?);
+        }
+        let mut left = Vec::with_capacity(times.len());
+        for response in times {
+            self.revision_of(response.header)?;
+            let time = (response.granted_ttl > 0).then(|| LeaseTime {
+                left: Duration::from_secs(response.ttl.max(0).cast_unsigned()),
+                granted: Duration::from_secs(response.granted_ttl.cast_unsigned()),
+            });
+            left.push((response.id, time));
+        }
+        Ok(left)
+    }
+
+    /// The ids of all leases.
+    pub(super) async fn leases(&mut self) -> Result<Vec<i64>, Trouble> {
+        let response: LeaseLeasesResponse = self
+            .call("etcdserverpb.Lease/LeaseLeases", &LeaseLeasesRequest {}, MAX_ANSWER_BYTES)
+            .await?;
+        self.revision_of(response.header)?;
+        Ok(response.leases.iter().map(|lease| lease.id).collect())
+    }
+
+    /// Watches a range from a revision, or from now for 0. If the revision is compacted, the call fails or the first message reports it.
+    pub(super) async fn watch(&mut self, span: &Span, from: i64) -> Result<Watch, Trouble> {
+        let create = WatchCreateRequest {
+            key: span.start.clone(),
+            range_end: span.end.clone(),
+            start_revision: from,
+            progress_notify: true,
+            fragment: true,
+            ..WatchCreateRequest::default()
+        };
+        let (requests, answers, header) = self
+            .ask(async |connection| {
+                let first = WatchRequest {
+                    request_union: Some(RequestUnion::CreateRequest(create.clone())),
+                };
+                let (requests, mut answers) = connection.converse("etcdserverpb.Watch/Watch", first, MAX_ANSWER_BYTES).await?;
+                let created: WatchResponse = next(&mut answers).await?;
+                if created.canceled {
+                    let is_gone = created.compact_revision > 0;
+                    let code = if is_gone { Code::OutOfRange } else { Code::PermissionDenied };
+                    return Err(Trouble::Refused(Status::new(code, created.cancel_reason)));
+                }
+                Ok((requests, answers, created.header))
+            })
+            .await?;
+        let revision = self.revision_of(header)?;
+        Ok(Watch {
+            requests,
+            answers,
+            revision,
+        })
+    }
+
+    /// Returns the revision of a response. Fails if the cluster ID changed.
+    fn revision_of(&mut self, header: Option<ResponseHeader>) -> Result<i64, Trouble> {
+        let header = header.unwrap_or_default();
+        if *self.cluster.get_or_insert(header.cluster_id) != header.cluster_id {
+            let why = "the cluster ID has changed: if this is expected, run the import again";
+            return Err(Trouble::Refused(Status::new(Code::FailedPrecondition, why)));
+        }
+        Ok(header.revision)
+    }
+
+    async fn call<A: prost::Message + Default>(&mut self, name: &str, request: &impl prost::Message, max: usize) -> Result<A, Trouble> {
+        self.ask(async |connection| connection.call(name, request, max).await).await
+    }
+
+    /// Retries a call until it succeeds, fails permanently or times out.
+    async fn ask<T>(&mut self, question: impl AsyncFn(&Connection) -> Result<T, Trouble>) -> Result<T, Trouble> {
+        let begun = Instant::now();
+        let limit = self.timeout.map_or(CALL_TIMEOUT, |timeout| timeout.min(CALL_TIMEOUT));
+        let mut tries = 0;
+        loop {
+            let attempt = async {
+                let connection = self.connect().await?;
+                let silent = |_| Trouble::Lost(format!("no response within {} s", limit.as_secs()));
+                timeout(limit, question(&connection)).await.map_err(silent)?
+            };
+            let trouble = match attempt.await {
+                Ok(response) => {
+                    if tries >= self.urls.len() && !self.is_quiet {
+                        self.report.say("etcd is available again");
+                    }
+                    return Ok(response);
+                }
+                Err(trouble) => trouble,
+            };
+            tries += 1;
+            let is_over = self.timeout.is_some_and(|timeout| begun.elapsed() >= timeout);
+            // If no URL has ever responded, the URLs are probably wrong.
+            let is_unknown = self.cluster.is_none() && tries >= self.urls.len();
+            if !is_transient(&trouble) || is_over || is_unknown {
+                return Err(trouble);
+            }
+            if tries == self.urls.len() && !self.is_quiet {
+                self.report.say(&format!("etcd does not respond ({trouble}): retrying"));
+            }
+            self.connection = None;
+            self.at = (self.at + 1) % self.urls.len();
+            if tries >= self.urls.len() {
+                sleep(PAUSE).await;
+            }
+        }
+    }
+
+    async fn connect(&mut self) -> Result<Connection, Trouble> {
+        if let Some(connection) = &self.connection {
+            return Ok(connection.clone());
+        }
+        let url = self.urls.get(self.at).ok_or_else(|| Trouble::Lost("no URL".to_owned()))?;
+        let named = |trouble| match trouble {
+            Trouble::Lost(cause) => Trouble::Lost(format!("{url}: {cause}")),
+            Trouble::Refused(_) | Trouble::TooLarge(_) => trouble,
+        };
+        let silent = |_| Trouble::Lost(format!("no connection within {} s", CONNECT_TIMEOUT.as_secs()));
+        let opened = timeout(CONNECT_TIMEOUT, Connection::open(url, &self.trust)).await;
+        let mut connection = opened.map_err(silent).and_then(|opened| opened).map_err(named)?;
+        if let Some(login) = &self.login {
+            let request = AuthenticateRequest {
+                name: login.name.clone(),
+                password: login.password.clone(),
+            };
+            let name = "etcdserverpb.Auth/Authenticate";
+            match connection.call::<AuthenticateResponse>(name, &request, MAX_ANSWER_BYTES).await {
+                Ok(response) => connection.log_in(&response.token)?,
+                Err(Trouble::Refused(status)) if status.message.ends_with("authentication is not enabled") => {}
+                Err(trouble) => return Err(named(trouble)),
+            }
+        }
+        Ok(self.connection.insert(connection).clone())
+    }
+}
+
+/// Returns whether a retry, possibly on another member, can succeed.
+fn is_transient(trouble: &Trouble) -> bool {
+    match trouble {
+        Trouble::Lost(_) => true,
+        Trouble::TooLarge(_) => false,
+        Trouble::Refused(status) => match status.code {
+            Code::Unavailable | Code::DeadlineExceeded | Code::Canceled | Code::Internal | Code::Aborted => true,
+            // The token may have expired. Reconnecting gets a new token.
+            Code::Unauthenticated => true,
+            Code::ResourceExhausted => status.message.ends_with("too many requests"),
+            Code::Ok
+            | Code::Unknown
+            | Code::InvalidArgument
+            | Code::NotFound
+            | Code::AlreadyExists
+            | Code::PermissionDenied
+            | Code::FailedPrecondition
+            | Code::OutOfRange
+            | Code::Unimplemented
+            | Code::DataLoss => false,
+        },
+    }
+}
+
+/// A message of a watch.
+pub(super) enum WatchMessage {
+    /// Events in revision order.
+    Changes {
+        events: Vec<Event>,
+        /// More events of the last revision follow.
+        is_part: bool,
+    },
+    /// All events up to this revision were sent.
+    Progress(i64),
+    /// The start revision is compacted.
+    Compacted,
+}
+
+/// An open watch stream.
+pub(super) struct Watch {
+    requests: mpsc::Sender<WatchRequest>,
+    answers: ResponseStream,
+    /// Revision of the source when the watch was created.
+    pub(super) revision: i64,
+}
+
+impl Watch {
+    /// Returns the next message. Cancel safe.
+    pub(super) async fn next(&mut self) -> Result<WatchMessage, Trouble> {
+        let response = next(&mut self.answers).await?;
+        if response.canceled {
+            return match response.compact_revision {
+                0 => Err(Trouble::Lost(response.cancel_reason)),
+                _ => Ok(WatchMessage::Compacted),
+            };
+        }
+        if response.events.is_empty() {
+            return Ok(WatchMessage::Progress(response.header.unwrap_or_default().revision));
+        }
+        Ok(WatchMessage::Changes {
+            events: response.events,
+            is_part: response.fragment,
+        })
+    }
+
+    /// Requests a progress notification, which the server may ignore.
+    pub(super) fn ask_progress(&self) {
+        let request = WatchRequest {
+            request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})),
+        };
+        // If the queue is full, a request is already pending.
+        let _ = self.requests.try_send(request);
+    }
+}
+
+async fn next(responses: &mut ResponseStream) -> Result<WatchResponse, Trouble> {
+    let response = responses.next().await?;
+    response.ok_or_else(|| Trouble::Lost("the watch was closed".to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn subrange_covers_the_keys_with_a_common_prefix() {
+        let all = Span::prefix(b"");
+        let end = |span: &Span, start: &'static [u8], shared| span.from(Bytes::from_static(start)).part(shared).end;
+        assert_eq!(end(&all, b"a/b/1", 0), all.end);
+        assert_eq!(end(&all, b"a/b/1", 2), "a0");
+        assert_eq!(end(&all, b"a/b/1", 9), "a/b/2");
+        assert_eq!(end(&all, b"\xff\xff1", 2), all.end);
+        let some = Span::prefix(b"a/b/");
+        assert_eq!(end(&some, b"a/b/1", 2), some.end);
+        assert_eq!(end(&some, b"a/b/1", 5), "a/b/2");
+    }
+}

@@ -1,0 +1,279 @@
+//! Output formats: plain, JSON and table.
+//!
+//! *Invariants*
+//! - [`print`], [`warn`], [`json`] and [`Table`] escape all text, so a command cannot send control characters to a terminal by mistake.
+//! - [`print`] keeps newlines and tabs. A key or value within a line of plain output needs [`visible`].
+//! - Only [`value`] and [`push_key`] write exact bytes, and only if stdout is not a terminal.
+
+use std::borrow::Cow;
+use std::fmt::Display;
+use std::io::{self, IsTerminal as _};
+
+use clap::ValueEnum;
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use serde::Serialize;
+
+use crate::cli::{CliError, print, print_bytes, print_error};
+pub(in crate::cli) use crate::text::escape::visible;
+use crate::text::escape::{Escape, escaped, is_unsafe, visible_json};
+
+/// `--output`
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Format {
+    /// Raw keys and values, and one line for other results.
+    Plain,
+    /// JSON.
+    Json,
+    /// Aligned columns.
+    Table,
+}
+
+impl Format {
+    /// Prints one result as JSON, as `text` and a newline, or as a table with one row of headings and cells.
+    pub fn show<const N: usize>(
+        self,
+        value: &impl Serialize,
+        text: &str,
+        cells: [(&'static str, &dyn Display); N],
+    ) -> Result<(), CliError> {
+        match self {
+            Format::Json => json(value),
+            Format::Plain => print(&format!("{text}\n")),
+            Format::Table => row(cells.map(|(column, _)| column), cells.map(|(_, cell)| cell.to_string())),
+        }
+    }
+}
+
+/// Prints JSON on one line.
+pub fn json(value: &impl Serialize) -> Result<(), CliError> {
+    print_bytes((json_text(value)? + "\n").as_bytes())
+}
+
+/// Encodes JSON on one line, with escapes for all characters that are unsafe on a terminal.
+pub(crate) fn json_text(value: &impl Serialize) -> Result<String, CliError> {
+    let text = serde_json::to_string(value).map_err(|error| CliError::Failed(format!("cannot write JSON: {error}")))?;
+    Ok(match visible_json(&text) {
+        Cow::Borrowed(_) => text,
+        Cow::Owned(escaped) => escaped,
+    })
+}
+
+/// Prints a raw value. On a terminal, escapes control characters and appends a newline.
+pub(crate) fn value(bytes: &[u8]) -> Result<(), CliError> {
+    if !io::stdout().is_terminal() {
+        return print_bytes(bytes);
+    }
+    let text = visible(bytes, true);
+    print(&if text.ends_with('\n') { text } else { format!("{text}\n") })
+}
+
+/// Appends a key and a newline. On a terminal, escapes control characters.
+pub(crate) fn push_key(out: &mut Vec<u8>, key: &[u8]) {
+    if io::stdout().is_terminal() {
+        out.extend_from_slice(visible(key, false).as_bytes());
+    } else {
+        out.extend_from_slice(key);
+    }
+    out.push(b'\n');
+}
+
+/// Quotes bytes as a shell argument. Uses `$'…'` (bash, zsh, ksh) for invisible characters.
+pub(in crate::cli) fn argument(bytes: &[u8]) -> String {
+    let is_plain = |c: char| c.is_alphanumeric() || "-._/:@%+=,".contains(c);
+    let is_seen = |c: char| !c.is_control() && !is_unseen(c);
+    match std::str::from_utf8(bytes) {
+        Ok(text) if !text.is_empty() && text.chars().all(is_plain) => return text.to_owned(),
+        Ok(text) if text.chars().all(is_seen) => return format!("'{}'", text.replace('\'', r"'\''")),
+        Ok(_) | Err(_) => {}
+    }
+    let text = escaped(bytes, |c| match c {
+        '\'' | '\\' => Escape::Backslash,
+        c if !is_seen(c) => Escape::Bytes,
+        _ => Escape::None,
+    });
+    format!("$'{text}'")
+}
+
+/// Returns whether the character is invisible or looks like an ASCII space.
+pub(crate) fn is_unseen(c: char) -> bool {
+    !c.is_control() && (is_unsafe(c) || c.is_whitespace() && !c.is_ascii() || matches!(c, '\u{ad}' | '\u{200c}' | '\u{200d}'))
+}
+
+/// Whether escape sequences may go to stdout: it is a terminal, and `NO_COLOR` is not set.
+pub(crate) fn colours() -> bool {
+    let failed = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+    io::stdout().is_terminal() && !failed && std::env::var_os("TERM").is_none_or(|term| term != "dumb")
+}
+
+/// Escapes a line, and formats it in bold if colours are enabled. The result needs [`print_styled`].
+pub(crate) fn bold(text: &str) -> String {
+    let text = visible(text.as_bytes(), false);
+    if colours() { format!("\x1b[1m{text}\x1b[0m") } else { text }
+}
+
+/// Prints text with escape sequences of this program. The caller must have escaped all text of users.
+pub(crate) fn print_styled(text: &str) -> Result<(), CliError> {
+    print_bytes(text.as_bytes())
+}
+
+/// Prints a line on stderr.
+pub fn warn(text: &str) {
+    print_error(&format!("metcd: {text}"));
+}
+
+/// Prints a line on stderr only if stderr is a terminal.
+pub(crate) fn hint(text: &str) {
+    if io::stderr().is_terminal() {
+        warn(text);
+    }
+}
+
+/// Returns a progress bar on stderr. It is hidden unless stderr is a terminal.
+pub(crate) fn progress_bar(name: &str, length: Option<u64>, template: &str) -> ProgressBar {
+    let bar = ProgressBar::with_draw_target(length, ProgressDrawTarget::stderr());
+    if let Ok(style) = ProgressStyle::with_template(template) {
+        bar.set_style(style);
+    }
+    bar.with_prefix(name.to_owned())
+}
+
+/// Prints a table with one row.
+pub fn row<const N: usize>(columns: [&'static str; N], cells: [String; N]) -> Result<(), CliError> {
+    let mut table = Table::new(&columns);
+    table.row(cells);
+    table.print()
+}
+
+/// Rows in aligned columns. Each cell is escaped.
+pub(crate) struct Table {
+    columns: Vec<&'static str>,
+    rows: Vec<Vec<String>>,
+}
+
+impl Table {
+    pub(crate) fn new(columns: &[&'static str]) -> Table {
+        Table {
+            columns: columns.to_vec(),
+            rows: Vec::new(),
+        }
+    }
+
+    pub(crate) fn row(&mut self, cells: impl IntoIterator<Item = String>) {
+        self.rows
+            .push(cells.into_iter().map(|cell| visible(cell.as_bytes(), false)).collect());
+    }
+
+    pub(crate) fn print(&self) -> Result<(), CliError> {
+        let text = self.render();
+        let (head, body) = text.split_once('\n').unwrap_or((&text, ""));
+        print_styled(&format!("{}\n{body}", bold(head)))
+    }
+
+    fn render(&self) -> String {
+        let header = self.columns.iter().map(|column| (*column).to_owned()).collect();
+        let lines: Vec<&Vec<String>> = std::iter::once(&header).chain(&self.rows).collect();
+        let widths: Vec<usize> = (0..self.columns.len())
+            .map(|column| {
+                lines
+                    .iter()
+                    .filter_map(|line| line.get(column))
+                    .map(|cell| width(cell))
+                    .max()
+                    .unwrap_or(0)
+            })
+            .collect();
+        let mut out = String::new();
+        for line in lines {
+            out.push_str(&aligned(line, &widths));
+            out.push('\n');
+        }
+        out
+    }
+}
+
+/// Pads cells to the column widths. A wider cell shifts the following cells.
+pub(crate) fn aligned(cells: &[String], widths: &[usize]) -> String {
+    let mut text = String::new();
+    for (cell, column) in cells.iter().zip(widths) {
+        text.push_str(cell);
+        text.extend(std::iter::repeat_n(' ', column.saturating_sub(width(cell)) + 2));
+    }
+    text.truncate(text.trim_end().len());
+    text
+}
+
+fn width(text: &str) -> usize {
+    text.chars().count()
+}
+
+/// `1536` as `1.5 KiB`.
+pub(in crate::cli) fn size(bytes: u64) -> String {
+    let mut value = bytes as f64;
+    for unit in ["B", "KiB", "MiB", "GiB"] {
+        if value < 1024.0 {
+            return if unit == "B" {
+                format!("{bytes} B")
+            } else {
+                format!("{value:.1} {unit}")
+            };
+        }
+        value /= 1024.0;
+    }
+    format!("{value:.1} TiB")
+}
+
+/// Whole seconds as `2d 3h`, `5m 10s`.
+pub(crate) fn age(seconds: u64) -> String {
+    match (seconds / 86_400, seconds / 3600 % 24, seconds / 60 % 60, seconds % 60) {
+        (0, 0, 0, s) => format!("{s}s"),
+        (0, 0, m, s) => format!("{m}m {s}s"),
+        (0, h, m, _) => format!("{h}h {m}m"),
+        (d, h, _, _) => format!("{d}d {h}h"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn columns_are_aligned_and_lines_not_padded() {
+        let mut table = Table::new(&["ID", "NAME"]);
+        table.row(["1".to_owned(), "näme".to_owned()]);
+        table.row(["1000".to_owned(), String::new()]);
+        assert_eq!(table.render(), "ID    NAME\n1     näme\n1000\n");
+    }
+
+    #[test]
+    fn cells_are_escaped_before_they_are_aligned() {
+        let mut table = Table::new(&["KEY", "ID"]);
+        table.row(["a\n\x1b".to_owned(), "1".to_owned()]);
+        assert_eq!(table.render(), "KEY      ID\na\\n\\x1b  1\n");
+    }
+
+    #[test]
+    fn keys_are_quoted_for_the_shell() {
+        for (key, shown) in [
+            (&b"a/b"[..], "a/b"),
+            (b"", "''"),
+            (b"a b*", "'a b*'"),
+            (b"it's", r"'it'\''s'"),
+            (b"it's\r\xff", r"$'it\'s\r\xff'"),
+            ("ä\u{a0}".as_bytes(), r"$'ä\xc2\xa0'"),
+        ] {
+            assert_eq!(argument(key), shown);
+        }
+    }
+
+    #[test]
+    fn sizes_and_ages_have_units() {
+        assert_eq!(
+            (size(1023), size(1536), size(5 << 40)),
+            ("1023 B".into(), "1.5 KiB".into(), "5.0 TiB".into())
+        );
+        assert_eq!(
+            (age(59), age(310), age(7260), age(183_600)),
+            ("59s".into(), "5m 10s".into(), "2h 1m".into(), "2d 3h".into())
+        );
+    }
+}

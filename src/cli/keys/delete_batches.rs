@@ -1,0 +1,79 @@
+//! `metcd del --prefix --batches`: deletes any number of keys with several requests.
+
+use crate::cli::CliError;
+use crate::cli::client::Session;
+use crate::client::{ClientError, Deleted, ListOptions, Range};
+use crate::state::command::KeySpan;
+
+/// Keys per request: the largest page of a list.
+const BATCH: u64 = 10_000;
+
+/// Returns whether a delete failed because of `limits.max_range_delete`. The error has no code of its own.
+fn is_too_large(error: &ClientError) -> bool {
+    error
+        .problem()
+        .is_some_and(|problem| problem.detail.contains("limits.max_range_delete"))
+}
+
+/// Adds the remedy to the error of an atomic delete.
+pub(crate) fn with_remedy(error: ClientError) -> CliError {
+    match is_too_large(&error) {
+        true => CliError::Failed(format!("{error}: add --batches to delete the keys in several revisions")),
+        false => error.into(),
+    }
+}
+
+/// Deletes the keys of a prefix in key order. Returns their number with the last revision, and the first revision that deleted keys.
+pub(crate) async fn delete(session: &Session, prefix: &[u8]) -> Result<(Deleted, u64), CliError> {
+    let (mut total, mut first_revision) = (0, None);
+    let count = &mut |deleted: &Deleted| {
+        total += deleted.deleted;
+        first_revision = first_revision.or((deleted.deleted > 0).then_some(deleted.revision));
+    };
+    match delete_all(session, prefix, count).await {
+        Ok(last) => {
+            let first_revision = first_revision.unwrap_or(last.revision);
+            Ok((Deleted { deleted: total, ..last }, first_revision))
+        }
+        Err(error) if total == 0 => Err(error.into()),
+        Err(error) => Err(CliError::Failed(format!(
+            "{error}: at least {total} keys were deleted, repeat the command for the rest"
+        ))),
+    }
+}
+
+/// Passes the range once, so that it ends even if clients keep writing.
+async fn delete_all(session: &Session, prefix: &[u8], count: &mut dyn FnMut(&Deleted)) -> Result<Deleted, ClientError> {
+    let client = session.client.clone().with_serializable_reads(false);
+    let range = |start: &[u8], end: Option<Vec<u8>>| match (start, end) {
+        (b"", None) => Range::Prefix(Vec::new()),
+        (start, end) => Range::Between {
+            start: Some(start.to_vec()),
+            end,
+        },
+    };
+    let (mut start, end) = (prefix.to_vec(), KeySpan::prefix(prefix).end.map(|end| end.to_vec()));
+    let mut batch = BATCH;
+    loop {
+        let options = ListOptions {
+            limit: Some(batch + 1).min(Some(BATCH)),
+            keys_only: true,
+            ..ListOptions::default()
+        };
+        let mut page = client.list(&range(&start, end.clone()), &options).await?;
+        // The last key of a full page starts the next batch.
+        let is_last = !page.more && page.kvs.len() as u64 <= batch;
+        let next = page.kvs.pop().filter(|_| !is_last).map(|kv| kv.key);
+        match client.delete_range(&range(&start, next.clone().or(end.clone()))).await {
+            Ok(deleted) => {
+                count(&deleted);
+                match next {
+                    Some(next) => start = next,
+                    None => return Ok(deleted),
+                }
+            }
+            Err(error) if is_too_large(&error) && batch > 1 => batch /= 2,
+            Err(error) => return Err(error),
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! `metcd log`, `diff` and `restore`: the history of keys.
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use clap::Args;
+use similar::TextDiff;
+
+use super::kv::{shortened, similar_key_hint};
+use crate::cli::CliError;
+use crate::cli::client::Session;
+use crate::cli::client::args::{Keys, PrefixFlag, bytes, key, prefix};
+use crate::cli::io::output::{self, Format, Table, visible};
+use crate::cli::print;
+use crate::client::{Changes, Condition, GetOptions, HistoryOptions, KeyValue, PastChange, PutOptions};
+
+/// The search for the shortest diff is quadratic. After this time, the remaining lines are shown as replaced.
+const DIFF_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// `metcd log`
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  metcd log greeting\n  metcd log --prefix app/ --limit 20\n  metcd log greeting --output json\n\nThe [history] \
+     section of the server configuration determines the retention."
+)]
+pub struct LogArgs {
+    /// The key, or the prefix if --prefix has no value.
+    key: Option<OsString>,
+    #[command(flatten)]
+    prefix: PrefixFlag,
+    /// Maximum number of revisions.
+    #[arg(long, short = 'n', value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
+    limit: u64,
+}
+
+/// `metcd diff`
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  metcd diff config 41       # from revision 41 until now\n  metcd diff config 41 57")]
+pub struct DiffArgs {
+    /// The key.
+    key: OsString,
+    /// Old revision.
+    from: u64,
+    /// New revision [default: the current revision].
+    to: Option<u64>,
+}
+
+/// `metcd restore`
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  metcd log config\n  metcd restore config --revision 41\n\nThe command fails if the key is modified concurrently. \
+ The restored key is not attached to a lease."
+)]
+pub struct RestoreArgs {
+    /// The key.
+    key: OsString,
+    /// Revision to restore the value from.
+    #[arg(long, value_name = "N")]
+    revision: u64,
+}
+
+pub(crate) async fn log(session: &Session, args: &LogArgs) -> Result<(), CliError> {
+    let keys = args.prefix.or_key(args.key.as_ref())?;
+    let mut options = HistoryOptions {
+        limit: Some(args.limit.min(1000)),
+        ..HistoryOptions::default()
+    };
+    let mut all = Vec::new();
+    loop {
+        let page = match &keys {
+            Keys::One(typed) => session.client.key_history(key(typed)?, &options).await?,
+            Keys::Prefix(typed) => session.client.history(&prefix(Some(typed)), &options).await?,
+        };
+        all.extend(page.changes);
+        let left = args.limit.saturating_sub(all.len() as u64);
+        if page.next.is_none() || left == 0 {
+            if all.is_empty() && session.format != Format::Json {
+                return Err(no_history(session, &keys).await);
+            }
+            return show(session, all, page.next);
+        }
+        // 1000 is the maximum page size of the server.
+        (options.before, options.limit) = (page.next, Some(left.min(1000)));
+    }
+}
+
+async fn no_history(session: &Session, keys: &Keys<'_>) -> CliError {
+    let what = match keys {
+        Keys::One(typed) => session.key_as_typed(bytes(typed)) + &similar_key_hint(session, bytes(typed)).await,
+        Keys::Prefix(typed) => format!("the prefix {}", session.key_as_typed(bytes(typed))),
+    };
+    CliError::NotMet(format!("no history for {what}"))
+}
+
+fn show(session: &Session, changes: Vec<PastChange>, next: Option<u64>) -> Result<(), CliError> {
+    if session.format == Format::Json {
+        return output::json(&Changes { changes, next });
+    }
+    let mut table = Table::new(&["REVISION", "TIME", "USER", "CHANGE", "KEY", "VALUE"]);
+    let mut lines = String::new();
+    let or_dash = |text: &Option<String>| text.clone().unwrap_or_else(|| "-".to_owned());
+    for PastChange {
+        revision,
+        time,
+        user,
+        events,
+    } in &changes
+    {
+        for event in events {
+            let cells = [
+                revision.to_string(),
+                or_dash(time),
+                visible(or_dash(user).as_bytes(), false),
+                event.kind.name().to_owned(),
+                visible(&event.kv.key, false),
+                shortened(&event.kv.value),
+            ];
+            lines.push_str(cells.join("\t").trim_end());
+            lines.push('\n');
+            table.row(cells);
+        }
+    }
+    match session.format {
+        Format::Table => table.print(),
+        Format::Plain | Format::Json => print(&lines),
+    }
+}
+
+pub(crate) async fn diff(session: &Session, args: &DiffArgs) -> Result<(), CliError> {
+    let key = key(&args.key)?;
+    let (from, to) = (at(session, key, Some(args.from)).await?, at(session, key, args.to).await?);
+    if from.is_none() && to.is_none() {
+        let (typed, hint) = (session.key_as_typed(key), similar_key_hint(session, key).await);
+        return Err(CliError::NotMet(format!("{typed} did not exist at either revision{hint}")));
+    }
+    let text = |kv: &Option<KeyValue>| kv.as_ref().map_or_else(String::new, |kv| visible(&kv.value, true));
+    let name = |kv: &Option<KeyValue>| match kv {
+        Some(kv) => format!("{} (revision {})", visible(key, false), kv.mod_revision),
+        None => "/dev/null".to_owned(),
+    };
+    let (old, new) = (text(&from), text(&to));
+    let lines = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(&old, &new);
+    // Values rarely have a trailing newline, so mention it only if it changed.
+    let is_told = !old.is_empty() && !new.is_empty() && old.ends_with('\n') != new.ends_with('\n');
+    let shown = lines
+        .unified_diff()
+        .header(&name(&from), &name(&to))
+        .missing_newline_hint(is_told)
+        .to_string();
+    let values = [&from, &to].map(|kv| kv.as_ref().map(|kv| &kv.value));
+    if shown.is_empty() && values[0] != values[1] {
+        // The escaped texts are equal. Report the difference as `diff` does for binary files.
+        return print(&format!("Values {} and {} differ\n", name(&from), name(&to)));
+    }
+    print(&shown)
+}
+
+/// Reads a key at a revision. A compacted revision works if the version of that time survived the compaction, because `log` lists that
+/// version.
+async fn at(session: &Session, key: &[u8], revision: Option<u64>) -> Result<Option<KeyValue>, CliError> {
+    let get = async |revision| {
+        let options = GetOptions {
+            revision,
+            min_revision: None,
+        };
+        session.client.get_with(key, &options).await
+    };
+    let failed = match get(revision).await {
+        Ok(found) => return Ok(found),
+        Err(error) => error,
+    };
+    if let Some(oldest) = failed.problem().and_then(|problem| problem.compacted_revision) {
+        let kept = get(Some(oldest)).await?;
+        if kept.as_ref().is_some_and(|kept| Some(kept.mod_revision) <= revision) {
+            return Ok(kept);
+        }
+    }
+    Err(failed.into())
+}
+
+pub(crate) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(), CliError> {
+    let key = key(&args.key)?;
+    let Some(old) = at(session, key, Some(args.revision)).await? else {
+        let (typed, hint) = (session.key_as_typed(key), similar_key_hint(session, key).await);
+        return Err(CliError::NotMet(format!(
+            "{typed} did not exist at revision {}{hint}",
+            args.revision
+        )));
+    };
+    let now = at(session, key, None).await?;
+    let options = PutOptions {
+        condition: now.map_or(Condition::Absent, |now| Condition::Revision(now.mod_revision)),
+        ..PutOptions::default()
+    };
+    let put = session.client.put_with(key, old.value, &options).await?;
+    session.show(&put, &format!("revision {}", put.revision), [("REVISION", &put.revision)])
+}

@@ -1,0 +1,238 @@
+//! `metcd lock` and `metcd elect`: run a command while a [`Lock`] is held.
+
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt as _;
+use std::pin::pin;
+use std::time::Duration;
+
+use clap::Args;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::holder::{self, DETAIL_TIMEOUT};
+use crate::api::is_entry_id;
+use crate::cli::CliError;
+use crate::cli::client::Session;
+use crate::cli::client::args::{bytes, duration, duration_or_none, key};
+use crate::cli::io::output::{self, Format};
+use crate::cli::io::process::{Ended, interrupted, spawn};
+use crate::client::{KeyValue, Lock, LockError};
+
+const LOCKS: &str = "lock/";
+const ELECTIONS: &str = "elect/";
+
+/// A candidate reports the holder after this time, so that brief contention prints nothing.
+const REPORT_AFTER: Duration = Duration::from_secs(1);
+
+const ENVIRONMENT: &str = "The environment of the command contains METCD_FENCING_TOKEN (increases with each holder), METCD_LOCK_KEY and METCD_LEASE_ID. If \
+ the lease is lost, the command gets SIGTERM, then SIGKILL after 5 s, and metcd exits with code 1. SIGTERM, SIGINT, SIGQUIT and \
+ SIGHUP are forwarded. If the command keeps running, it gets SIGTERM after 2.5 s and SIGKILL after 5 s in total. metcd exits with \
+ the exit code of the command, or with 128 plus the number of the signal that killed it.";
+
+/// `metcd lock`
+#[derive(Debug, Args)]
+#[command(after_help = format!("Examples:\n  metcd lock backup -- ./backup.sh\n  metcd lock backup --wait 10s -- ./backup.sh\n  metcd lock --prefix '' app/backup -- ./backup.sh\n  metcd lock backup    # hold it until Ctrl-C\n\n{ENVIRONMENT}"))]
+pub struct LockArgs {
+    /// Lock name. The full name is lock/NAME.
+    name: OsString,
+    /// Prefix of the full name. With '', NAME is the lock of `etcdctl lock NAME` and of /v1/locks/NAME.
+    #[arg(long, default_value = LOCKS, value_name = "PREFIX")]
+    prefix: OsString,
+    #[command(flatten)]
+    hold: HoldArgs,
+}
+
+/// `metcd elect`
+#[derive(Debug, Args)]
+#[command(after_help = format!("Examples:\n  metcd elect scheduler node-7 -- ./scheduler\n  metcd elect scheduler    # print the leader\n\n{ENVIRONMENT}"))]
+pub struct ElectArgs {
+    /// Election name. The full name is elect/NAME.
+    name: OsString,
+    /// Value that identifies this candidate. If omitted, prints the value of the current leader.
+    value: Option<OsString>,
+    /// Prefix of the full name. With '', NAME is the election of `etcdctl elect NAME` and of /v1/elections/NAME.
+    #[arg(long, default_value = ELECTIONS, value_name = "PREFIX")]
+    prefix: OsString,
+    /// Print the leader, then each change. An empty line means that there is no leader.
+    #[arg(long, conflicts_with_all = ["value", "wait", "command"])]
+    observe: bool,
+    #[command(flatten)]
+    hold: HoldArgs,
+}
+
+#[derive(Debug, Args)]
+struct HoldArgs {
+    /// TTL of the lease. If this process crashes, the lock or leadership is released after this time.
+    #[arg(long, value_parser = duration, default_value = "10s", value_name = "TIME")]
+    ttl: Duration,
+    /// Exit with code 3 if the lock or leadership is not acquired in time. 0s tries once.
+    #[arg(long, value_parser = duration_or_none, value_name = "TIME")]
+    wait: Option<Duration>,
+    /// Command to run while the lock or leadership is held.
+    #[arg(last = true, value_name = "CMD")]
+    command: Vec<OsString>,
+}
+
+pub(crate) async fn lock(session: &Session, args: &LockArgs) -> Result<(), CliError> {
+    compete(session, &[bytes(&args.prefix), key(&args.name)?].concat(), None, &args.hold).await
+}
+
+pub(crate) async fn elect(session: &Session, args: &ElectArgs) -> Result<(), CliError> {
+    let name = [bytes(&args.prefix), key(&args.name)?].concat();
+    match &args.value {
+        Some(value) => compete(session, &name, Some(bytes(value)), &args.hold).await,
+        None if !args.hold.command.is_empty() => Err(CliError::usage("a candidate needs a value: metcd elect NAME VALUE -- CMD")),
+        None if args.observe => observe(session, &name).await,
+        None => {
+            let leader = session.client.contenders(&name).await?.into_iter().next();
+            let leader = leader.ok_or_else(|| CliError::NotMet(format!("the election has no leader{}", prefix_advice(&name))))?;
+            match session.format {
+                Format::Json => output::json(&leader),
+                Format::Plain => output::value(&leader.value),
+                Format::Table => super::kv::table(&[leader]),
+            }
+        }
+    }
+}
+
+/// Explains a default prefix, because other clients have none.
+fn prefix_advice(name: &[u8]) -> String {
+    let prefix = [LOCKS, ELECTIONS].into_iter().find(|prefix| name.starts_with(prefix.as_bytes()));
+    prefix.map_or_else(String::new, |prefix| {
+        format!(". Its name has the prefix `{prefix}`: for the name of an HTTP, Python or etcd client, add --prefix ''")
+    })
+}
+
+/// Prints one line per leader: an empty line or `null` while there is none.
+async fn observe(session: &Session, name: &[u8]) -> Result<(), CliError> {
+    let mut observer = session.client.observe(name).await?;
+    loop {
+        let leader = observer.next().await?;
+        match session.format {
+            Format::Json => output::json(&leader)?,
+            Format::Plain | Format::Table => {
+                let value = leader.map(|leader| leader.value).unwrap_or_default();
+                crate::cli::print(&format!("{}\n", output::visible(&value, false)))?;
+            }
+        }
+    }
+}
+
+/// Returns whether a leased key is an entry of a lock or election queue. Without its lease, the entry would block the queue permanently.
+pub(crate) fn is_queue_entry(key: &[u8]) -> bool {
+    let Some(slash) = key.iter().rposition(|byte| *byte == b'/') else {
+        return false;
+    };
+    let (name, id) = (&key[..slash], &key[slash + 1..]);
+    let has_default_prefix = [LOCKS, ELECTIONS].iter().any(|prefix| name.starts_with(prefix.as_bytes()));
+    // The server generates these IDs for a lock with a TTL.
+    let is_generated = id.len() == 16 && id.starts_with(b"ff");
+    is_entry_id(id) && (has_default_prefix || is_generated)
+}
+
+/// `value` is the value of an election candidate. The key of a lock identifies this process instead.
+async fn compete(session: &Session, name: &[u8], value: Option<&[u8]>, args: &HoldArgs) -> Result<(), CliError> {
+    let mut lock = Lock::prepare(&session.client, name, args.ttl).await?;
+    let result = hold(session, &mut lock, value, args).await;
+    // The release can be interrupted, because the lease expires anyway.
+    tokio::select! {
+        _ = lock.release() => {}
+        _ = interrupted() => {}
+    }
+    result
+}
+
+async fn hold(session: &Session, lock: &mut Lock, value: Option<&[u8]>, args: &HoldArgs) -> Result<(), CliError> {
+    // Use one listener for the entire function, so that no signal is lost.
+    let mut stop = pin!(interrupted());
+    tokio::select! {
+        biased;
+        number = &mut stop => return Err(CliError::Interrupted(number)),
+        acquired = acquire(session, lock, value, args.wait) => acquired?,
+    }
+    if args.command.is_empty() {
+        announce(session.format, lock)?;
+        return tokio::select! {
+            error = lock.lost() => Err(failed(error)),
+            _ = &mut stop => Ok(()),
+        };
+    }
+    let mut running = spawn(&args.command, |command| {
+        command.env("METCD_FENCING_TOKEN", lock.fencing_token().to_string());
+        command.env("METCD_LEASE_ID", lock.lease().to_string());
+        command.env("METCD_LOCK_KEY", OsStr::from_bytes(lock.key()));
+    })?;
+    let error = tokio::select! {
+        ended = running.wait() => return passed_on(ended?),
+        error = lock.lost() => error,
+        number = &mut stop => return passed_on(running.stop_with(number.into()).await?),
+    };
+    running.stop().await?;
+    Err(failed(error))
+}
+
+fn passed_on(ended: Ended) -> Result<(), CliError> {
+    match ended.trouble() {
+        None => Ok(()),
+        Some(trouble) => Err(CliError::Command {
+            code: ended.code(),
+            trouble: format!("the command {trouble}"),
+        }),
+    }
+}
+
+fn failed(error: LockError) -> CliError {
+    match error {
+        LockError::Request(error) => error.into(),
+        LockError::LeaseLost(_) | LockError::KeyDeleted(_) => CliError::Failed(error.to_string()),
+    }
+}
+
+fn announce(format: Format, lock: &Lock) -> Result<(), CliError> {
+    let (key, token, lease) = (output::visible(lock.key(), false), lock.fencing_token(), lock.lease().to_string());
+    format.show(
+        &serde_json::json!({"key": key, "fencing_token": token, "lease": lease}),
+        &format!("acquired, fencing token {token}"),
+        [("KEY", &key), ("FENCING TOKEN", &token), ("LEASE", &lease)],
+    )
+}
+
+/// Joins the queue and waits for all predecessors. The first attempt always completes, even if `wait` is zero.
+async fn acquire(session: &Session, lock: &mut Lock, value: Option<&[u8]>, wait: Option<Duration>) -> Result<(), CliError> {
+    let deadline = wait.map(|wait| Instant::now() + wait);
+    if let Err(error) = lock.join(value.map_or_else(holder::this_process, <[u8]>::to_vec).into()).await {
+        let is_denied = error.code() == Some("permission_denied");
+        let advice = if is_denied { prefix_advice(lock.key()) } else { String::new() };
+        return Err(CliError::from(error).map_message(|message| message + &advice));
+    }
+    let (_, ahead) = lock.predecessors().await.map_err(failed)?;
+    let Some(first) = ahead.first() else { return Ok(()) };
+    let subject = if value.is_some() { "leadership" } else { "lock" };
+    let expired = async {
+        if wait.is_none_or(|wait| wait > REPORT_AFTER) {
+            sleep(REPORT_AFTER).await;
+            output::warn(&format!(
+                "waiting: the {subject} is {}",
+                describe_holder(session, lock, first).await
+            ));
+        }
+        match deadline {
+            Some(deadline) => sleep_until(deadline).await,
+            None => std::future::pending().await,
+        }
+    };
+    tokio::select! {
+        () = expired => return Err(CliError::NotMet(format!("the {subject} is {}", describe_holder(session, lock, first).await))),
+        turn = lock.wait_for_turn() => turn.map_err(failed)?,
+    }
+    // Record the time of the acquisition. After a failure, the lock must still be held.
+    if value.is_none() && lock.proclaim(&holder::this_process()).await.is_err() {
+        lock.wait_for_turn().await.map_err(failed)?;
+    }
+    Ok(())
+}
+
+/// Describes the current holder, or `known` if the queue cannot be read in time.
+async fn describe_holder(session: &Session, lock: &Lock, known: &KeyValue) -> String {
+    let current = timeout(DETAIL_TIMEOUT, lock.predecessors()).await.ok().and_then(Result::ok);
+    holder::describe(session, current.as_ref().and_then(|(_, ahead)| ahead.first()).unwrap_or(known)).await
+}

@@ -1,0 +1,12 @@
+//! The commands of an application: keys, history, transactions, watches, leases and locks.
+
+pub(super) mod delete_batches;
+pub(super) mod history;
+pub(super) mod holder;
+pub(super) mod kv;
+pub(super) mod lease;
+pub(super) mod list;
+pub(super) mod lock;
+pub(super) mod txn;
+pub(super) mod undo;
+pub(super) mod watch;

@@ -1,0 +1,62 @@
+//! Confirmation prompt and undo hint for bulk deletions.
+
+use std::io::{self, IsTerminal as _};
+
+use rustyline::error::ReadlineError;
+use rustyline::history::DefaultHistory;
+use rustyline::{Behavior, Config, Editor};
+
+use crate::cli::CliError;
+use crate::cli::client::Session;
+use crate::cli::io::output::{argument, hint, warn};
+use crate::client::Range;
+
+/// Prompts for confirmation at a terminal if the range contains all keys.
+///
+/// # Errors
+/// The user declined, or the keys could not be counted.
+pub(crate) async fn confirm(session: &Session, range: &Range) -> Result<(), CliError> {
+    if !io::stdin().is_terminal() {
+        return Ok(());
+    }
+    let everything = Range::Prefix(Vec::new());
+    let count = session.client.count(range, None).await?.count;
+    // A non-empty prefix that matches a single key needs no confirmation.
+    let is_all = range == &everything || count > 1 && count == session.client.count(&everything, None).await?.count;
+    if count == 0 || !is_all {
+        return Ok(());
+    }
+    let keys = if count == 1 { "key" } else { "keys" };
+    match yes(&format!("This deletes all {count} {keys}. Continue? [y/N] "))? {
+        true => Ok(()),
+        false => Err(CliError::failed("nothing was deleted")),
+    }
+}
+
+/// Prompts for yes or no. Uses the line editor, so that Ctrl-C declines, including in `metcd shell`.
+fn yes(question: &str) -> Result<bool, CliError> {
+    let failed =
+        |error: ReadlineError| CliError::Failed(format!("the terminal cannot be read: {error}: use --yes to skip the confirmation"));
+    let config = Config::builder().behavior(Behavior::PreferTerm).build();
+    let mut editor: Editor<(), DefaultHistory> = Editor::with_config(config).map_err(failed)?;
+    match editor.readline(question) {
+        Ok(response) => Ok(["y", "yes"].contains(&response.trim().to_ascii_lowercase().as_str())),
+        Err(ReadlineError::Interrupted | ReadlineError::Eof) => Ok(false),
+        Err(error) => Err(failed(error)),
+    }
+}
+
+/// Prints the command that undoes the deletion at `revision`. For a non-empty prefix, prints it only on a terminal.
+pub(crate) fn print_hint(session: &Session, prefix: &[u8], revision: u64) {
+    let dashes = if prefix.starts_with(b"-") { "-- " } else { "" };
+    let argument = match prefix {
+        b"" => String::new(),
+        prefix => format!(" {dashes}{}", argument(prefix)),
+    };
+    let (before, flags) = (revision.saturating_sub(1), &session.flags);
+    let text = format!("to undo this before the next compaction: metcd export --revision {before}{flags}{argument} | metcd import{flags}");
+    match prefix.is_empty() {
+        true => warn(&text),
+        false => hint(&text),
+    }
+}

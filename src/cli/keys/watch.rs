@@ -1,0 +1,227 @@
+//! `metcd watch`.
+
+use std::ffi::OsString;
+use std::pin::{Pin, pin};
+use std::process::Stdio;
+
+use clap::Args;
+use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+use serde_json::{Value, json};
+
+use super::kv::shortened;
+use crate::cli::CliError;
+use crate::cli::client::Session;
+use crate::cli::client::args::{Keys, PrefixFlag, bytes, key, prefix, warn_of_wildcard};
+use crate::cli::io::output::{self, Format, visible};
+use crate::cli::io::process::spawn;
+use crate::cli::print;
+use crate::client::watch::{Event, EventKind, Message, WatchOptions};
+
+/// `metcd watch`
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  metcd watch greeting\n  metcd watch --prefix session/ --output json\n  metcd watch --prefix config/ -- \
+     ./reload.sh\n\nThe command runs once per event, sequentially, with METCD_EVENT (put or delete), METCD_KEY and METCD_REVISION \
+     in its environment and the value on standard input. With --count, the exit code is 1 if any run failed. If the watch is \
+     interrupted, the command gets SIGTERM, then SIGKILL after 5 s."
+)]
+pub struct WatchArgs {
+    /// The key.
+    key: Option<OsString>,
+    #[command(flatten)]
+    prefix: PrefixFlag,
+    /// Start with the events of this revision.
+    #[arg(long, value_name = "N")]
+    from_revision: Option<u64>,
+    /// Include the previous value.
+    #[arg(long)]
+    prev: bool,
+    /// Show only events of this type: put or delete.
+    #[arg(long, value_name = "KIND", value_parser = PossibleValuesParser::new([PUT, DELETE]).map(|name| kind(&name)), hide_possible_values = true)]
+    only: Option<EventKind>,
+    /// Exit after N events.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    count: Option<u64>,
+    /// Command to run for each event.
+    #[arg(last = true, value_name = "CMD")]
+    command: Vec<OsString>,
+}
+
+const PUT: &str = "put";
+const DELETE: &str = "delete";
+
+fn kind(name: &str) -> EventKind {
+    match name {
+        PUT => EventKind::Put,
+        _ => EventKind::Delete,
+    }
+}
+
+impl WatchArgs {
+    /// Returns whether the watch starts child processes, which must not outlive it.
+    pub(crate) fn runs_a_command(&self) -> bool {
+        !self.command.is_empty()
+    }
+}
+
+/// Runs the watch. With a command, `stop` interrupts the watch and the child process. Otherwise `stop` is not polled, and signals keep
+/// their default action.
+pub(crate) async fn run(session: &Session, args: &WatchArgs, stop: impl Future<Output = u8>) -> Result<(), CliError> {
+    let mut stop = pin!(async {
+        if args.runs_a_command() {
+            stop.await
+        } else {
+            std::future::pending().await
+        }
+    });
+    let keys = args.prefix.or_key(args.key.as_ref())?;
+    let (Keys::One(typed) | Keys::Prefix(typed)) = keys;
+    warn_of_wildcard(bytes(typed));
+    let mut options = match keys {
+        Keys::One(single) => WatchOptions::key(key(single)?),
+        Keys::Prefix(beginning) => WatchOptions::range(prefix(Some(beginning))),
+    };
+    options.from_revision = args.from_revision;
+    options.prev = args.prev;
+    options.only = args.only;
+    let mut watch = session.client.watch(options).await?;
+    let mut left = args.count.unwrap_or(u64::MAX);
+    let (mut runs, mut failed) = (0, 0);
+    if session.format == Format::Table && !args.runs_a_command() {
+        head(args.prev)?;
+    }
+    while left > 0 {
+        let message = tokio::select! {
+            // Install the signal handlers before a command starts, so that a signal cannot orphan it.
+            biased;
+            signal = &mut stop => return Err(CliError::Interrupted(signal)),
+            message = watch.next() => message?,
+        };
+        let (revision, events) = match message {
+            Message::Change { revision, events } => (revision, events),
+            Message::Interrupted { why } => {
+                output::warn(&format!("the watch is interrupted, trying to resume: {why}"));
+                continue;
+            }
+            Message::Open { .. } | Message::Progress { .. } => continue,
+        };
+        let events: Vec<Event> = events.into_iter().take(usize::try_from(left).unwrap_or(usize::MAX)).collect();
+        left -= events.len() as u64;
+        if args.runs_a_command() {
+            runs += events.len() as u64;
+            failed += run_for_each(&args.command, revision, &events, stop.as_mut()).await?;
+        } else {
+            show(session.format, revision, &events)?;
+        }
+    }
+    match failed {
+        0 => Ok(()),
+        failed => Err(CliError::Failed(format!("the command failed for {failed} of {runs} changes"))),
+    }
+}
+
+/// Fixed column widths of the streamed table: revision, event, key, value, previous value.
+const WIDTHS: [usize; 5] = [10, 6, 24, 24, 0];
+
+fn head(prev: bool) -> Result<(), CliError> {
+    let names = ["REVISION", "EVENT", "KEY", "VALUE", "PREVIOUS"].map(str::to_owned);
+    let shown = names.get(..if prev { 5 } else { 4 }).unwrap_or_default();
+    output::print_styled(&format!("{}\n", output::bold(&output::aligned(shown, &WIDTHS))))
+}
+
+/// Prints the events of one revision: one line in JSON, otherwise one line per event.
+fn show(format: Format, revision: u64, events: &[Event]) -> Result<(), CliError> {
+    let lines: String = match format {
+        Format::Json => {
+            let events: Vec<Value> = events.iter().map(event_json).collect();
+            return output::json(&json!({"revision": revision, "events": events}));
+        }
+        Format::Plain => events.iter().map(|event| format!("{}\n", plain(revision, event))).collect(),
+        Format::Table => events
+            .iter()
+            .map(|event| format!("{}\n", output::aligned(&cells(revision, event), &WIDTHS)))
+            .collect(),
+    };
+    print(&lines)
+}
+
+/// `put KEY VALUE` or `delete KEY`.
+fn plain(revision: u64, event: &Event) -> String {
+    let key = visible(&event.kv.key, false);
+    let mut line = match event.kind {
+        EventKind::Put => format!("{revision}\tput\t{key}\t{}", visible(&event.kv.value, false)),
+        EventKind::Delete => format!("{revision}\tdelete\t{key}"),
+    };
+    if let Some(prev) = &event.prev {
+        line.push_str(&format!("\twas\t{}", visible(&prev.value, false)));
+    }
+    line
+}
+
+fn cells(revision: u64, event: &Event) -> [String; 5] {
+    let value = match event.kind {
+        EventKind::Put => shortened(&event.kv.value),
+        EventKind::Delete => "-".to_owned(),
+    };
+    [
+        revision.to_string(),
+        event.kind.name().to_owned(),
+        visible(&event.kv.key, false),
+        value,
+        event.prev.as_ref().map_or_else(String::new, |prev| shortened(&prev.value)),
+    ]
+}
+
+fn event_json(event: &Event) -> Value {
+    let mut kv = serde_json::to_value(&event.kv).unwrap_or_default();
+    if event.kind == EventKind::Delete
+        && let Some(kv) = kv.as_object_mut()
+    {
+        for absent in ["value", "create_revision", "version"] {
+            kv.shift_remove(absent);
+        }
+    }
+    let mut described = json!({"type": event.kind, "kv": kv});
+    if let Some(prev) = &event.prev {
+        described["prev"] = serde_json::to_value(prev).unwrap_or_default();
+    }
+    described
+}
+
+/// Runs the command for each event. Returns the number of failures.
+async fn run_for_each(
+    command: &[OsString],
+    revision: u64,
+    events: &[Event],
+    mut stop: Pin<&mut impl Future<Output = u8>>,
+) -> Result<u64, CliError> {
+    use std::os::unix::ffi::OsStringExt as _;
+    let mut failed = 0;
+    for event in events {
+        let running = spawn(command, |child| {
+            child.env("METCD_EVENT", event.kind.name());
+            child.env("METCD_REVISION", revision.to_string());
+            // Environment variables cannot contain NUL, so such keys are percent-encoded.
+            let key = match event.kv.key.contains(&0) {
+                true => crate::client::percent_encode(&event.kv.key).into_bytes(),
+                false => event.kv.key.clone(),
+            };
+            child.env("METCD_KEY", OsString::from_vec(key));
+            child.stdin(Stdio::piped());
+        });
+        let mut running = running?.feed(event.kv.value.clone());
+        let ended = tokio::select! {
+            ended = running.wait() => ended?,
+            signal = &mut stop => {
+                // Ctrl-C does not reach a child in its own process group.
+                running.stop().await?;
+                return Err(CliError::Interrupted(signal));
+            }
+        };
+        if let Some(trouble) = ended.trouble() {
+            output::warn(&format!("the command {trouble} for revision {revision}"));
+            failed += 1;
+        }
+    }
+    Ok(failed)
+}

@@ -1,0 +1,392 @@
+//! Drives one connection from the handshake until it closes.
+
+use std::{
+    future::{Future, poll_fn},
+    net::SocketAddr,
+    pin::{Pin, pin},
+    sync::Arc,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use axum::http::{
+    Method, Request, Response, Version,
+    header::{AUTHORIZATION, CONTENT_TYPE},
+};
+use hyper::body::Incoming;
+use hyper_util::{rt::TokioIo, server::conn::auto};
+use tokio::{
+    net::TcpStream,
+    sync::{OwnedSemaphorePermit, Semaphore, SetOnce, watch},
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+use tokio_util::either::Either;
+use tower::util::Oneshot;
+
+use super::{
+    HttpService, Remote, ServeLimits, ServeStats,
+    activity::{Activity, Phase},
+    body::{InFlight, RequestBody, ResponseBody},
+    io::Watched,
+    others::Others,
+    problem,
+    slots::Slots,
+    stream::{self, Streams},
+    timeouts::{DRAIN_TIMEOUT, NO_TIMEOUT, Timeouts},
+    tls::{Accepted, Acceptor, Socket, TLS_HANDSHAKE},
+};
+use crate::state::auth::Credentials;
+
+/// State shared by the connections of a listener.
+pub(super) struct ListenerShared {
+    pub(super) http: auto::Builder<Streams>,
+    pub(super) limits: ServeLimits,
+    pub(super) stats: Arc<ServeStats>,
+    pub(super) slots: Arc<Slots>,
+    /// Permits for served connections.
+    pub(super) places: Arc<Semaphore>,
+    /// Permits for rejected connections that wait for the client to read the `429`.
+    pub(super) lingering: Arc<Semaphore>,
+    /// Limits the [`Background`] connections that run concurrently.
+    pub(super) turns: Semaphore,
+    /// Set when the listener shuts down.
+    pub(super) draining: Arc<SetOnce<()>>,
+    pub(super) tls: Option<Arc<Acceptor>>,
+}
+
+/// Response extension for long-lived, low-priority responses such as watches. At most [`background_turns`] such connections run
+/// concurrently, so that 10,000 watches woken by one change do not delay other requests. Ignored for HTTP/2, where requests share the
+/// connection.
+#[derive(Debug, Clone, Copy)]
+pub struct Background;
+
+/// Response extension that overrides [`ServeLimits::write_timeout`]. `None` disables the timeout. Use it only for bodies that are produced
+/// on demand, so that a stalled client costs only the socket buffers.
+#[derive(Debug, Clone, Copy)]
+pub struct WriteTimeout(pub Option<Duration>);
+
+/// Request extension that marks a TLS connection.
+#[derive(Debug, Clone, Copy)]
+pub struct OverTls;
+
+/// Delay before an idle connection is shut down, so that a request that was already sent is still served.
+const IDLE_CLOSE_DELAY: Duration = Duration::from_millis(5);
+
+/// Returns half the number of worker threads, and at least one.
+pub(super) fn background_turns() -> usize {
+    (tokio::runtime::Handle::current().metrics().num_workers() / 2).max(1)
+}
+
+/// A connection permit, released on drop.
+pub(super) struct ConnectionPermit(Option<OwnedSemaphorePermit>, Arc<ServeStats>);
+
+impl ConnectionPermit {
+    /// Returns `None` at the connection limit.
+    pub(super) fn take(shared: &ListenerShared) -> Option<ConnectionPermit> {
+        let permit = shared.places.clone().try_acquire_owned().ok()?;
+        shared.stats.note_opened();
+        Some(ConnectionPermit(Some(permit), shared.stats.clone()))
+    }
+}
+
+impl Drop for ConnectionPermit {
+    fn drop(&mut self) {
+        // Release the permit first, so that it is available when the metric decreases.
+        self.0 = None;
+        self.1.note_closed();
+    }
+}
+
+/// The protocols that a listening socket accepts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Protocol {
+    /// TLS if the listener has a certificate.
+    Configured,
+    Plaintext,
+    /// The first byte of a connection selects TLS or plaintext.
+    Any,
+}
+
+/// Performs the TLS handshake. Returns `None` if the connection was rejected or closed.
+async fn secure(socket: TcpStream, protocol: Protocol, remote: SocketAddr, tls: &Acceptor, shared: &ListenerShared) -> Option<Socket> {
+    let shutdown = async {
+        shared.draining.wait().await;
+        sleep(DRAIN_TIMEOUT).await;
+    };
+    let accepted = tokio::select! {
+        accepted = timeout(shared.limits.header_timeout, tls.accept(socket)) => accepted,
+        () = shutdown => return None,
+    };
+    let accepted = match accepted {
+        Ok(Ok(Accepted::Plain(socket))) if protocol == Protocol::Any => return Some(Either::Left(socket)),
+        other => other,
+    };
+    let is_rejected = |error: &std::io::Error| error.kind() == std::io::ErrorKind::InvalidData;
+    if (accepted.as_ref()).is_ok_and(|accepted| {
+        accepted
+            .as_ref()
+            .map_or_else(is_rejected, |socket| matches!(socket, Accepted::Plain(_)))
+    }) {
+        shared.stats.note_tls_mismatch();
+    }
+    match accepted {
+        Ok(Ok(Accepted::Served(socket))) => return Some(socket),
+        Ok(Ok(Accepted::Plain(socket))) => problem::reject_plain(socket, remote, &shared.limits.member, tls).await,
+        Ok(Err(error)) if tls.is_for_members() && tls.may_warn() => {
+            tracing::warn!(target: "metcd::serve::connection", %remote, %error, "rejected connection on peer endpoint. TLS handshake failed on the peer port: all members need the same tls.peer.secret_file, or a certificate of tls.peer.ca");
+        }
+        Ok(Err(error)) if is_certificate_error(&error) && tls.may_warn() => {
+            tracing::warn!(target: "metcd::serve::connection", %remote, %error, "rejected connection on client endpoint: client certificate is missing or invalid");
+        }
+        Ok(Err(error)) => tracing::debug!(target: "metcd::serve::connection", %remote, %error, "TLS handshake failed"),
+        Err(_elapsed) => shared.stats.note_head_timeout(),
+    }
+    None
+}
+
+fn is_certificate_error(error: &std::io::Error) -> bool {
+    use tokio_rustls::rustls::Error::{InvalidCertificate, NoCertificatesPresented};
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    matches!(cause, Some(InvalidCertificate(_) | NoCertificatesPresented))
+}
+
+/// Serves one connection.
+pub(super) async fn run_connection<S: HttpService>(
+    (socket, protocol): (TcpStream, Protocol),
+    mut client: Remote,
+    service: S,
+    _place: ConnectionPermit,
+    shared: Arc<ListenerShared>,
+) {
+    let Some(tls) = shared.tls.as_ref().filter(|_| protocol != Protocol::Plaintext) else {
+        let mut first = [0];
+        if shared.limits.detects_tls && timeout(DRAIN_TIMEOUT, socket.peek(&mut first)).await.is_ok() && first == [TLS_HANDSHAKE] {
+            shared.stats.note_tls_mismatch();
+        }
+        return serve_http(Either::Left(socket), client, service, None, &shared).await;
+    };
+    let (remote, endings, monitor) = (client.addr, Some(tls.endings()), tls.monitor());
+    let Some(socket) = secure(socket, protocol, remote, tls, &shared).await else {
+        return;
+    };
+    let error = match monitor.certificate(&socket) {
+        Ok(None) => return serve_http(socket, client, service, endings, &shared).await,
+        Ok(Some(certificate)) => {
+            let user = certificate.common_name.as_deref().filter(|_| tls.authenticates_users);
+            client.certificate_user = user.map(|user| Arc::new(Credentials::certificate(user)));
+            let certificate = client.certificate.insert(Arc::new(certificate)).clone();
+            // A separate task keeps its timer and its channel off the path of each request.
+            let mut invalid = JoinSet::from_iter([monitor.invalid(certificate)]);
+            tokio::select! {
+                biased;
+                Some(Ok(error)) = invalid.join_next() => error,
+                () = serve_http(socket, client, service, endings, &shared) => return,
+            }
+        }
+        Err(error) => error,
+    };
+    if tls.may_warn() {
+        tracing::warn!(target: "metcd::serve::connection", %remote, %error, "client certificate has become invalid, connection closed");
+    }
+}
+
+/// Serves the requests of an established connection. `endings` is set if the connection was accepted on a TLS port.
+async fn serve_http<S: HttpService>(
+    socket: Socket,
+    client: Remote,
+    service: S,
+    endings: Option<watch::Receiver<u64>>,
+    shared: &ListenerShared,
+) {
+    let remote = client.addr;
+    let is_plain = endings.is_some() && matches!(socket, Either::Left(_));
+    let _plain = is_plain.then(|| shared.stats.note_plain());
+    let activity = Arc::new(Activity::new(shared.draining.clone()));
+    let service = Tracked {
+        inner: service,
+        activity: activity.clone(),
+        body_timeout: shared.limits.body_timeout,
+        write_timeout: shared.limits.write_timeout,
+        exposes_remote: shared.limits.expose_remote_addr || client.certificate.is_some(),
+        remote: client,
+        stats: shared.stats.clone(),
+        secure: matches!(socket, Either::Right(_)).then_some(OverTls),
+    };
+    let io = Watched::new(socket, activity.clone(), &shared.limits);
+    let mut connection = pin!(shared.http.serve_connection(TokioIo::new(io), service));
+    let timer = pin!(sleep(shared.limits.header_timeout));
+    let mut timeouts = Timeouts::new(&shared.limits, &activity, timer);
+    let is_to_end = || shared.draining.initialized() || endings.as_ref().is_some_and(|endings| endings.has_changed().unwrap_or(false));
+    let mut shutdown = pin!(async {
+        let others = async {
+            if let Some(mut endings) = endings.clone()
+                && endings.changed().await.is_ok()
+            {
+                return;
+            }
+            // Only the listener's shutdown ends this connection.
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            _ = shared.draining.wait() => {}
+            () = others => {}
+        }
+        if activity.is_waiting() {
+            sleep(IDLE_CLOSE_DELAY).await;
+        }
+    });
+    let mut has_listened = false;
+    let mut is_draining = false;
+    let mut turn = pin!(shared.turns.acquire());
+    let mut others = Others::default();
+    poll_fn(|cx| {
+        let mut polled = if activity.http2.is_set() {
+            // Each response has its own task, which wakes this one. Let all ready tasks run, then send their output in one write.
+            ready!(others.poll(cx));
+            activity.gathers.set(true);
+            let polled = connection.as_mut().poll(cx);
+            activity.gathers.set(false);
+            if polled.is_pending() && activity.has_gathered.is_set() {
+                connection.as_mut().poll(cx)
+            } else {
+                polled
+            }
+        } else if !activity.background.is_set() {
+            connection.as_mut().poll(cx)
+        } else if let Poll::Ready(_turn) = turn.as_mut().poll(cx) {
+            turn.set(shared.turns.acquire());
+            // The permit is held for one poll, which ends when the buffers are full.
+            connection.as_mut().poll(cx)
+        } else {
+            Poll::Pending
+        };
+        // The task's waker never changes. After it is registered, polling is needed only when the shutdown starts.
+        if !is_draining && (!has_listened || is_to_end()) {
+            has_listened = true;
+            is_draining = shutdown.as_mut().poll(cx).is_ready();
+            if is_draining && polled.is_pending() {
+                timeouts.drain();
+                connection.as_mut().graceful_shutdown();
+                polled = connection.as_mut().poll(cx);
+            }
+        }
+        if let Poll::Ready(outcome) = polled {
+            // Clients cause these errors, so they are logged only at debug level.
+            if let Err(err) = outcome {
+                tracing::debug!(target: "metcd::serve::connection", %remote, error = ?err, "connection failed");
+            }
+            return Poll::Ready(());
+        }
+        if activity.read_budget.end_round(activity.write_stalled.is_set()) {
+            cx.waker().wake_by_ref();
+        }
+        match ready!(timeouts.poll(cx)) {
+            Phase::Head(_) if !is_draining => {
+                shared.stats.note_head_timeout();
+                activity.head_late.set(true);
+                // This poll sends the 408 response.
+                let _ = connection.as_mut().poll(cx);
+            }
+            Phase::Write(_) => shared.stats.note_write_timeout(),
+            Phase::Head(_) | Phase::Idle(_) | Phase::Service | Phase::HalfClosed(_) => {}
+        }
+        Poll::Ready(())
+    })
+    .await;
+}
+
+/// Service wrapper that tracks requests in flight.
+struct Tracked<S> {
+    inner: S,
+    activity: Arc<Activity>,
+    body_timeout: Duration,
+    write_timeout: Duration,
+    remote: Remote,
+    exposes_remote: bool,
+    stats: Arc<ServeStats>,
+    secure: Option<OverTls>,
+}
+
+/// gRPC requests have no body timeout here, because a stream can be idle for days.
+fn is_grpc(request: &Request<Incoming>) -> bool {
+    let content_type = request.headers().get(CONTENT_TYPE);
+    request.version() == Version::HTTP_2 && content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
+}
+
+impl<S: HttpService> hyper::service::Service<Request<Incoming>> for Tracked<S> {
+    type Response = Response<ResponseBody<S::Body>>;
+    type Error = std::convert::Infallible;
+    type Future = TrackedFuture<Oneshot<S, Request<RequestBody>>>;
+
+    fn call(&self, request: Request<Incoming>) -> Self::Future {
+        let in_flight = InFlight::begin(&self.activity);
+        let may_be_open_ended = request.version() == Version::HTTP_10 && request.method() != Method::HEAD;
+        let body_timeout = if is_grpc(&request) { NO_TIMEOUT } else { self.body_timeout };
+        let mut request = request.map(|body| RequestBody::new(body, body_timeout, self.activity.clone()));
+        // Some credentials are valid only from a loopback address.
+        if self.exposes_remote || self.stats.exposes_addresses() || request.headers().contains_key(AUTHORIZATION) {
+            request.extensions_mut().insert(self.remote.clone());
+        }
+        if let Some(listener) = self.remote.listener {
+            request.extensions_mut().insert(listener);
+        }
+        if let Some(secure) = self.secure {
+            request.extensions_mut().insert(secure);
+        }
+        TrackedFuture {
+            inner: Oneshot::new(self.inner.clone(), request),
+            in_flight: Some(in_flight),
+            activity: self.activity.clone(),
+            write_timeout: self.write_timeout,
+            may_be_open_ended,
+            address: self.remote.addr.ip(),
+        }
+    }
+}
+
+pin_project_lite::pin_project! {
+    /// Response future that moves the in-flight guard into the response body.
+    struct TrackedFuture<F> {
+        #[pin]
+        inner: F,
+        in_flight: Option<InFlight>,
+        activity: Arc<Activity>,
+        write_timeout: Duration,
+        may_be_open_ended: bool,
+        address: std::net::IpAddr,
+    }
+}
+
+impl<F, B, E> Future for TrackedFuture<F>
+where
+    F: Future<Output = Result<Response<B>, E>>,
+    B: axum::body::HttpBody,
+{
+    type Output = Result<Response<ResponseBody<B>>, E>;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let this = self.project();
+        let connection = (*this.address, this.activity.clone());
+        let response = ready!(super::remote::CONNECTION.sync_scope(connection, || this.inner.poll(cx)))?;
+        let timeout = match response.extensions().get() {
+            Some(WriteTimeout(timeout)) => timeout.unwrap_or(NO_TIMEOUT),
+            None => *this.write_timeout,
+        };
+        if this.activity.http2.is_set() {
+            stream::report_headers(timeout, this.activity);
+        } else {
+            this.activity.answered.set(true);
+            this.activity.needs_client.set(false);
+            this.activity.set_write_timeout(timeout);
+            this.activity.background.set(response.extensions().get::<Background>().is_some());
+            let has_end = !*this.may_be_open_ended || response.body().size_hint().exact().is_some();
+            this.activity.open_ended.set(!has_end);
+        }
+        // The guard is present because a future is not polled after completion.
+        let Some(in_flight) = this.in_flight.take() else {
+            return Poll::Pending;
+        };
+        Poll::Ready(Ok(response.map(|body| ResponseBody::new(body, in_flight))))
+    }
+}

@@ -1,0 +1,629 @@
+//! Sans-I/O consensus layer over raft-rs (PURE). [`Consensus::step`] takes inputs and [`Consensus::drain`] returns the resulting effects,
+//! which the replica handles. The module uses no sockets, clocks, disks, threads or global randomness.
+//!
+//! *Invariants*
+//! - Effects must be executed in the field order of [`Effects`], and before the effects of the next drain.
+//! - A vote, pre-vote or append response is sent only after the state that it depends on is durable (rules 2 and 3). [`Input::Persisted`]
+//!   releases these messages.
+//! - No other method of the Raft node is called between `ready()` and `advance_append_async`.
+//! - A committed configuration change is applied, and its commit acknowledged, only after the commit index is durable locally. Other commit
+//!   indexes can be relearned after a crash, but the quorum of the old configuration may no longer exist.
+//! - At most one ReadIndex round is in flight, and each round has a unique context (rule 17). raft-rs 0.7 returns a stale index for a
+//!   repeated context.
+
+mod announce;
+mod batching;
+pub(crate) mod fuzzing;
+mod io;
+mod lag;
+mod leader_crash;
+mod leaving;
+pub mod log;
+mod log_size;
+pub mod proposals;
+mod reads;
+mod ready;
+mod status;
+mod unsynced;
+pub mod validate;
+mod witness;
+mod witness_leader;
+
+pub use io::{ConfChangeError, Effects, Input, LogImage, Options, Persist, StartError};
+pub use log_size::LogSize;
+pub use status::{CAUGHT_UP_ENTRIES, PeerProgress, Role, View};
+pub use witness::WITNESS_MARK;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bytes::Bytes;
+use raft::eraftpb::{ConfChangeV2, ConfState, Entry, HardState, Message, MessageType};
+use raft::{Error, RawNode, SnapshotStatus, StateRole, Storage};
+
+use crate::state::LogPosition;
+use crate::state::command::Stamp;
+use log::LogCache;
+use proposals::{Proposal, Proposals};
+use reads::Reads;
+use validate::Implausible;
+
+/// Maximum size of the commands that are batched into one Raft entry.
+const MAX_ENTRY_BYTES: usize = 1 << 20;
+/// Size of the log cache. Older entries are read from the WAL.
+const MAX_CACHED_BYTES: usize = 16 << 20;
+/// Size of the log cache of a witness.
+const MAX_WITNESS_CACHED_BYTES: usize = 256 << 10;
+/// Size of uncommitted entries above which Raft drops proposals.
+const MAX_UNCOMMITTED_BYTES: u64 = 128 << 20;
+/// Maximum size of the committed entries in one Ready.
+const MAX_COMMITTED_BYTES: u64 = 8 << 20;
+
+/// Number of rejected messages that are logged as warnings per process. Later rejections are logged at debug level.
+const MAX_LOGGED_REJECTIONS: usize = 100;
+
+/// Whether the message is a response, which proves that this member can reach the sender.
+pub fn is_response(message: &Message) -> bool {
+    matches!(
+        message.get_msg_type(),
+        MessageType::MsgAppendResponse
+            | MessageType::MsgHeartbeatResponse
+            | MessageType::MsgRequestVoteResponse
+            | MessageType::MsgRequestPreVoteResponse
+    )
+}
+
+/// Raft state of one member, with its pending proposals and reads.
+pub struct Consensus {
+    options: Options,
+    node: RawNode<LogCache>,
+    proposals: Proposals,
+    reads: Reads,
+    tick: u64,
+    now_ms: u64,
+    /// Offset from `now_ms` to the informational wall-clock time in entries. `None` until all members can decode that field.
+    wall_clock_offset_ms: Option<u64>,
+    /// Tick of the last message from each peer.
+    heard: BTreeMap<u64, u64>,
+    /// Tick of the last response from each peer. Only a response proves reachability: a peer with a wrong address or behind a firewall can
+    /// still send. `recent_active` of raft-rs is unsuitable because it is cleared once per election timeout.
+    answered: BTreeMap<u64, u64>,
+    /// Number of campaigns, which seeds the election timeout. A failed pre-vote does not change the term, so two members could otherwise
+    /// keep drawing equal timeouts.
+    attempt: u64,
+    /// Messages that are held until the batch with the given number is durable.
+    held: VecDeque<(u64, Vec<Message>)>,
+    /// Numbers of Readies that await durability: (number, needs the WAL).
+    unpersisted: VecDeque<(u64, bool)>,
+    /// Term and vote of the latest hard state.
+    term_and_vote: (u64, u64),
+    /// Number of the Ready that last changed the term or vote, until it is durable.
+    unsynced_vote_ready: Option<u64>,
+    /// A hard state in which only the commit index changed. It is written with the next batch, and gets a separate sync only if it commits
+    /// a configuration change.
+    lazy_hard_state: Option<HardState>,
+    /// Highest commit index that was scanned for configuration changes.
+    noted_commit: u64,
+    /// Number of the Ready that committed a configuration change. Committed entries are held in `gated` until that Ready is durable.
+    conf_gate: Option<u64>,
+    gated: Vec<Entry>,
+    /// Last index that was taken for the state machine.
+    handed_index: u64,
+    /// Last committed index that Raft returned. It lags behind `handed_index` after [`take_unsynced`](Self::take_unsynced).
+    returned_index: u64,
+    /// Applied index of the state machine. It is reported to Raft once the log is durable up to that index.
+    applied_index: u64,
+    /// Last applied cluster time. `leader_clock` is (term, cluster time, local time) at the leader's first applied entry of the term.
+    cluster_time_ms: u64,
+    leader_clock: Option<(u64, u64, u64)>,
+    batching: batching::Batching,
+    announcements: announce::Announcements,
+    leaving: leaving::Leaving,
+    suspicion: Option<leader_crash::Suspicion>,
+    growth: lag::Growth,
+    standby: witness::Standby,
+    candidacy: witness_leader::Candidacy,
+    /// (sender, reason) of the rejections that were logged as warnings.
+    refused: BTreeSet<(u64, Implausible)>,
+    /// See [`has_lost_log`](Self::has_lost_log).
+    has_lost_log: bool,
+    log_size: LogSize,
+    effects: Effects,
+}
+
+impl Consensus {
+    /// Starts from the recovered log and state, after verifying that they have the same history (rule 7).
+    pub fn start(
+        options: Options,
+        image: LogImage,
+        applied: LogPosition,
+        cluster_time_ms: u64,
+        logger: &slog::Logger,
+    ) -> Result<Consensus, StartError> {
+        let start = image.recovered.start;
+        let last = image.recovered.last_index;
+        if applied.index > last {
+            return Err(StartError::StateAhead {
+                applied: applied.index,
+                last,
+            });
+        }
+        if applied.index < start.index {
+            return Err(StartError::StateBehind {
+                applied: applied.index,
+                start: start.index,
+            });
+        }
+        let mut hard_state = image.recovered.hard_state;
+        hard_state.commit = hard_state.commit.max(applied.index).min(last);
+        if mutant!(ForgetVote) {
+            hard_state.vote = 0;
+        }
+        let term_and_vote = (hard_state.term, hard_state.vote);
+        let noted_commit = hard_state.commit;
+        let mut conf_state = applied.conf_state.clone();
+        if mutant!(LearnerVotes) {
+            conf_state.voters.append(&mut conf_state.learners);
+        }
+        let cache = LogCache::new(hard_state, conf_state, start, image.term_runs, image.tail);
+        let log_term = cache.term(applied.index)?;
+        if log_term != applied.term {
+            return Err(StartError::TermMismatch {
+                index: applied.index,
+                state_term: applied.term,
+                log_term,
+            });
+        }
+        let node = RawNode::new(&raft_config(&options, applied.index), cache, logger)?;
+        let mut consensus = Consensus {
+            proposals: Proposals::new(options.id, options.boot),
+            reads: Reads::new(options.id, options.boot),
+            options,
+            node,
+            tick: 0,
+            now_ms: 0,
+            wall_clock_offset_ms: None,
+            heard: BTreeMap::new(),
+            answered: BTreeMap::new(),
+            attempt: 0,
+            held: VecDeque::new(),
+            unpersisted: VecDeque::new(),
+            term_and_vote,
+            unsynced_vote_ready: None,
+            lazy_hard_state: None,
+            noted_commit,
+            conf_gate: None,
+            gated: Vec::new(),
+            handed_index: applied.index,
+            returned_index: applied.index,
+            applied_index: applied.index,
+            cluster_time_ms,
+            leader_clock: None,
+            batching: batching::Batching::default(),
+            announcements: announce::Announcements::default(),
+            leaving: leaving::Leaving::default(),
+            suspicion: None,
+            growth: lag::Growth::default(),
+            standby: witness::Standby::default(),
+            candidacy: witness_leader::Candidacy::default(),
+            refused: BTreeSet::new(),
+            has_lost_log: false,
+            log_size: image.size,
+            effects: Effects::default(),
+        };
+        consensus.note_own_membership();
+        consensus.draw_election_timeout();
+        Ok(consensus)
+    }
+
+    /// Takes the log size at startup. The caller tracks it from then on.
+    pub fn take_log_size(&mut self) -> LogSize {
+        std::mem::take(&mut self.log_size)
+    }
+
+    /// Processes one input. Effects accumulate until [`drain`](Self::drain).
+    pub fn step(&mut self, input: Input) {
+        match input {
+            Input::Tick => self.handle_tick(),
+            Input::Message(message) => self.handle_message(message),
+            Input::Read(token) => self.reads.add(token),
+            Input::Persisted(number) => self.handle_persisted(number),
+            Input::Applied {
+                index,
+                cluster_time_ms,
+                settled,
+            } => self.handle_applied(index, cluster_time_ms, &settled),
+            Input::Fetched(fetch_request, entries) => {
+                self.node.mut_store().fetched(fetch_request.low, entries);
+                self.node.on_entries_fetched(fetch_request.context);
+            }
+            Input::SnapshotOffered(snapshot) => self.node.mut_store().offer_snapshot(snapshot),
+            // The report must not end the standby of a witness.
+            Input::SnapshotSent { to, .. } if self.is_peer_on_standby(to) => {}
+            Input::SnapshotSent { to, ok } => {
+                let status = if ok { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
+                self.node.report_snapshot(to, status);
+            }
+            Input::Unreachable(peer) => self.node.report_unreachable(peer),
+            Input::ConnectionRefused(peer) => self.note_refused_connection(peer),
+            Input::Compacted(to) => self.node.mut_store().compact(to),
+            Input::RemovalNotice => self.handle_removal_notice(),
+            Input::RefreshWitnesses => self.refresh_witnesses(),
+            Input::Announce => self.announce_to_all(),
+            Input::TransferLeader(to) => {
+                // Raft drops proposals during a transfer.
+                self.propose_forwarded();
+                self.node.transfer_leader(to);
+            }
+            Input::Campaign => {
+                if let Err(error) = self.node.campaign() {
+                    tracing::debug!(target: "metcd::consensus", %error, "failed to start an election");
+                }
+            }
+        }
+        self.draw_election_timeout();
+    }
+
+    /// Sets the current time from the caller's monotonic clock. The epoch is arbitrary.
+    pub fn set_now(&mut self, now_ms: u64) {
+        self.now_ms = self.now_ms.max(now_ms);
+        self.proposals.set_now(self.now_ms);
+    }
+
+    /// Sets the wall-clock time for new entries. Must not be called until all members can decode it.
+    pub fn set_time_of_day(&mut self, day_ms: u64) {
+        self.wall_clock_offset_ms = Some(day_ms.saturating_sub(self.now_ms));
+    }
+
+    /// Queues a proposal and returns its sequence number.
+    pub fn propose(&mut self, proposal: Proposal) -> u64 {
+        let seq = self.proposals.add(proposal, self.tick);
+        self.count_concurrent();
+        seq
+    }
+
+    /// Proposes a configuration change on the leader. Fails if another change is pending, because Raft would silently drop the new one
+    /// (rule 21). Returns the index and term of the entry. The change takes effect only if an entry with that index and term is applied.
+    pub fn propose_conf_change(&mut self, change: &ConfChangeV2) -> Result<(u64, u64), ConfChangeError> {
+        let raft = &self.node.raft;
+        if raft.state != StateRole::Leader || raft.lead_transferee.is_some() || self.options.witness {
+            return Err(ConfChangeError::NotLeader);
+        }
+        let leaving = change.changes.is_empty();
+        if raft.has_pending_conf()
+            || !raft.apply_to_current_term()
+            || (raft.prs().conf().to_conf_state().voters_outgoing.is_empty() == leaving)
+        {
+            return Err(ConfChangeError::Busy);
+        }
+        let term = raft.term;
+        let context = self.context().to_vec();
+        match self.node.propose_conf_change(context, change.clone()) {
+            Ok(()) => {
+                if mutant!(ConfAtAppend) {
+                    // The injected bug ignores the result.
+                    let _ = self.node.apply_conf_change(change);
+                }
+                Ok((self.node.raft.raft_log.last_index(), term))
+            }
+            Err(_) => Err(ConfChangeError::Busy),
+        }
+    }
+
+    /// Applies a configuration change to Raft. Must be called exactly when the state machine applies the entry (rule 22).
+    pub fn apply_conf_change(&mut self, change: &ConfChangeV2) -> Result<ConfState, Error> {
+        let before = self.matched_before_change();
+        let conf_state = self.node.apply_conf_change(change)?;
+        self.note_departures(before);
+        self.await_roles(&conf_state.learners);
+        self.note_own_membership();
+        // An older snapshot lacks the members that this change added, and Raft rejects a snapshot that does not contain the receiver.
+        if !mutant!(OldOffer) {
+            self.node.mut_store().offer_snapshot(None);
+        }
+        let raft = &mut self.node.raft;
+        if raft.state == StateRole::Leader && !raft.promotable() && !mutant!(RemovedLeader) {
+            // In raft-rs, a removed leader does not step down and panics on the next acknowledgement.
+            raft.become_follower(raft.term, raft::INVALID_ID);
+        }
+        self.draw_election_timeout();
+        Ok(conf_state)
+    }
+
+    /// Whether entries that this member acknowledged are missing from its log, because the data directory is an older copy or the disk lost
+    /// synced data. The member then sends no votes or acknowledgements, which could be counted twice (rule 9).
+    pub fn has_lost_log(&self) -> bool {
+        self.has_lost_log
+    }
+
+    /// Whether committed entries are waiting to be applied. A received snapshot must wait for them. Otherwise it would be installed first,
+    /// and a configuration change among the entries would be applied twice.
+    pub fn is_applying(&self) -> bool {
+        self.handed_index > self.applied_index
+    }
+
+    /// Returns the effects of all inputs since the last call.
+    pub fn drain(&mut self) -> Effects {
+        self.run_leader_clock();
+        self.transfer_from_witness();
+        self.propose_queued();
+        self.begin_read_round();
+        self.handle_readies();
+        self.announce_to_waiting();
+        self.handle_readies();
+        self.draw_election_timeout();
+        self.mark_responses();
+        let store = self.node.mut_store();
+        self.effects.fetch = store.take_fetch_requests();
+        self.effects.snapshot_wanted |= store.take_snapshot_request();
+        self.effects.witness_snapshots = store.take_witness_requests();
+        if self.options.witness {
+            // The state of a witness would erase the keys of the receiver.
+            self.effects.snapshot_wanted = false;
+        }
+        std::mem::take(&mut self.effects)
+    }
+
+    fn handle_readies(&mut self) {
+        while self.node.has_ready() {
+            self.handle_ready();
+        }
+    }
+
+    fn handle_tick(&mut self) {
+        self.tick += 1;
+        if self.has_lost_log {
+            return;
+        }
+        let expired = self.proposals.expire(self.tick);
+        self.effects.expired.extend(expired);
+        self.act_on_suspicion();
+        let raft = &self.node.raft;
+        if self.resubmission_is_safe() {
+            let timeout = self.options.election_ticks as u64;
+            self.proposals.requeue(raft.term, self.tick, timeout);
+        }
+        let heartbeat_ticks = self.options.heartbeat_ticks.max(2) as u64;
+        let most = 2 * (self.options.election_ticks as u64).max(heartbeat_ticks);
+        self.reads.handle_tick(self.tick, 2 * heartbeat_ticks, most);
+        let raft = &self.node.raft;
+        if raft.state != StateRole::Leader && raft.raft_log.persisted < raft.raft_log.last_index() && raft.prs().is_singleton() {
+            // raft-rs asserts that a new leader's log is durable; a sole voter elects itself within one call.
+            return;
+        }
+        let campaigning = |raft: &raft::Raft<LogCache>| matches!(raft.state, StateRole::PreCandidate | StateRole::Candidate);
+        if self.is_installing() && raft.election_elapsed + 1 >= raft.randomized_election_timeout() {
+            // Keep the election timeout expired, so that this member still grants votes.
+            self.node.raft.election_elapsed = self.options.election_ticks.max(raft.election_elapsed);
+        } else if self.node.tick() && campaigning(&self.node.raft) {
+            self.attempt += 1;
+        }
+        self.announce_to_all();
+        self.replicate_to_departing();
+        self.note_growth();
+        self.tick_witnesses();
+        self.tick_candidacy();
+        let settled = self.applied_index.min(self.returned_index);
+        let max_bytes = if self.options.witness {
+            MAX_WITNESS_CACHED_BYTES
+        } else {
+            MAX_CACHED_BYTES
+        };
+        self.node.mut_store().trim(settled, max_bytes);
+    }
+
+    /// Whether a snapshot has replaced the log and is not yet durable and applied. Starting an election in this state panics in raft-rs
+    /// 0.7, which scans the entries covered by the snapshot for configuration changes.
+    fn is_installing(&self) -> bool {
+        self.node
+            .store()
+            .first_index()
+            .is_ok_and(|first| self.node.raft.raft_log.applied + 1 < first)
+    }
+
+    /// Whether an entry of the current term is applied. All surviving entries of earlier terms precede it, so proposals that are still
+    /// pending were lost and must be proposed again.
+    fn resubmission_is_safe(&self) -> bool {
+        self.node.raft.leader_id != raft::INVALID_ID && self.node.raft.apply_to_current_term()
+    }
+
+    fn handle_message(&mut self, message: Message) {
+        if self.has_lost_log {
+            return;
+        }
+        if let Err(reason) = validate::check(&self.node, &message).and_then(|()| validate::check_role(&message, self.options.witness)) {
+            self.has_lost_log |= reason == validate::LOST_LOG;
+            let kind = message.get_msg_type();
+            // Warn once per sender and reason, because some rejections recur with every heartbeat.
+            if self.refused.len() < MAX_LOGGED_REJECTIONS && self.refused.insert((message.from, reason)) {
+                tracing::warn!(target: "metcd::consensus", from = message.from, ?kind, %reason, "rejected a Raft message");
+            } else {
+                tracing::debug!(target: "metcd::consensus", from = message.from, ?kind, %reason, "rejected a Raft message");
+            }
+            return;
+        }
+        self.heard.insert(message.from, self.tick);
+        self.note_alive(message.from);
+        if is_response(&message) {
+            self.answered.insert(message.from, self.tick);
+        }
+        self.note_departing(&message);
+        self.note_witness(&message);
+        self.note_candidate(&message);
+        if self.declines_pre_vote(&message) {
+            return;
+        }
+        if message.get_msg_type() == MessageType::MsgReadIndex && !self.is_leader() {
+            // raft-rs would forward the request under the ID of its sender, which the next receiver rejects. The sender retries (rule 18).
+            return;
+        }
+        if message.get_msg_type() == MessageType::MsgTimeoutNow && self.is_installing() {
+            return;
+        }
+        let brings_entries =
+            matches!(message.get_msg_type(), MessageType::MsgAppend | MessageType::MsgPropose) && !message.entries.is_empty();
+        if brings_entries && self.is_apply_behind() {
+            return;
+        }
+        let (kind, from) = (message.get_msg_type(), message.from);
+        if kind == MessageType::MsgPropose {
+            return self.queue_forwarded(message);
+        }
+        if let Err(error) = self.node.step(message) {
+            tracing::debug!(target: "metcd::consensus", %error, ?kind, "failed to step a Raft message");
+        }
+        self.follow_witness(from, kind);
+    }
+
+    fn handle_persisted(&mut self, number: u64) {
+        let mut upto = number;
+        while let Some(&(next, needs_wal)) = self.unpersisted.front() {
+            if next > number && needs_wal {
+                break;
+            }
+            upto = upto.max(next);
+            self.unpersisted.pop_front();
+        }
+        self.node.on_persist_ready(upto);
+        self.unsynced_vote_ready.take_if(|unsynced_vote_ready| *unsynced_vote_ready <= upto);
+        if self.conf_gate.take_if(|gate| *gate <= upto).is_some() {
+            self.effects.apply.append(&mut self.gated);
+        }
+        while self.held.front().is_some_and(|&(held, _)| held <= upto) {
+            if let Some((_, messages)) = self.held.pop_front() {
+                self.effects.messages.extend(messages);
+            }
+        }
+        self.advance_apply();
+    }
+
+    fn handle_applied(&mut self, index: u64, cluster_time_ms: u64, settled: &[u64]) {
+        self.applied_index = self.applied_index.max(index);
+        self.advance_apply();
+        self.cluster_time_ms = self.cluster_time_ms.max(cluster_time_ms);
+        for &seq in settled {
+            self.proposals.settle(seq);
+        }
+    }
+
+    /// Raft requires applied entries to be durable in its log. After a snapshot, the state machine can briefly be ahead of the log.
+    fn advance_apply(&mut self) {
+        let log = &self.node.raft.raft_log;
+        let reachable = self.applied_index.min(log.persisted).min(log.committed);
+        if reachable > log.applied {
+            self.node.advance_apply_to(reachable);
+        }
+    }
+
+    fn run_leader_clock(&mut self) {
+        let raft = &self.node.raft;
+        if raft.state != StateRole::Leader {
+            self.leader_clock = None;
+            return;
+        }
+        if raft.apply_to_current_term() && self.leader_clock.is_none_or(|(term, _, _)| term != raft.term) {
+            self.leader_clock = Some((raft.term, self.cluster_time_ms, self.now_ms));
+        }
+    }
+
+    /// Returns the cluster time: the last applied stamp plus the leader's monotonic time since its first applied entry of the term. Cluster
+    /// time does not advance before that entry, and does not depend on the wall clock.
+    pub fn stamp(&self) -> Stamp {
+        match self.leader_clock {
+            Some((_, base_ms, since_ms)) => Stamp(self.cluster_time_ms.max(base_ms + self.now_ms.saturating_sub(since_ms))),
+            None => Stamp(self.cluster_time_ms),
+        }
+    }
+
+    /// Encodes the timestamp for the context of a new entry.
+    fn context(&self) -> Bytes {
+        self.stamp()
+            .encode_with(self.wall_clock_offset_ms.map(|begins_ms| begins_ms.saturating_add(self.now_ms)))
+    }
+
+    fn stamp_entries(&self, message: &mut Message) {
+        let stamp = self.context();
+        for entry in message.mut_entries() {
+            entry.context = stamp.clone();
+        }
+    }
+
+    /// Whether unapplied entries exceed their memory limit. Applied entries are evicted down to [`MAX_CACHED_BYTES`], so any excess is
+    /// unapplied.
+    fn is_apply_behind(&self) -> bool {
+        self.node.store().cached_bytes() > MAX_CACHED_BYTES + self.options.max_unapplied_bytes
+    }
+
+    /// Whether a ReadIndex round can start immediately. If so, the caller submits all waiting reads as one batch.
+    pub fn can_begin_read(&self) -> bool {
+        self.reads.is_idle() && self.takes_reads()
+    }
+
+    /// raft-rs silently drops ReadIndex requests before the first commit of the term (rule 19), because writes that an earlier leader
+    /// acknowledged can be ahead of the new leader's commit index.
+    fn takes_reads(&self) -> bool {
+        let raft = &self.node.raft;
+        raft.leader_id != raft::INVALID_ID && (raft.commit_to_current_term() || mutant!(ReadInAnyTerm))
+    }
+
+    fn begin_read_round(&mut self) {
+        let raft = &self.node.raft;
+        let takes_reads = self.takes_reads();
+        self.reads.watch_leader(raft.term, raft.leader_id);
+        if takes_reads && let Some(context) = self.reads.begin_round(self.tick) {
+            if mutant!(ReadInAnyTerm) && self.is_leader() && !self.node.raft.commit_to_current_term() {
+                let index = self.node.raft.raft_log.committed;
+                self.effects.reads.extend(self.reads.finish_round(&context, index));
+                return;
+            }
+            if mutant!(ReadWithoutQuorum) {
+                let index = self.applied_index;
+                self.effects.reads.extend(self.reads.finish_round(&context, index));
+                return;
+            }
+            self.node.read_index(context);
+        }
+    }
+
+    fn draw_election_timeout(&mut self) {
+        let base = self.options.election_ticks as u64;
+        let draw = mix(&[self.options.seed, self.options.id, self.node.raft.term, self.attempt]) % election_spread(base);
+        self.node.raft.set_randomized_election_timeout((base + draw) as usize);
+    }
+}
+
+/// Election timeouts are drawn from [T, 1.4 T).
+fn election_spread(base_ticks: u64) -> u64 {
+    (base_ticks * 2 / 5).max(1)
+}
+
+/// Hashes several numbers with the splitmix64 finalizer.
+fn mix(parts: &[u64]) -> u64 {
+    parts.iter().fold(0x9e37_79b9_7f4a_7c15, |state, &part| {
+        let mut z = state ^ part.wrapping_add(0x9e37_79b9_7f4a_7c15).wrapping_add(state << 6);
+        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        z ^ (z >> 31)
+    })
+}
+
+/// Sets all options explicitly, because several defaults of raft-rs are unsafe or unbounded.
+fn raft_config(options: &Options, applied_index: u64) -> raft::Config {
+    raft::Config {
+        id: options.id,
+        election_tick: options.election_ticks,
+        heartbeat_tick: options.heartbeat_ticks,
+        min_election_tick: options.election_ticks,
+        max_election_tick: options.election_ticks + election_spread(options.election_ticks as u64) as usize + 1,
+        applied: applied_index,
+        max_size_per_msg: options.max_message_bytes,
+        max_inflight_msgs: options.max_inflight,
+        check_quorum: true,
+        pre_vote: true,
+        read_only_option: raft::ReadOnlyOption::Safe,
+        skip_bcast_commit: true,
+        batch_append: true,
+        priority: 0,
+        max_uncommitted_size: MAX_UNCOMMITTED_BYTES,
+        max_committed_size_per_ready: MAX_COMMITTED_BYTES,
+    }
+}

@@ -1,0 +1,187 @@
+//! Processing of Raft's Ready. Safety depends on the order of the steps, so they are kept in one function.
+
+use raft::Storage;
+use raft::eraftpb::{HardState, Message, MessageType};
+
+use super::{Consensus, Persist};
+use crate::storage::wal::LogStart;
+
+impl Consensus {
+    pub(super) fn handle_ready(&mut self) {
+        let mut ready = self.node.ready();
+        let number = ready.number();
+        let must_sync = ready.must_sync();
+
+        for state in ready.take_read_states() {
+            self.effects.reads.extend(self.reads.finish_round(&state.request_ctx, state.index));
+        }
+
+        let hard_state = ready.hs().cloned();
+        let moved = hard_state.as_ref().is_some_and(|now| (now.term, now.vote) != self.term_and_vote);
+        let mut commits_conf = false;
+        if let Some(now) = hard_state {
+            self.term_and_vote = (now.term, now.vote);
+            commits_conf = self.node.store().changes_conf_within(self.noted_commit, now.commit) && !mutant!(LazyConfCommit);
+            self.noted_commit = self.noted_commit.max(now.commit);
+            self.lazy_hard_state = Some(now);
+        }
+        if commits_conf {
+            self.conf_gate = Some(number);
+        }
+
+        // These entries are already durable: Raft returns committed entries only from the persisted part of the log.
+        let mut committed = ready.take_committed_entries();
+        self.returned_index = committed.last().map_or(self.returned_index, |entry| entry.index);
+        committed.retain(|entry| entry.index > self.handed_index);
+        self.handed_index = committed.last().map_or(self.handed_index, |entry| entry.index);
+        if self.conf_gate.is_some() {
+            self.gated.extend(committed);
+        } else {
+            self.effects.apply.extend(committed);
+        }
+
+        let mut messages = ready.take_messages();
+        let mut held = ready.take_persisted_messages();
+        // raft-rs holds all messages of a follower until the sync. A forwarded request does not depend on the local log.
+        let is_request = |message: &mut Message| matches!(message.get_msg_type(), MessageType::MsgPropose | MessageType::MsgReadIndex);
+        messages.extend(held.extract_if(.., is_request));
+        if moved {
+            self.unsynced_vote_ready = Some(number);
+        }
+        if self.unsynced_vote_ready.is_some() {
+            // Rule 3: after a change of term or vote, all messages are held until the sync completes. This includes a leader's messages and
+            // the messages of later Readies.
+            held.extend(messages);
+        } else {
+            self.announcements.note(&messages);
+            self.effects.messages.extend(messages);
+        }
+
+        if mutant!(SendBeforeSync) {
+            self.effects.messages.append(&mut held);
+        }
+
+        let mut persist = Persist {
+            number,
+            ..Persist::default()
+        };
+        if !ready.snapshot().is_empty() {
+            let metadata = ready.snapshot().get_metadata();
+            let start = LogStart {
+                index: metadata.index,
+                term: metadata.term,
+            };
+            self.node.mut_store().reset(start);
+            persist.snapshot = Some(start);
+        }
+        persist.entries = ready.take_entries();
+        self.node.mut_store().append(&persist.entries);
+
+        if mutant!(ApplyAtAppend) {
+            let normal = |entry: &&raft::eraftpb::Entry| entry.get_entry_type() == raft::eraftpb::EntryType::EntryNormal;
+            self.effects.apply.extend(persist.entries.iter().take_while(normal).cloned());
+        }
+
+        self.node.advance_append_async(ready);
+
+        if must_sync || commits_conf {
+            persist.hard_state = self.lazy_hard_state.take();
+            if persist.snapshot.is_some() && persist.hard_state.is_none() {
+                // The log is reset, so the term and vote must be written again.
+                persist.hard_state = Some(self.node.raft.hard_state());
+            }
+            if mutant!(DropHardState) && persist.snapshot.is_none() {
+                persist.hard_state = None;
+            }
+            self.effects.persist.push(persist);
+            if mutant!(CountBeforeSync) {
+                self.node.on_persist_ready(number);
+            }
+            self.unpersisted.push_back((number, true));
+            self.held.push_back((number, held));
+        } else if self.unpersisted.is_empty() {
+            // No write is needed or in flight. A new commit index needs no sync because it can be relearned.
+            self.effects.messages.extend(held);
+            self.node.on_persist_ready(number);
+        } else {
+            self.unpersisted.push_back((number, false));
+            self.held.push_back((number, held));
+        }
+    }
+
+    /// Takes the latest unwritten hard state. It is written during graceful shutdown to preserve the commit index.
+    pub fn take_lazy_hard_state(&mut self) -> Option<HardState> {
+        self.lazy_hard_state.take()
+    }
+
+    /// Returns the term at `index`, or `None` if the index is outside the log.
+    pub fn term_at(&self, index: u64) -> Option<u64> {
+        self.node.store().term(index).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft::eraftpb::{ConfState, HardState};
+
+    use super::super::{Consensus, Input, LogImage, Options};
+    use crate::state::LogPosition;
+    use crate::storage::wal::{LogStart, Recovered};
+
+    /// A sole voter elects itself within one call, and has a learner to send to.
+    fn sole_voter_with_a_learner() -> Consensus {
+        let options = Options {
+            id: 1,
+            boot: 1,
+            heartbeat_ticks: 2,
+            election_ticks: 20,
+            max_inflight: 64,
+            max_message_bytes: 1 << 20,
+            linger_ticks: 100,
+            max_unapplied_bytes: 1 << 20,
+            batch_delay_ms: 0,
+            seed: 7,
+            witness: false,
+        };
+        let hard_state = HardState {
+            term: 1,
+            commit: 1,
+            ..Default::default()
+        };
+        let start = LogStart { index: 1, term: 1 };
+        let recovered = Recovered {
+            hard_state,
+            start,
+            last_index: 1,
+        };
+        let image = LogImage {
+            recovered,
+            ..LogImage::default()
+        };
+        let applied = LogPosition {
+            index: 1,
+            term: 1,
+            conf_state: ConfState::from((vec![1], vec![2])),
+        };
+        let logger = slog::Logger::root(slog::Discard, slog::o!());
+        Consensus::start(options, image, applied, 0, &logger).unwrap()
+    }
+
+    #[test]
+    fn rule_3_nothing_of_a_new_term_is_sent_before_the_term_is_durable() {
+        let mut core = sole_voter_with_a_learner();
+        core.step(Input::Campaign);
+        let first = core.drain();
+        assert!(core.is_leader());
+        assert!(first.messages.is_empty(), "sent before the sync: {:?}", first.messages);
+        // Later Readies must not send messages before the sync either.
+        core.step(Input::Tick);
+        core.step(Input::Tick);
+        let second = core.drain();
+        assert!(second.messages.is_empty(), "sent before the sync: {:?}", second.messages);
+        for unit in first.persist.iter().chain(&second.persist) {
+            core.step(Input::Persisted(unit.number));
+        }
+        assert!(!core.drain().messages.is_empty());
+    }
+}

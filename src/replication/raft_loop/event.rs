@@ -1,0 +1,90 @@
+//! Events for the replica task.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::SyncSender;
+
+use raft::eraftpb::{ConfChangeV2, ConfState, Message};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::stages::ProposalResult;
+use crate::replication::consensus::proposals::Proposal;
+use crate::replication::replica::admission::Peer;
+use crate::replication::replica::{self, LeaderError, LeaderReply, LeaderRequest};
+use crate::state::SnapshotView;
+
+/// Channel for the result of a proposal.
+pub struct Reply(pub(crate) oneshot::Sender<ProposalResult>);
+
+/// An input of the replica task other than a timer.
+pub enum Event {
+    /// Proposes a command.
+    Propose {
+        /// The command.
+        proposal: Proposal,
+        /// Channel for the result, or `None` if no caller waits.
+        reply: Option<Reply>,
+    },
+    /// A reader is waiting in [`ReadGate`](super::ReadGate).
+    ReadWanted,
+    /// Admitted messages of one peer, in order.
+    Messages {
+        /// The messages.
+        messages: Vec<Message>,
+        /// Counts the messages as queued until it is dropped.
+        queued: Queued,
+    },
+    /// Peer addresses from the cluster, for a joining member that has no state yet.
+    PeersFound(Vec<Peer>),
+    /// The state machine has reached a configuration change and waits for Raft to apply it (rule 22).
+    ConfChange {
+        /// The change.
+        change: ConfChangeV2,
+        /// Channel for the resulting Raft configuration.
+        reply: SyncSender<raft::Result<ConfState>>,
+    },
+    /// A request that the leader must execute.
+    Request {
+        /// The request.
+        request: LeaderRequest,
+        /// Deadline of the request.
+        deadline: Instant,
+        /// Whether a peer relayed the request.
+        is_relayed: bool,
+        /// Channel for the result.
+        reply: oneshot::Sender<Result<LeaderReply, LeaderError>>,
+    },
+    /// Requests a view of the state for a backup.
+    Backup(oneshot::Sender<SnapshotView>),
+    /// An event that is passed to the replica unchanged.
+    Replica(replica::Event<PathBuf>),
+    /// Fails all pending and future proposals, after a quorum loss during shutdown.
+    GiveUp,
+    /// Stops all threads gracefully.
+    Stop,
+}
+
+/// Guard that counts messages until the replica has dequeued them.
+pub struct Queued {
+    count: usize,
+    total: Arc<AtomicUsize>,
+}
+
+impl Queued {
+    /// Adds `count` messages to `total`. Returns `None` if more than `max` are already queued.
+    pub fn count(total: &Arc<AtomicUsize>, count: usize, max: usize) -> Option<Queued> {
+        let queued = Queued {
+            count,
+            total: total.clone(),
+        };
+        (total.fetch_add(count, Ordering::Relaxed) <= max).then_some(queued)
+    }
+}
+
+impl Drop for Queued {
+    fn drop(&mut self) {
+        self.total.fetch_sub(self.count, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,482 @@
+//! State shared by the threads of a member. All of it is small, and locks are held only briefly.
+
+use std::collections::HashMap;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::{oneshot, watch};
+use tokio::time::Instant;
+
+use super::auth_gate::AuthGate;
+use super::clock::Clock;
+use super::cluster_check::ClusterCheck;
+use super::data_age::DataAge;
+use super::lifecycle::{Lifecycle, Phase};
+use super::progress::ProgressCounter;
+use super::quotas::PrefixQuotas;
+use super::reach::Unreached;
+use super::stages::ProposalResult;
+use super::{BackupShared, Event, Histogram, ProposeError, ReadGate, Stall, TimeoutCause, Unavailable, WalMetrics};
+use crate::datadir;
+use crate::replication::consensus::proposals::{Gate, Proposal};
+use crate::replication::consensus::{PeerProgress, View};
+use crate::replication::replica::Fatal;
+use crate::replication::replica::admission::Admissions;
+use crate::state::StateReader;
+use crate::state::command::{Body, Command};
+use crate::storage::store::KvStore;
+
+/// Timeout in ticks for a proposal without a waiting caller.
+const UNATTENDED_TICKS: u64 = 200;
+
+/// The threshold of the warning, equal to that of the alert in `config/prometheus`.
+const NEARLY_FULL_PERCENT: u64 = 80;
+/// The remedy for a full store.
+const FREE_SPACE: &str = "find the largest prefixes with `metcd du`, then delete keys and compact the history";
+
+/// State shared by the threads of a member.
+pub struct NodeShared {
+    /// ID of this member.
+    pub id: u64,
+    /// Boot ID of this member.
+    pub boot: u64,
+    /// This member is a witness.
+    pub is_witness: bool,
+    pub(crate) tick: Duration,
+    /// Read access to the state machine.
+    pub reader: StateReader,
+    /// The store, for syncs on worker threads.
+    pub store: Arc<dyn KvStore>,
+    /// Admission control for peers.
+    pub(crate) admissions: Mutex<Admissions>,
+    /// Channel to the replica task.
+    events: UnboundedSender<Event>,
+    pub(crate) life: Lifecycle,
+    is_directory_lost: AtomicBool,
+    pub(crate) clock: Clock,
+    pub(crate) unreached: Unreached,
+    pub(crate) cluster_check: ClusterCheck,
+    pub(crate) waiting: Waiting,
+    pub(crate) reads: ReadGate,
+    pub(super) auth_gate: AuthGate,
+    pub(super) data_age: DataAge,
+    /// Updated on each tick and on a change of leader or configuration.
+    published: RwLock<Arc<Published>>,
+    /// (term, leader ID), with ID 0 if no leader is known.
+    leadership: watch::Sender<(u64, u64)>,
+    readiness: Readiness,
+    pub(crate) quota: StorageQuota,
+    pub(crate) prefix_quotas: PrefixQuotas,
+    /// Set before the first apply if the member has a continuous backup.
+    pub(crate) backup: OnceLock<Arc<BackupShared>>,
+    /// Metrics of the threads.
+    pub metrics: NodeMetrics,
+}
+
+/// Callers that wait for the result of a proposal.
+pub(crate) struct Waiting {
+    /// Reply channels by sequence number.
+    pub(crate) replies: Mutex<HashMap<u64, oneshot::Sender<ProposalResult>>>,
+    pub(crate) count: Arc<AtomicUsize>,
+    /// `raft.proposal_queue`
+    pub(crate) max: usize,
+}
+
+/// See [`NodeShared::serving`].
+struct Readiness {
+    /// Requests are served only from this applied index, after the entries committed before the last stop are replayed (rule 19).
+    serve_from_index: u64,
+    installing: AtomicBool,
+}
+
+/// Quota and disk space checks for commands that grow the store.
+pub(crate) struct StorageQuota {
+    /// `limits.max_store_bytes`; 0 is no limit.
+    pub(crate) max_store_bytes: u64,
+    /// Error message while disk space is low.
+    rejection: RwLock<Option<String>>,
+}
+
+/// Metrics and progress counters of the worker threads.
+pub struct NodeMetrics {
+    /// `wal.engine`
+    pub wal_engine: &'static str,
+    /// Metrics of the log thread.
+    pub wal: WalMetrics,
+    /// Progress of the apply thread. Reported as idle during a snapshot installation, whose duration depends on the snapshot size.
+    pub(crate) apply_turns: ProgressCounter,
+    /// Time to apply a batch of committed entries and write it to the store.
+    pub applies: Histogram,
+    /// Time for a checkpoint: writing a snapshot file or syncing an on-disk store.
+    pub snapshots_written: Histogram,
+    /// Duration of successful snapshot transfers to peers.
+    pub snapshots_sent: Histogram,
+    /// Time to install a snapshot from the leader.
+    pub snapshots_installed: Histogram,
+    /// Number of observed leader changes, including the loss of the leader.
+    pub leader_changes: AtomicU64,
+    /// Number of observed leader changes, excluding the loss of the leader.
+    pub leaders_seen: AtomicU64,
+}
+
+/// Consensus status that the replica last published.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Published {
+    pub(crate) view: View,
+    /// Replication progress of each member. Empty except on the leader.
+    pub(crate) peers: Vec<PeerProgress>,
+    pub(crate) proposals_pending: usize,
+    pub(crate) stall: Option<Stall>,
+}
+
+/// Arguments of [`NodeShared::new`].
+pub struct SharedParts {
+    /// ID of this member.
+    pub id: u64,
+    /// Boot ID of this member.
+    pub boot: u64,
+    /// Read access to the state machine.
+    pub reader: StateReader,
+    /// The store.
+    pub store: Arc<dyn KvStore>,
+    /// Channel to the replica task.
+    pub events: UnboundedSender<Event>,
+    /// Consensus status at startup.
+    pub view: View,
+    /// `raft.proposal_queue`.
+    pub max_waiting: usize,
+    /// `raft.tick`.
+    pub tick: Duration,
+    /// Durable commit index at startup.
+    pub serve_from_index: u64,
+    /// `limits.max_store_bytes`.
+    pub max_store_bytes: u64,
+    /// `wal.engine`.
+    pub wal_engine: &'static str,
+    /// Admission control for peers.
+    pub admissions: Admissions,
+}
+
+impl NodeShared {
+    /// Creates the shared state.
+    pub fn new(parts: SharedParts) -> NodeShared {
+        let leadership = (parts.view.term, parts.view.leader.unwrap_or(0));
+        let published = Published {
+            view: parts.view,
+            peers: Vec::new(),
+            proposals_pending: 0,
+            stall: None,
+        };
+        NodeShared {
+            id: parts.id,
+            boot: parts.boot,
+            is_witness: parts.reader.is_witness(),
+            tick: parts.tick,
+            reader: parts.reader,
+            store: parts.store,
+            admissions: Mutex::new(parts.admissions),
+            events: parts.events,
+            life: Lifecycle::default(),
+            is_directory_lost: AtomicBool::new(false),
+            clock: Clock::new(parts.tick),
+            unreached: Unreached::default(),
+            cluster_check: ClusterCheck::default(),
+            waiting: Waiting {
+                replies: Mutex::default(),
+                count: Arc::default(),
+                max: parts.max_waiting,
+            },
+            reads: ReadGate::default(),
+            auth_gate: AuthGate::default(),
+            data_age: DataAge::default(),
+            published: RwLock::new(Arc::new(published)),
+            leadership: watch::Sender::new(leadership),
+            readiness: Readiness {
+                serve_from_index: parts.serve_from_index,
+                installing: AtomicBool::new(false),
+            },
+            quota: StorageQuota {
+                max_store_bytes: parts.max_store_bytes,
+                rejection: RwLock::new(None),
+            },
+            prefix_quotas: PrefixQuotas::default(),
+            backup: OnceLock::new(),
+            metrics: NodeMetrics {
+                wal_engine: parts.wal_engine,
+                wal: WalMetrics::default(),
+                apply_turns: ProgressCounter::default(),
+                applies: Histogram::default(),
+                snapshots_written: Histogram::default(),
+                snapshots_sent: Histogram::default(),
+                snapshots_installed: Histogram::default(),
+                leader_changes: AtomicU64::new(0),
+                leaders_seen: AtomicU64::new(0),
+            },
+        }
+    }
+
+    /// Queues an event for the replica. The event is dropped if the task has stopped, because the process is then exiting.
+    pub fn send(&self, event: Event) {
+        let _ = self.events.send(event);
+    }
+
+    /// Proposes a command without waiting for its result.
+    pub fn propose_unattended(&self, body: Body) {
+        let command = Command {
+            seq: 0,
+            idempotency: None,
+            caller: None,
+            body: Some(body),
+        };
+        match Proposal::new(&command, self.reader.feature_level(), Arc::new(Gate::default()), UNATTENDED_TICKS) {
+            Ok(proposal) => self.send(Event::Propose { proposal, reply: None }),
+            Err(not_yet) => {
+                tracing::debug!(target: "metcd::runtime::shared", %not_yet, "command not proposed, peers must be upgraded first")
+            }
+        }
+    }
+}
+
+// ---- lifecycle
+
+impl NodeShared {
+    /// Subscribes to lifecycle changes.
+    pub fn phases(&self) -> watch::Receiver<Phase> {
+        self.life.follow()
+    }
+
+    /// Reports a fatal error. The member stops serving and the process exits with this error.
+    pub fn fail(&self, fatal: Fatal) {
+        self.life.fail(fatal);
+        // No further entry is applied, so report an unknown outcome to waiting callers before their deadline.
+        self.waiting.replies.lock().clear();
+    }
+
+    /// Like [`fail`](Self::fail), after the data directory was deleted or replaced.
+    pub(crate) fn fail_without_directory(&self, fatal: Fatal) {
+        self.is_directory_lost.store(true, Ordering::Release);
+        self.fail(fatal);
+    }
+
+    /// Closes the store, unless that would mark the files of another directory as cleanly closed.
+    pub(super) fn close_store(&self) -> Result<(), crate::storage::store::StoreError> {
+        match self.is_directory_lost.load(Ordering::Acquire) {
+            true => Ok(()),
+            false => self.store.close(),
+        }
+    }
+
+    /// Stops this member and returns `true` if its data directory predates `known`, a boot ID that the cluster has seen.
+    pub(crate) fn end_if_outdated(&self, known: u64) -> bool {
+        let is_outdated = datadir::is_outdated(self.boot, known);
+        if is_outdated {
+            self.fail(Fatal::older_copy(self.id));
+        }
+        is_outdated
+    }
+
+    /// Fails all requests that wait for a quorum. Used only after a quorum loss during shutdown.
+    pub fn give_up(&self) {
+        self.life.give_up();
+        self.reads.close();
+        self.send(Event::GiveUp);
+    }
+}
+
+// ---- published status
+
+impl NodeShared {
+    pub(crate) fn publish(&self, published: Published) {
+        *self.published.write() = Arc::new(published);
+    }
+
+    pub(crate) fn published(&self) -> Arc<Published> {
+        self.published.read().clone()
+    }
+
+    /// Returns the consensus status as of the last tick.
+    pub fn view(&self) -> View {
+        self.published.read().view.clone()
+    }
+
+    /// Returns the replication progress as of the last tick. Empty except on the leader.
+    pub fn peers(&self) -> Vec<PeerProgress> {
+        self.published.read().peers.clone()
+    }
+
+    /// Whether this member is the leader or heard from the leader within one election timeout, as of the last tick.
+    pub(crate) fn is_led(&self) -> bool {
+        self.published.read().view.is_led
+    }
+
+    /// Publishes the term and leader. Returns whether they changed.
+    pub(crate) fn publish_leadership(&self, leadership: (u64, u64)) -> bool {
+        self.leadership.send_if_modified(|now| {
+            let changed = *now != leadership;
+            if now.1 != leadership.1 {
+                self.metrics.leader_changes.fetch_add(1, Ordering::Relaxed);
+                self.metrics.leaders_seen.fetch_add(u64::from(leadership.1 != 0), Ordering::Relaxed);
+            }
+            *now = leadership;
+            changed
+        })
+    }
+
+    /// Subscribes to changes of (term, leader ID). The ID is 0 if no leader is known.
+    pub fn leaderships(&self) -> watch::Receiver<(u64, u64)> {
+        self.leadership.subscribe()
+    }
+
+    /// Returns the current leader, if known.
+    pub fn leader(&self) -> Option<u64> {
+        let (_, leader) = *self.leadership.borrow();
+        (leader != 0).then_some(leader)
+    }
+
+    /// Returns the current term.
+    pub fn term(&self) -> u64 {
+        self.leadership.borrow().0
+    }
+}
+
+// ---- quota
+
+impl StorageQuota {
+    /// Sets or clears the error for writes on a nearly full disk (507).
+    pub(crate) fn set_disk_error(&self, reason: Option<String>) {
+        *self.rejection.write() = reason;
+    }
+
+    pub(crate) fn rejection(&self) -> Option<String> {
+        self.rejection.read().clone()
+    }
+
+    pub(crate) fn is_refused(&self) -> bool {
+        self.rejection.read().is_some()
+    }
+
+    /// Returns the reason why a store of size `bytes` must not grow, if any.
+    pub(crate) fn error_for(&self, bytes: u64) -> Option<String> {
+        self.size_error(bytes).or_else(|| self.rejection())
+    }
+
+    /// Returns the error if a store of size `bytes` is full.
+    pub(crate) fn size_error(&self, bytes: u64) -> Option<String> {
+        let max = self.max_store_bytes;
+        (max > 0 && bytes >= max)
+            .then(|| format!("the store holds {bytes} bytes and limits.max_store_bytes is {max}: {FREE_SPACE} to write again"))
+    }
+
+    /// Returns the warning if a store of size `bytes` is nearly full, but not full.
+    pub(crate) fn warning_for(&self, bytes: u64) -> Option<String> {
+        let percent = bytes.saturating_mul(100).checked_div(self.max_store_bytes)?;
+        (NEARLY_FULL_PERCENT..100)
+            .contains(&percent)
+            .then(|| format!("the store is nearly full, it uses {percent} % of limits.max_store_bytes: {FREE_SPACE}, or raise the limit"))
+    }
+
+    /// Fails if a store of size `bytes` must not grow.
+    pub(crate) fn check(&self, bytes: u64) -> Result<(), ProposeError> {
+        self.error_for(bytes).map_or(Ok(()), |reason| Err(ProposeError::Quota(reason)))
+    }
+}
+
+// ---- serving
+
+impl NodeShared {
+    /// Index of the last applied entry.
+    pub fn applied_index(&self) -> u64 {
+        self.reader.applied_index()
+    }
+
+    /// Blocks reads while a snapshot replaces the state.
+    pub(crate) fn set_installing(&self, installing: bool) {
+        self.readiness.installing.store(installing, Ordering::Release);
+    }
+
+    /// Returns the reason for a quarantine: this member has diverged, or no majority agrees on the state.
+    pub(crate) fn quarantine(&self) -> Option<String> {
+        self.reader.divergence(self.id).or_else(|| self.reader.disagreement())
+    }
+
+    /// Fails if requests must not be served from the local state.
+    pub(crate) fn serving(&self) -> Result<(), Unavailable> {
+        if self.is_witness {
+            return Err(Unavailable::of_witness());
+        }
+        self.has_state()
+    }
+
+    /// Fails if the local state is missing, incomplete or wrong.
+    pub(crate) fn has_state(&self) -> Result<(), Unavailable> {
+        if self.life.is_over() {
+            return Err(Unavailable::ShuttingDown);
+        }
+        if let Some(reason) = self.reader.divergence(self.id) {
+            return Err(Unavailable::Quarantined(reason));
+        }
+        if self.readiness.installing.load(Ordering::Acquire) {
+            return Err(Unavailable::NotReady("this member is installing a snapshot".into()));
+        }
+        let (applied, first) = (self.applied_index(), self.readiness.serve_from_index);
+        if applied == 0 {
+            return Err(Unavailable::NotReady(
+                "this member is not in its cluster's configuration yet".into(),
+            ));
+        }
+        if applied < first {
+            return Err(Unavailable::NotReady(format!(
+                "this member is replaying its log ({applied} of {first})"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Waits until a local read is linearizable: joins the next ReadIndex round and waits for its index to be applied (rule 16).
+    pub async fn read_barrier(&self, deadline: Instant) -> Result<(), Unavailable> {
+        if self.is_witness {
+            return Err(Unavailable::of_witness());
+        }
+        match tokio::time::timeout_at(deadline, self.barrier()).await {
+            Ok(done) => done,
+            Err(_) => match self.serving() {
+                Err(reason) => Err(reason),
+                Ok(()) if self.leader().is_none() => Err(Unavailable::NoLeader),
+                Ok(()) => Err(Unavailable::Timeout(TimeoutCause::Read)),
+            },
+        }
+    }
+
+    pub(super) async fn barrier(&self) -> Result<(), Unavailable> {
+        if let Err(failed @ (Unavailable::Quarantined(_) | Unavailable::ShuttingDown)) = self.serving() {
+            return Err(failed);
+        }
+        let (round, first) = self.reads.join();
+        let mut confirmed = pin!(round.confirmed.notified());
+        confirmed.as_mut().enable();
+        if first {
+            self.send(Event::ReadWanted);
+        }
+        let mut index = round.index.load(Ordering::Acquire);
+        if index == 0 && !self.reads.is_closed() {
+            confirmed.await;
+            index = round.index.load(Ordering::Acquire);
+        }
+        if index == 0 {
+            return Err(Unavailable::ShuttingDown);
+        }
+        if self.applied_index() < index {
+            self.reader.wait_applied(index).await;
+        }
+        loop {
+            match self.serving() {
+                Err(Unavailable::NotReady(_)) => tokio::time::sleep(self.tick).await,
+                other => return other,
+            }
+        }
+    }
+}

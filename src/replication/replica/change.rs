@@ -1,0 +1,98 @@
+//! Proposing and tracking a single membership change.
+
+use std::task::{Poll, ready};
+
+use raft::eraftpb::ConfChangeV2;
+
+use super::reconcile::conf_change;
+use super::{LeaderError, Replica};
+use crate::replication::consensus::ConfChangeError;
+use crate::state::command::MembershipChange;
+use crate::state::outcome::ConflictCode;
+use crate::state::{facts, level};
+
+/// Election timeouts for which a change waits until the members have the data.
+const DATA_TIMEOUTS: u64 = 3;
+
+/// A membership change that is proposed when no other change is pending and enough copies of the data remain (`copies`). It completes when
+/// its index is applied locally. The caller must check the member table for the effect, because Raft can drop the change and the state can
+/// reject it.
+#[derive(Debug)]
+pub(super) struct PendingConfChange {
+    change: MembershipChange,
+    /// The change does not wait until the members have the data.
+    pub(super) force: bool,
+    /// Last index of the log and time at the first check.
+    first_check: Option<(u64, u64)>,
+    index: Option<u64>,
+}
+
+impl<F> Replica<F> {
+    pub(super) fn begin_change(&self, mut change: MembershipChange) -> Result<PendingConfChange, LeaderError> {
+        let needed = level::admit(facts::level_of_change(&change), self.reader.feature_level())
+            .map_err(|not_yet| conflict(ConflictCode::UnsafeChange, not_yet.to_string()))?;
+        if needed > level::FIRST {
+            change.feature_level = needed;
+        }
+        Ok(PendingConfChange {
+            change,
+            force: false,
+            first_check: None,
+            index: None,
+        })
+    }
+
+    pub(super) fn advance_change(&mut self, change: &mut PendingConfChange, deadline_ms: u64) -> Poll<Result<(), LeaderError>> {
+        let is_over = self.now_ms >= deadline_ms;
+        if change.index.is_none() {
+            ready!(self.wait_for_copies(change, deadline_ms))?;
+        }
+        let index = match change.index {
+            Some(index) => index,
+            None => match self.core.propose_conf_change(&conf_change(&change.change)) {
+                Ok((index, _term)) => {
+                    let MembershipChange { add, promote, remove, .. } = &change.change;
+                    let add: Vec<u64> = add.iter().map(|member| member.id).collect();
+                    tracing::info!(target: "metcd::replica::change", ?add, ?promote, ?remove, "changing the membership");
+                    *change.index.insert(index)
+                }
+                Err(ConfChangeError::NotLeader) => return Poll::Ready(Err(LeaderError::NoLeader)),
+                Err(ConfChangeError::Busy) if !is_over => return Poll::Pending,
+                Err(ConfChangeError::Busy) => {
+                    return Poll::Ready(Err(conflict(
+                        ConflictCode::ChangeInProgress,
+                        "another membership change is in progress, retry after it completes".into(),
+                    )));
+                }
+            },
+        };
+        match self.reader.applied_index() >= index {
+            true => Poll::Ready(Ok(())),
+            false if is_over => Poll::Ready(Err(LeaderError::Timeout)),
+            false => Poll::Pending,
+        }
+    }
+
+    fn wait_for_copies(&mut self, pending: &mut PendingConfChange, deadline_ms: u64) -> Poll<Result<(), LeaderError>> {
+        let view = self.core.view();
+        // In these states, the consensus layer rejects the proposal.
+        if !self.leads() || view.transferring || view.conf_pending || view.joint || !view.applied_current_term {
+            return Poll::Ready(Ok(()));
+        }
+        let (last_index, since_ms) = *pending.first_check.get_or_insert((view.last_index, self.now_ms));
+        let until_ms = deadline_ms.min(since_ms + DATA_TIMEOUTS * self.election_timeout_ms());
+        match self.check_change(&pending.change, last_index, pending.force) {
+            Err(objection) if objection.is_temporary() && self.now_ms < until_ms => Poll::Pending,
+            checked => Poll::Ready(Ok(checked?)),
+        }
+    }
+
+    /// Proposes leaving a joint configuration that an earlier leader entered (rule 23). The reconciler retries on failure.
+    pub(super) fn leave_joint(&mut self) {
+        let _ = self.core.propose_conf_change(&ConfChangeV2::default());
+    }
+}
+
+pub(super) fn conflict(code: ConflictCode, detail: String) -> LeaderError {
+    LeaderError::Conflict { code, detail }
+}

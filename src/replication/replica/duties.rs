@@ -1,0 +1,397 @@
+//! Periodic maintenance. The leader expires leases, promotes caught-up learners, completes replacements, leaves joint configurations and
+//! compacts history. Every member advertises its name and URLs, reports its state hash and logs divergence.
+
+use std::sync::Arc;
+use std::task::Poll;
+
+use super::change::PendingConfChange;
+use super::reconcile::{Reconciler, Step, sound_successor, successor_when_unreachable};
+use super::{Fatal, Job, LeaderError, Replica};
+use crate::datadir;
+use crate::replication::consensus::proposals::{Gate, Proposal};
+use crate::replication::consensus::{Input, Role, View};
+use crate::state::auth::command::{AuthChange, AuthCommand};
+use crate::state::command::{Body, Command, Compact, Evict, HashReport, MemberUpdate, MembershipChange};
+use crate::state::level;
+
+/// Interval between checks of history, idempotency records, state hashes and the local member record.
+const SLOW_INTERVAL_MS: u64 = 1_000;
+/// Initial backoff between leadership transfers by an unreachable leader, which can be re-elected if no peer is able to lead. The backoff
+/// doubles up to [`MAX_TRANSFER_BACKOFF_MS`].
+const TRANSFER_BACKOFF_MS: u64 = 60_000;
+/// Maximum backoff between these transfers.
+const MAX_TRANSFER_BACKOFF_MS: u64 = 3_600_000;
+/// Timeout after which an automatic membership change is retried.
+const CHANGE_WITHIN_MS: u64 = 5_000;
+/// Timeout in ticks for a maintenance proposal. The next check proposes it again if necessary.
+const PROPOSAL_TICKS: u64 = 200;
+
+/// State of periodic maintenance.
+#[derive(Debug, Default)]
+pub(super) struct Duties {
+    reconciler: Reconciler,
+    checked_ms: u64,
+    /// Start of the current interval of the automatic compaction.
+    compacted_ms: Option<u64>,
+    heartbeat: usize,
+    /// The pending automatic membership change and its deadline.
+    changing: Option<(PendingConfChange, u64)>,
+    /// Last logged error of an automatic membership change.
+    change_error: Option<LeaderError>,
+    /// Time of the last check of the local member record. The first check runs as soon as a leader is known.
+    published_ms: Option<u64>,
+    /// Hash report that is proposed until it is applied.
+    pub(super) hash_report: Option<HashReport>,
+    /// Last logged quarantine reason.
+    quarantine: Option<String>,
+    transfer_backoff: TransferBackoff,
+}
+
+/// Backoff for leadership transfers by an unreachable leader.
+#[derive(Debug, Default)]
+struct TransferBackoff {
+    /// Term and time of the last transfer.
+    last: Option<(u64, u64)>,
+    interval_ms: u64,
+}
+
+impl TransferBackoff {
+    /// Whether the backoff has passed. A failed transfer is retried in the same term after `retry_ms`.
+    fn may_try(&self, term: u64, retry_ms: u64, now_ms: u64) -> bool {
+        self.last.is_none_or(|(last_term, at_ms)| {
+            let wait_ms = if last_term == term { retry_ms } else { self.interval_ms };
+            now_ms.saturating_sub(at_ms) >= wait_ms
+        })
+    }
+
+    fn note(&mut self, term: u64, now_ms: u64) {
+        if self.last.is_none_or(|(last_term, _)| last_term != term) {
+            self.interval_ms = (self.interval_ms * 2).clamp(TRANSFER_BACKOFF_MS, MAX_TRANSFER_BACKOFF_MS);
+        }
+        self.last = Some((term, now_ms));
+    }
+}
+
+impl<F> Replica<F> {
+    /// Runs the maintenance tasks that are due. Called on every tick.
+    pub(super) fn run_duties(&mut self) {
+        let view = self.core.view();
+        let leads = view.role == Role::Leader && view.applied_current_term && !self.core.is_leading_witness();
+        self.run_lease_clock(leads, &view);
+        let is_slow = self.now_ms >= self.duties.checked_ms + SLOW_INTERVAL_MS;
+        if is_slow {
+            self.duties.checked_ms = self.now_ms;
+            self.report_hash();
+            self.compare_states(leads, &view);
+            self.ask_whether_member(&view);
+            // The interval also passes on a follower, so that frequent leader changes cannot prevent compaction.
+            self.duties.compacted_ms.get_or_insert(self.now_ms);
+        }
+        self.publish_self(&view);
+        if !leads {
+            self.duties.reconciler.forget();
+            self.duties.changing = None;
+            return;
+        }
+        self.duties.heartbeat += 1;
+        if self.duties.heartbeat >= self.options.heartbeat_ticks {
+            self.duties.heartbeat = 0;
+            self.reconcile_members(&view);
+            self.check_own_reach(&view);
+            self.refresh_witnesses(&view);
+        }
+        if is_slow {
+            self.compact_history();
+            self.stamp_idle(&view);
+            self.evict_idempotency(&view);
+            self.expire_tokens();
+        }
+    }
+
+    pub(super) fn election_timeout_ms(&self) -> u64 {
+        self.options.election_ticks * self.options.tick_ms
+    }
+
+    /// Proposes a command without waiting for its result.
+    pub(super) fn propose_duty(&mut self, body: Body) {
+        let command = Command {
+            body: Some(body),
+            ..Command::default()
+        };
+        match Proposal::new(&command, self.reader.feature_level(), Arc::new(Gate::default()), PROPOSAL_TICKS) {
+            Ok(proposal) => {
+                self.core.propose(proposal);
+            }
+            Err(not_yet) => {
+                tracing::debug!(target: "metcd::replica::duties", %not_yet, "maintenance command not proposed, peers must be upgraded first")
+            }
+        }
+    }
+}
+
+// ---- members
+
+impl<F> Replica<F> {
+    fn reconcile_members(&mut self, view: &View) {
+        if let Some((change, deadline_ms)) = self.duties.changing.take() {
+            self.follow_change(change, deadline_ms);
+        }
+        if self.duties.changing.is_some() {
+            return;
+        }
+        let (progress, members) = (self.progress(), self.reader.members());
+        match self.duties.reconciler.next_step(self.options.id, view, &progress, &members) {
+            None => {}
+            Some(Step::LeaveJoint) => self.leave_joint(),
+            Some(Step::TransferLeader(to)) => self.core.step(Input::TransferLeader(to)),
+            Some(Step::Change(change)) => self.change_members(change),
+        }
+    }
+
+    fn change_members(&mut self, change: MembershipChange) {
+        match self.begin_change(change) {
+            Ok(change) => self.follow_change(change, self.now_ms + CHANGE_WITHIN_MS),
+            Err(error) => self.report_change_error(error),
+        }
+    }
+
+    fn follow_change(&mut self, mut change: PendingConfChange, deadline_ms: u64) {
+        match self.advance_change(&mut change, deadline_ms) {
+            Poll::Pending => self.duties.changing = Some((change, deadline_ms)),
+            Poll::Ready(Ok(())) => self.duties.change_error = None,
+            Poll::Ready(Err(error)) => self.report_change_error(error),
+        }
+    }
+
+    /// Logs an error once, because it can recur until an operator acts.
+    fn report_change_error(&mut self, error: LeaderError) {
+        if self.duties.change_error.as_ref() != Some(&error) {
+            tracing::warn!(target: "metcd::replica::duties", %error, "membership change failed, retrying");
+            self.duties.change_error = Some(error);
+        }
+    }
+
+    /// Makes a non-voter check its membership with its peers. A rejection stops this member.
+    ///
+    /// A voter that missed its removal learns of it when it campaigns. Three kinds of members would never send a request: a learner, which
+    /// would serve stale data, a joining member with an unregistered data directory, and a removed member that waits for its removal
+    /// notice. The check also proves to the leader that a learner can reach it.
+    fn ask_whether_member(&mut self, view: &View) {
+        if !view.voters.contains(&self.options.id) || self.reader.applied_index() == 0 {
+            self.jobs.push(Job::AskWhetherMember);
+        }
+    }
+
+    /// Updates this member's record with its configured name, URLs and feature level.
+    fn publish_self(&mut self, view: &View) {
+        let is_waiting = self.duties.published_ms.is_some_and(|at_ms| self.now_ms < at_ms + SLOW_INTERVAL_MS);
+        if view.leader.is_none() || is_waiting {
+            return;
+        }
+        self.duties.published_ms = Some(self.now_ms);
+        let members = self.reader.members();
+        let Some(record) = members.iter().find(|member| member.id == self.options.id) else {
+            return;
+        };
+        let known_boot = self.reader.boots().get(&self.options.id).copied();
+        if known_boot.is_some_and(|known| datadir::is_outdated(self.options.boot, known)) {
+            self.jobs.push(Job::Stop(Fatal::older_copy(self.options.id)));
+            return;
+        }
+        let (own, advertised) = (&self.options.own, &self.options.advertised);
+        // A sole voter can change its peer URL directly, because a wrong URL cannot cost votes. See `server::addresses` for other cases.
+        let is_alone = view.voters == [self.options.id];
+        let own_peer_url = own.peer_url.as_deref().unwrap_or_default();
+        let peer_url = is_alone.then(|| advertised.new_peer_url(&record.peer_url, own_peer_url));
+        let (incarnation, feature_level) = (self.options.incarnation, self.options.feature_level);
+        let update = MemberUpdate {
+            id: self.options.id,
+            name: advertised.news(|reported| &reported.name, &record.name, &own.name),
+            client_url: advertised.news(|reported| &reported.client_url, &record.client_url, &own.client_url),
+            peer_url: peer_url.flatten(),
+            incarnation: (record.incarnation == 0).then_some(incarnation),
+            feature_level: (record.feature_level != feature_level).then_some(feature_level),
+            wanted_role: None,
+            witness: !record.witness && self.core.is_witness(self.options.id) && self.reader.feature_level() >= level::THIRD,
+        };
+        let has_changes = update.name.is_some() || update.client_url.is_some() || update.peer_url.is_some();
+        if !has_changes && self.options.advertised.note(&self.options.own) {
+            self.jobs.push(Job::NoteAdvertised(self.options.own.clone()));
+        }
+        // Advertise every boot, even without changes. This detects a later start from an older copy of the data directory.
+        let is_told = known_boot == Some(self.options.boot);
+        if !is_told || has_changes || update.incarnation.is_some() || update.feature_level.is_some() || update.witness {
+            self.propose_duty(Body::MemberUpdate(update));
+        }
+    }
+}
+
+// ---- divergence and reachability
+
+impl<F> Replica<F> {
+    fn report_hash(&mut self) {
+        self.duties.hash_report.take_if(|report| !self.reader.lacks_hash_report(report));
+        if let Some(report) = self.duties.hash_report.clone() {
+            self.propose_duty(Body::HashReport(report));
+        }
+    }
+
+    /// Logs changes of the quarantine status. A diverged leader transfers leadership, because it would expire leases from a wrong table and
+    /// send its state to followers in snapshots.
+    fn compare_states(&mut self, leads: bool, view: &View) {
+        let own_id = self.options.id;
+        let quarantine = self.reader.divergence(own_id).or_else(|| self.reader.disagreement());
+        if quarantine != self.duties.quarantine {
+            match &quarantine {
+                Some(reason) => {
+                    tracing::error!(target: "metcd::replica::duties", %reason, "member is quarantined, replace it and keep its data directory for analysis")
+                }
+                None => tracing::info!(target: "metcd::replica::duties", "quarantine lifted, the members' states match again"),
+            }
+            self.duties.quarantine = quarantine;
+        }
+        let differs = |id| self.reader.divergence(id).is_some();
+        if !leads || view.transferring || !differs(own_id) {
+            return;
+        }
+        if let Some(to) = sound_successor(own_id, view, &self.core.progress(), |id| !differs(id)) {
+            self.core.step(Input::TransferLeader(to));
+        }
+    }
+
+    /// Transfers leadership if a majority cannot reach this leader. With a blocked peer port, it receives responses but no forwarded
+    /// requests.
+    fn check_own_reach(&mut self, view: &View) {
+        let retry_ms = 2 * self.election_timeout_ms();
+        if view.transferring || !self.duties.transfer_backoff.may_try(view.term, retry_ms, self.now_ms) {
+            return;
+        }
+        let mut unreached_by = self.observed.unreached_by.clone();
+        unreached_by.retain(|id| self.reader.divergence(*id).is_none());
+        if let Some(to) = successor_when_unreachable(self.options.id, view, &self.core.progress(), &unreached_by) {
+            tracing::warn!(
+                target: "metcd::replica::duties",
+                ?unreached_by,
+                to,
+                "a majority of voters cannot reach this leader, transferring leadership. Check its peer port and peer URL"
+            );
+            self.duties.transfer_backoff.note(view.term, self.now_ms);
+            self.core.step(Input::TransferLeader(to));
+        }
+    }
+}
+
+// ---- history
+
+impl<F> Replica<F> {
+    fn compact_history(&mut self) {
+        let since_ms = self.duties.compacted_ms.unwrap_or(self.now_ms);
+        if self.now_ms.saturating_sub(since_ms) < self.options.compaction_interval_ms {
+            return;
+        }
+        let by_count = self.reader.revision().saturating_sub(self.options.retain_revisions);
+        let before = self.core.stamp().0.checked_sub(self.options.retain_history_ms);
+        let by_age = before.and_then(|stamp_ms| self.reader.revision_before(stamp_ms)).unwrap_or(0);
+        let revision = by_count.max(by_age);
+        if revision > self.reader.compacted_revision() {
+            self.duties.compacted_ms = Some(self.now_ms);
+            self.propose_duty(Body::Compact(Compact { revision }));
+        }
+    }
+
+    /// Proposes a no-op entry to timestamp the last revision of an idle store. Time advances only with entries, so that history would
+    /// otherwise be retained for twice `history.retain`, and a full store would stay full for as long.
+    fn stamp_idle(&mut self, view: &View) {
+        let (last, revision) = (self.reader.last_sample(), self.reader.revision());
+        if is_unsampled(last, revision, self.core.stamp().0, self.options.retain_history_ms) {
+            self.propose_duty(Body::Evict(Evict {
+                up_to_stamp: 0,
+                term: view.term,
+            }));
+        }
+    }
+
+    fn evict_idempotency(&mut self, view: &View) {
+        let Some(up_to_stamp) = self.core.stamp().0.checked_sub(self.options.retain_idempotency_ms) else {
+            return;
+        };
+        let oldest = self.reader.oldest_idempotency_stamp();
+        if oldest.is_some_and(|oldest| oldest <= up_to_stamp) {
+            self.propose_duty(Body::Evict(Evict {
+                up_to_stamp,
+                term: view.term,
+            }));
+        }
+    }
+}
+
+// ---- users
+
+impl<F> Replica<F> {
+    /// Proposes the expiry of tokens, because cluster time does not advance on the followers of an idle cluster.
+    fn expire_tokens(&mut self) {
+        let now_ms = self.core.stamp().0;
+        if self.reader.next_token_end().is_some_and(|ends_ms| ends_ms <= now_ms) {
+            let change = Some(AuthChange::EndTokens(now_ms));
+            self.propose_duty(Body::Auth(AuthCommand { change }));
+        }
+    }
+}
+
+/// Whether `revision` needs a time sample: it has none, and the last sample is older than an eighth of the history retention (at least one
+/// second). `last` is the (stamp, revision) of the last sample.
+fn is_unsampled(last: Option<(u64, u64)>, revision: u64, now_ms: u64, retain_ms: u64) -> bool {
+    let wait_ms = (retain_ms / 8).max(SLOW_INTERVAL_MS);
+    last.is_some_and(|(stamp_ms, sampled)| sampled < revision && now_ms >= stamp_ms.saturating_add(wait_ms))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unreachable_leader_transfers_leadership_with_backoff() {
+        let (mut transfer_backoff, mut now_ms, retry_ms) = (TransferBackoff::default(), 5_000, 2_000);
+        assert!(transfer_backoff.may_try(3, retry_ms, now_ms));
+        transfer_backoff.note(3, now_ms);
+        assert!(!transfer_backoff.may_try(3, retry_ms, now_ms));
+        assert!(
+            transfer_backoff.may_try(3, retry_ms, now_ms + retry_ms),
+            "a failed transfer is retried"
+        );
+        transfer_backoff.note(3, now_ms);
+        for (term, seconds) in [
+            (5, 60),
+            (7, 120),
+            (9, 240),
+            (11, 480),
+            (13, 960),
+            (15, 1920),
+            (17, 3600),
+            (19, 3600),
+        ] {
+            now_ms += seconds * 1_000 - 1;
+            assert!(!transfer_backoff.may_try(term, retry_ms, now_ms), "{term}");
+            now_ms += 1;
+            assert!(transfer_backoff.may_try(term, retry_ms, now_ms), "{term}");
+            transfer_backoff.note(term, now_ms);
+        }
+    }
+
+    #[test]
+    fn last_change_before_an_idle_period_is_stamped_once() {
+        let hour_ms = 3_600_000;
+        assert!(!is_unsampled(None, 1, 5_000, hour_ms), "nothing was ever written");
+        assert!(
+            !is_unsampled(Some((1_000, 7)), 7, 10_000_000, hour_ms),
+            "the latest revision is sampled"
+        );
+        assert!(
+            !is_unsampled(Some((1_000, 6)), 7, 450_999, hour_ms),
+            "the next change can still add a sample"
+        );
+        assert!(is_unsampled(Some((1_000, 6)), 7, 451_000, hour_ms), "an eighth of an hour later");
+        assert!(!is_unsampled(Some((1_000, 6)), 7, 1_999, 2_000));
+        assert!(is_unsampled(Some((1_000, 6)), 7, 2_000, 2_000), "the minimum delay is one second");
+    }
+}

@@ -1,0 +1,493 @@
+//! Sans-I/O replica (PURE). [`Replica::step`] and [`Replica::tick`] take events, and [`Replica::drain`] returns the resulting jobs.
+//!
+//! The replica makes all decisions of a member: the order of effects, snapshot transfer, log compaction, periodic maintenance ([`duties`]),
+//! leader requests and membership changes ([`membership`]). It uses no threads, channels, clocks or disks. [`crate::replication::raft_loop`] executes the
+//! jobs on threads and tasks, and the simulation (`tests/sim`) executes them on simulated machines.
+//!
+//! *Invariants*
+//! - Jobs are executed in the order of emission. The log, the state machine and checkpoints each have a queue.
+//! - The log is reset for a received snapshot only after the snapshot is durably installed (rule 11).
+//! - Each leader request gets exactly one response.
+
+pub mod admission;
+pub mod applier;
+mod apply_delay;
+mod auth_barrier;
+mod calls;
+mod change;
+mod checkpoint_schedule;
+mod copies;
+mod duties;
+mod job;
+mod lease_clock;
+mod leases;
+pub mod membership;
+pub mod reconcile;
+mod request;
+mod snapshots;
+mod steady;
+mod transfer;
+mod witness;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raft::eraftpb::{ConfChangeV2, ConfState, Entry, HardState, Message};
+
+pub use auth_barrier::AuthBarrier;
+pub use job::{ApplyJob, CheckpointJob, Fatal, Job, LogJob, Verdict};
+pub use request::{LeaderError, LeaderReply, LeaderRequest, NewMember};
+pub use steady::SteadyClock;
+
+use crate::datadir::advertised::{Advertised, AdvertisedInfo};
+use crate::replication::consensus::log::FetchRequest;
+use crate::replication::consensus::proposals::Proposal;
+use crate::replication::consensus::{Consensus, Effects, Input, PeerProgress, View, is_response};
+use crate::state::command::HashReport;
+use crate::state::lease::LeaseChange;
+use crate::state::level;
+use crate::state::{SnapshotView, StateReader};
+use crate::storage::wal::LogStart;
+
+/// Static configuration of the replica, in addition to the consensus options.
+#[derive(Debug)]
+pub struct Options {
+    /// ID of this member.
+    pub id: u64,
+    /// Boot ID of this member.
+    pub boot: u64,
+    /// Identifies the local data directory.
+    pub incarnation: u64,
+    /// The feature level to advertise.
+    pub feature_level: u32,
+    /// Length of a tick.
+    pub tick_ms: u64,
+    /// Ticks between heartbeats.
+    pub heartbeat_ticks: usize,
+    /// Ticks of an election timeout.
+    pub election_ticks: u64,
+    /// Number of applied entries between checkpoints (a snapshot file or a store sync).
+    pub snapshot_entries: u64,
+    /// Number of log entries retained before a checkpoint.
+    pub keep_entries: u64,
+    /// Ticks for which an unused snapshot offer is kept for further requests.
+    pub offer_ticks: u64,
+    /// The store is crash-safe, so a checkpoint is a sync without a snapshot file.
+    pub store_survives_crashes: bool,
+    /// Committed entries can be applied before the local sync, because the store becomes durable only through a checkpoint.
+    pub applies_unsynced: bool,
+    /// `history.retain`, in milliseconds.
+    pub retain_history_ms: u64,
+    /// `history.retain_revisions`
+    pub retain_revisions: u64,
+    /// Minimum time between two automatic compactions, and before the first one.
+    pub compaction_interval_ms: u64,
+    /// `idempotency.retain`, in milliseconds.
+    pub retain_idempotency_ms: u64,
+    /// Configured name and URLs of this member.
+    pub own: AdvertisedInfo,
+    /// Previously advertised name and URLs.
+    pub advertised: Advertised,
+}
+
+/// An input of the replica other than a tick. `F` is the runtime's handle to a received snapshot file.
+#[derive(Debug)]
+pub enum Event<F> {
+    /// An admitted message of a peer.
+    Message(Message),
+    /// Requests a read index for the batch of reads with this token. See [`Replica::can_begin_read`].
+    Read(u64),
+    /// All log batches up to this number are durable.
+    Persisted(u64),
+    /// Leases that the state machine granted or removed. Delivered before the client gets its response.
+    Leases(Vec<LeaseChange>),
+    /// Progress of the state machine.
+    Applied(ApplyProgress),
+    /// Entries read back from the log.
+    Fetched(FetchRequest, Vec<Entry>),
+    /// A requested view of the state.
+    View {
+        /// The view.
+        view: Box<SnapshotView>,
+        /// Whether the view is for a checkpoint instead of a snapshot offer.
+        for_checkpoint: bool,
+    },
+    /// A snapshot was received completely and verified.
+    SnapshotReceived {
+        /// Raft's message, without data.
+        message: Message,
+        /// The file.
+        file: F,
+    },
+    /// A snapshot transfer finished.
+    SnapshotSent {
+        /// Receiver.
+        to: u64,
+        /// Whether the transfer succeeded.
+        ok: bool,
+    },
+    /// A received snapshot is durably installed.
+    Installed(LogStart),
+    /// A checkpoint completed. `None` means that it failed and is retried later.
+    Durable(Option<Checkpoint>),
+    /// A peer could not be reached.
+    Unreachable(u64),
+    /// A peer that was reachable refuses connections.
+    ConnectionRefused(u64),
+    /// A peer reports that this member was removed.
+    RemovalNotice,
+    /// The delay for sending the commit index has passed. See [`Replica::is_commit_unannounced`].
+    Announce,
+    /// A request that the leader must execute.
+    Request {
+        /// Request ID, returned in [`Job::Answer`].
+        ticket: u64,
+        /// The request.
+        request: LeaderRequest,
+        /// Timeout of the request.
+        within_ms: u64,
+        /// A peer relayed the request and is responsible for finding the leader.
+        is_relayed: bool,
+    },
+    /// Result of a [`Job::Relay`].
+    Relayed {
+        /// Request ID from the job.
+        ticket: u64,
+        /// Attempt number from the job.
+        attempt: u32,
+        /// The leader's response or an error.
+        result: Result<LeaderReply, LeaderError>,
+    },
+}
+
+/// Progress of the state machine, reported in [`Event::Applied`].
+#[derive(Debug, Clone, Default)]
+pub struct ApplyProgress {
+    /// Applied index.
+    pub index: u64,
+    /// Cluster time of the state.
+    pub cluster_time_ms: u64,
+    /// Sequence numbers of the completed local proposals.
+    pub settled: Vec<u64>,
+    /// A new state hash to report to the cluster.
+    pub hash_report: Option<HashReport>,
+}
+
+/// A durable copy of the state outside the log.
+#[derive(Debug, Clone, Copy)]
+pub struct Checkpoint {
+    /// Applied index.
+    pub index: u64,
+    /// Bytes of the snapshot file, 0 for a store on disk.
+    pub bytes: u64,
+}
+
+/// Disk and network conditions that the runtime reports on each tick.
+#[derive(Debug, Clone, Default)]
+pub struct Observed {
+    /// Writes are rejected because the disk is nearly full.
+    pub is_disk_full: bool,
+    /// Peers that recently initiated a request. A response does not prove that a peer can reach this member.
+    pub reached_by: BTreeSet<u64>,
+    /// Peers that have reported for an election timeout that they cannot reach this member.
+    pub unreached_by: Vec<u64>,
+}
+
+/// The decision logic of one member. See the module documentation.
+pub struct Replica<F> {
+    options: Options,
+    core: Consensus,
+    reader: StateReader,
+    ticks: u64,
+    now_ms: u64,
+    observed: Observed,
+    /// Time of the last response from each peer, which proves a complete round trip.
+    last_response_ms: BTreeMap<u64, u64>,
+    leadership: (u64, u64),
+    is_commit_unannounced: bool,
+    snapshots: snapshots::Snapshots<F>,
+    leases: leases::Leases,
+    duties: duties::Duties,
+    calls: BTreeMap<u64, calls::LeaderCall>,
+    tasks: membership::Tasks,
+    witnesses: witness::Witnesses,
+    jobs: Vec<Job<F>>,
+}
+
+impl<F> Replica<F> {
+    /// Creates a replica from a newly started consensus layer. `durable_index` is the index of the last checkpoint.
+    pub fn new(mut core: Consensus, reader: StateReader, options: Options, durable_index: u64) -> Replica<F> {
+        if core.view().voters == [options.id] {
+            core.step(Input::Campaign);
+        }
+        let log_size = core.take_log_size();
+        let state_bytes = if options.store_survives_crashes {
+            0
+        } else {
+            reader.logical_bytes()
+        };
+        let snapshots = snapshots::Snapshots::new(durable_index, log_size, options.snapshot_entries, state_bytes, reader.is_witness());
+        Replica {
+            leadership: core.leadership(),
+            core,
+            ticks: 0,
+            now_ms: 0,
+            observed: Observed::default(),
+            last_response_ms: BTreeMap::new(),
+            is_commit_unannounced: false,
+            snapshots,
+            leases: leases::Leases::new(reader.applied_index()),
+            duties: duties::Duties::default(),
+            calls: BTreeMap::new(),
+            tasks: membership::Tasks::default(),
+            witnesses: witness::Witnesses::default(),
+            jobs: Vec::new(),
+            reader,
+            options,
+        }
+    }
+
+    /// Advances the monotonic time for leases and cluster time.
+    pub fn set_now(&mut self, now_ms: u64) {
+        self.now_ms = self.now_ms.max(now_ms);
+        self.core.set_now(self.now_ms);
+    }
+
+    /// Sets the wall-clock time that the leader records with changes. It is only informational.
+    pub fn set_time_of_day(&mut self, day_ms: u64) {
+        if self.reader.feature_level() >= level::SECOND {
+            self.core.set_time_of_day(day_ms);
+        }
+    }
+
+    /// Queues a proposal and returns its sequence number. The state machine returns the result unless the proposal [expires](Job::Expire).
+    pub fn propose(&mut self, proposal: Proposal) -> u64 {
+        self.core.propose(proposal)
+    }
+
+    /// Applies a configuration change to Raft when the state machine reaches its entry (rule 22).
+    ///
+    /// # Errors
+    /// Raft rejects the committed change, which is fatal for this member.
+    pub fn apply_conf_change(&mut self, change: &ConfChangeV2) -> raft::Result<ConfState> {
+        self.core.apply_conf_change(change)
+    }
+
+    /// Processes one event.
+    pub fn step(&mut self, event: Event<F>) {
+        match event {
+            Event::Message(message) => {
+                if is_response(&message) {
+                    self.last_response_ms.insert(message.from, self.now_ms);
+                }
+                self.core.step(Input::Message(message));
+            }
+            Event::Read(token) => self.core.step(Input::Read(token)),
+            Event::Persisted(number) => self.core.step(Input::Persisted(number)),
+            Event::Leases(changes) => self.note_lease_changes(changes),
+            Event::Applied(applied) => self.handle_applied(applied),
+            Event::Fetched(fetch_request, entries) => self.core.step(Input::Fetched(fetch_request, entries)),
+            Event::View {
+                view,
+                for_checkpoint: true,
+            } => self.queue_checkpoint(view),
+            Event::View {
+                view,
+                for_checkpoint: false,
+            } => self.offer_snapshot(*view),
+            Event::SnapshotReceived { message, file } => self.handle_received_snapshot(message, file),
+            Event::SnapshotSent { to, ok } => self.handle_sent_snapshot(to, ok),
+            Event::Installed(start) => self.handle_installed_snapshot(start),
+            Event::Durable(checkpoint) => self.handle_checkpoint(checkpoint),
+            Event::Unreachable(peer) => self.core.step(Input::Unreachable(peer)),
+            Event::ConnectionRefused(peer) => self.core.step(Input::ConnectionRefused(peer)),
+            Event::RemovalNotice => self.core.step(Input::RemovalNotice),
+            Event::Announce => self.core.step(Input::Announce),
+            Event::Request {
+                ticket,
+                request,
+                within_ms,
+                is_relayed,
+            } => self.handle_request(ticket, request, within_ms, is_relayed),
+            Event::Relayed { ticket, attempt, result } => self.handle_relayed(ticket, attempt, result),
+        }
+    }
+
+    /// Advances the replica by `ticks` ticks to the time `now_ms`.
+    pub fn tick(&mut self, ticks: u32, now_ms: u64, observed: Observed) {
+        for _ in 0..ticks {
+            self.ticks += 1;
+            self.core.step(Input::Tick);
+        }
+        self.set_now(now_ms);
+        self.observed = observed;
+        self.withdraw_old_offer();
+        self.maybe_make_checkpoint();
+        if self.observed.is_disk_full {
+            self.compact_log();
+        }
+        self.check_own_membership();
+        self.run_duties();
+        self.advance_tasks();
+        self.advance_calls();
+        self.time_out_renewals();
+    }
+
+    /// Appends all pending jobs to `jobs`.
+    pub fn drain(&mut self, jobs: &mut Vec<Job<F>>) {
+        self.begin_renewals();
+        let Effects {
+            messages,
+            persist,
+            mut apply,
+            reads,
+            fetch,
+            snapshot_wanted,
+            witness_snapshots,
+            expired,
+            commit_unannounced,
+        } = self.core.drain();
+        self.is_commit_unannounced = commit_unannounced;
+        self.send(messages);
+        for unit in persist {
+            let barrier = AuthBarrier::appended(&unit.entries).filter(|_| !mutant!(NoAuthBarrierAtAppend));
+            self.jobs.extend(barrier.map(Job::SetAuthBarrier));
+            self.persist(unit);
+        }
+        if self.options.applies_unsynced {
+            apply.extend(self.core.take_unsynced(auth_barrier::needs_sync));
+        }
+        if let Some(last) = apply.last() {
+            self.leases.delay.note_queued(last.index, self.now_ms);
+            self.jobs.push(Job::Apply(ApplyJob::Entries(apply)));
+        }
+        for (token, index) in reads {
+            if !self.confirm_renewals(token, index) {
+                self.jobs.push(Job::ConfirmRead { token, index });
+            }
+        }
+        self.jobs
+            .extend(fetch.into_iter().map(|fetch_request| Job::Log(LogJob::Fetch(fetch_request))));
+        if snapshot_wanted {
+            self.request_view();
+        }
+        for to in witness_snapshots {
+            self.send_witness_snapshot(to);
+        }
+        if !expired.is_empty() {
+            self.jobs.push(Job::Expire(expired));
+        }
+        self.write_synced_checkpoint();
+        self.drop_ignored_snapshot();
+        self.follow_leadership();
+        jobs.append(&mut self.jobs);
+    }
+
+    /// Whether a ReadIndex round can start immediately. If so, the caller submits all waiting reads as one batch (rule 16).
+    pub fn can_begin_read(&self) -> bool {
+        self.core.can_begin_read()
+    }
+
+    /// Whether lease renewals need a ReadIndex round in the next [`drain`](Self::drain).
+    pub fn wants_read(&self) -> bool {
+        self.leases.has_waiting()
+    }
+
+    /// Whether followers lacked the commit index at the last [`drain`](Self::drain). The caller steps [`Event::Announce`] unless an append
+    /// is sent soon.
+    pub fn is_commit_unannounced(&self) -> bool {
+        self.is_commit_unannounced
+    }
+
+    /// Returns the time at which [`drain`](Self::drain) must be called for commands that wait for a larger batch.
+    pub fn batch_deadline_ms(&self) -> Option<u64> {
+        self.core.batch_deadline_ms()
+    }
+
+    /// Returns the leader if its heartbeat is overdue. The caller tries to connect to it, and reports [`Event::ConnectionRefused`].
+    pub fn silent_leader(&self) -> Option<u64> {
+        self.core.silent_leader()
+    }
+
+    /// Takes the unwritten commit index for a graceful shutdown.
+    pub fn take_lazy_hard_state(&mut self) -> Option<HardState> {
+        self.core.take_lazy_hard_state()
+    }
+
+    /// Returns the last authentication change in the recovered log that is not applied. [`Job::SetAuthBarrier`] reports later changes.
+    pub fn initial_auth_barrier(&self) -> AuthBarrier {
+        let barrier = AuthBarrier::recovered(self.core.unapplied_entries());
+        barrier.filter(|_| !mutant!(NoAuthBarrierAtStart)).unwrap_or_default()
+    }
+
+    /// Returns the consensus layer for inspection.
+    pub fn consensus(&self) -> &Consensus {
+        &self.core
+    }
+
+    /// Returns the current consensus state.
+    pub fn view(&self) -> View {
+        self.core.view()
+    }
+
+    /// Returns the replication progress of all members. Empty except on the leader.
+    pub fn progress(&self) -> Vec<PeerProgress> {
+        let (mut peers, commit_index) = (self.core.progress(), self.core.view().commit_index);
+        for peer in peers.iter_mut().filter(|peer| peer.id != self.options.id) {
+            peer.lags |= self.lacks_many_bytes(peer.match_index, commit_index);
+            peer.witness |= self.reader.member(peer.id).is_some_and(|member| member.witness);
+            peer.reaches_leader = self.observed.reached_by.contains(&peer.id);
+        }
+        peers
+    }
+
+    fn handle_applied(&mut self, applied: ApplyProgress) {
+        let ApplyProgress {
+            index,
+            cluster_time_ms,
+            settled,
+            hash_report,
+        } = applied;
+        self.core.step(Input::Applied {
+            index,
+            cluster_time_ms,
+            settled,
+        });
+        if hash_report.is_some() {
+            self.duties.hash_report = hash_report;
+        }
+        self.take_arrived_snapshot();
+        self.leases.delay.note_applied(index, self.now_ms);
+        self.renew_applied(index);
+        self.advance_tasks();
+    }
+
+    /// Retries pending calls and tasks after a leader change.
+    fn follow_leadership(&mut self) {
+        let now = self.core.leadership();
+        if self.leadership != now {
+            self.leadership = now;
+            self.advance_tasks();
+            self.advance_calls();
+        }
+    }
+
+    /// Whether this member executes leader requests. An elected witness leaves them to its successor.
+    fn leads(&self) -> bool {
+        self.core.leadership().1 == self.options.id && !self.core.is_leading_witness()
+    }
+
+    /// Stops a member that was removed or lost its log. It must not campaign, vote or serve again.
+    fn check_own_membership(&mut self) {
+        let id = self.options.id;
+        if self.core.has_left() {
+            self.jobs.push(Job::Stop(Fatal::removed(id)));
+        }
+        if self.core.has_lost_log() {
+            self.jobs.push(Job::Stop(Fatal::outdated(format!(
+                "the log lacks entries that this member acknowledged to the leader: the data directory is an older copy, or the \
+                 disk lost synced data. Remove the member (metcd member remove {id}) and add it again with an empty data \
+                 directory",
+            ))));
+        }
+    }
+}

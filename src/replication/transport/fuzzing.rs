@@ -1,0 +1,60 @@
+//! Fuzzing entry points, see [`crate::testing::fuzzing`].
+
+#![cfg(any(feature = "fuzzing", debug_assertions))]
+
+use bytes::Bytes;
+use http::HeaderMap;
+use raft::eraftpb::Message;
+
+use super::validate;
+use super::wire::{self, Addressing, StreamPosition};
+use crate::replication::consensus::fuzzing::{OWN, PEERS};
+
+/// Returns the messages of a body that pass validation, after rewriting their sender and receiver to valid IDs.
+pub(crate) fn received(body: &[u8]) -> Vec<Message> {
+    let body = Bytes::copy_from_slice(body);
+    let first = wire::decode_first(&body, 1 << 20);
+    let Ok(messages) = wire::decode_batch(&body) else {
+        return Vec::new();
+    };
+    if let (Some(message), Ok(Some((first, _)))) = (messages.first(), first) {
+        assert_eq!(*message, first, "single and batch decoding must agree");
+    }
+    encode_again(&messages);
+    let mut admitted = Vec::new();
+    for mut message in messages {
+        let (from, to) = (message.from, message.to);
+        // Checks only for panics.
+        let _ = validate::check_snapshot(&message, from, to);
+        message.from = PEERS[(from % 2) as usize];
+        message.to = OWN;
+        if validate::check(&message, message.from, OWN).is_ok() {
+            admitted.push(message);
+        }
+    }
+    admitted
+}
+
+fn encode_again(messages: &[Message]) {
+    let mut bytes = Vec::new();
+    for message in messages {
+        assert_eq!(wire::encode_into(&mut bytes, message), Ok(()));
+    }
+    // Compare as text: if a nested message occurs twice, the decoder keeps an empty table of unknown fields, which differs from no table.
+    let text = |messages: &[Message]| format!("{messages:?}");
+    assert_eq!(wire::decode_batch(&bytes.into()).as_deref().map(text), Ok(text(messages)));
+}
+
+/// Checks that parsed peer headers survive a round trip.
+pub(crate) fn headers(headers: &HeaderMap) {
+    if let Some(addressing) = Addressing::parse(headers) {
+        let again = HeaderMap::from_iter([(wire::PEER, addressing.header())]);
+        // The sender's URL is in a separate header.
+        let named = |it: &Addressing<'_>| (it.sender.cluster_id, it.sender.member, it.sender.incarnation, it.to);
+        assert_eq!(Addressing::parse(&again).as_ref().map(named), Some(named(&addressing)));
+    }
+    if let Ok(Some(position)) = StreamPosition::parse(headers) {
+        let again = HeaderMap::from_iter([(wire::STREAM, position.header())]);
+        assert_eq!(StreamPosition::parse(&again), Ok(Some(position)));
+    }
+}

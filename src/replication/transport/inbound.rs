@@ -1,0 +1,451 @@
+//! [`PeerServer`], the handler of peer requests, as a service for [`crate::listener`].
+//!
+//! It uses no router, because there are only four paths and `/raft` is the cluster's hot path.
+
+use std::{
+    convert::Infallible,
+    fmt::Display,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use axum::{
+    body::HttpBody,
+    http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header},
+};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http_body_util::Full;
+use reqwest::Url;
+use serde_json::json;
+
+use super::{
+    Busy, Identity, OUTDATED, PeerRejection, PeerService, SenderIdentity, Transport, TransportLimits,
+    queue::StreamKind,
+    ride,
+    snapshot_in::{ReceiveError, Receiver},
+    stream::RejectionLog,
+    validate,
+    window::{Delivered, Streams, WindowLimits},
+    wire::{self, Addressing, StreamPosition},
+};
+use crate::listener::{ReadBodyError, Remote, read_body};
+use crate::replication::replica::LeaderRequest;
+use crate::tls::ClientCertificate;
+
+/// Maximum body size of `POST /raft/call`.
+const MAX_CALL_BYTES: usize = 1 << 20;
+/// Time without a response after which a peer is notified that this member cannot reach it.
+const UNREACHED_AFTER: Duration = Duration::from_millis(500);
+/// Maximum timeout of a relayed request.
+const MAX_CALL_DEADLINE: Duration = Duration::from_secs(600);
+
+pub(super) type PeerResponse = Response<Full<Bytes>>;
+
+/// The peer listener's service. Cheap to clone.
+#[derive(Clone)]
+pub struct PeerServer(Arc<Inner>);
+
+struct Inner {
+    service: Arc<dyn PeerService>,
+    identity: Identity,
+    limits: TransportLimits,
+    streams: Streams,
+    snapshots: Receiver,
+    rejections: RejectionLog,
+    /// Source of piggybacked messages.
+    transport: Option<Transport>,
+}
+
+/// Error code for an unknown path, typically from a client that connects to the peer port.
+const UNKNOWN_ROUTE: &str = "unknown_route";
+
+/// An error response.
+pub(super) struct Problem {
+    status: StatusCode,
+    code: &'static str,
+    detail: String,
+    /// The allowed method, for status `405`.
+    allow: Option<Method>,
+}
+
+impl Problem {
+    pub(super) fn new(status: StatusCode, code: &'static str, detail: impl Display) -> Problem {
+        Problem {
+            status,
+            code,
+            detail: detail.to_string(),
+            allow: None,
+        }
+    }
+
+    pub(super) fn unknown_route() -> Problem {
+        let detail = "this is the listener for other members; clients are served at listen.client (port 3379 unless configured)";
+        Problem::new(StatusCode::NOT_FOUND, UNKNOWN_ROUTE, detail)
+    }
+
+    pub(super) fn response(&self) -> PeerResponse {
+        tracing::debug!(target: "metcd::transport::inbound", status = self.status.as_u16(), code = self.code, detail = %self.detail, "peer request rejected");
+        let Problem {
+            status,
+            code,
+            detail,
+            allow,
+        } = self;
+        let title = status.canonical_reason().unwrap_or("Error");
+        let mut document = json!({ "type": "about:blank", "title": title, "status": status.as_u16(), "detail": detail, "code": code });
+        if *code == UNKNOWN_ROUTE {
+            // Signal to a client at the wrong port that its request had no effect.
+            document["outcome"] = "not_applied".into();
+        }
+        let mut answer = json_response(*status, &document);
+        answer
+            .headers_mut()
+            .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
+        if let Some(allow) = allow.as_ref().and_then(|method| HeaderValue::from_str(method.as_str()).ok()) {
+            answer.headers_mut().insert(header::ALLOW, allow);
+        }
+        answer
+    }
+
+    fn invalid(detail: impl Display) -> Problem {
+        Problem::new(StatusCode::BAD_REQUEST, "invalid_request", detail)
+    }
+}
+
+impl From<PeerRejection> for Problem {
+    fn from(PeerRejection { code, detail }: PeerRejection) -> Self {
+        Problem::new(StatusCode::PRECONDITION_FAILED, code, detail)
+    }
+}
+
+impl From<Busy> for Problem {
+    fn from(busy: Busy) -> Self {
+        Problem::new(StatusCode::TOO_MANY_REQUESTS, "overloaded", busy)
+    }
+}
+
+impl From<ReceiveError> for Problem {
+    fn from(err: ReceiveError) -> Self {
+        let (status, code) = match &err {
+            ReceiveError::Occupied | ReceiveError::Busy => (StatusCode::TOO_MANY_REQUESTS, "overloaded"),
+            ReceiveError::Malformed(_) | ReceiveError::Invalid(_) | ReceiveError::Broken(_) => (StatusCode::BAD_REQUEST, "invalid_request"),
+            ReceiveError::Corrupt(_) => (StatusCode::UNPROCESSABLE_ENTITY, "corrupt_snapshot"),
+            ReceiveError::Stalled(_) => (StatusCode::REQUEST_TIMEOUT, "request_timeout"),
+            ReceiveError::Io(err) if err.kind() == std::io::ErrorKind::StorageFull => (StatusCode::INSUFFICIENT_STORAGE, "disk_full"),
+            ReceiveError::Io(_) => (StatusCode::INTERNAL_SERVER_ERROR, "internal"),
+        };
+        Problem::new(status, code, err)
+    }
+}
+
+impl PeerServer {
+    /// Serves `service` as `identity`. If `transport` is given, its control messages can be piggybacked on responses.
+    pub fn new(service: Arc<dyn PeerService>, identity: Identity, limits: TransportLimits, transport: Option<Transport>) -> PeerServer {
+        let (streams, snapshots, rejections) = (Streams::default(), Receiver::new(), RejectionLog::default());
+        PeerServer(Arc::new(Inner {
+            service,
+            identity,
+            limits,
+            streams,
+            snapshots,
+            rejections,
+            transport,
+        }))
+    }
+}
+
+impl<B> tower::Service<Request<B>> for PeerServer
+where
+    B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
+    B::Error: Display + Send,
+{
+    type Response = PeerResponse;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<PeerResponse, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<B>) -> Self::Future {
+        let inner = self.0.clone();
+        Box::pin(async move {
+            Ok(inner
+                .answer(request)
+                .await
+                .unwrap_or_else(|problem| inner.signed(problem.response())))
+        })
+    }
+}
+
+impl Inner {
+    async fn answer<B>(&self, request: Request<B>) -> Result<PeerResponse, Problem>
+    where
+        B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
+        B::Error: Display + Send,
+    {
+        let (head, body) = request.into_parts();
+        let wanted = match head.uri.path() {
+            "/raft" | "/raft/call" | "/raft/snapshot" => Method::POST,
+            "/raft/members" => Method::GET,
+            _ => return Err(Problem::unknown_route()),
+        };
+        if head.method != wanted {
+            return Err(Problem {
+                allow: Some(wanted.clone()),
+                ..Problem::new(
+                    StatusCode::METHOD_NOT_ALLOWED,
+                    "method_not_allowed",
+                    format!("only {wanted} is allowed for this path"),
+                )
+            });
+        }
+        let addressing =
+            Addressing::parse(&head.headers).ok_or_else(|| Problem::invalid("the metcd-peer header is missing or malformed"))?;
+        if let Some(certificate) = certificate_with_names(&head.extensions) {
+            self.check_certificate(&addressing, certificate)?;
+        }
+        self.check_cluster(&addressing)?;
+        if wanted == Method::GET {
+            // Receiver 0 matches any member.
+            if addressing.to != 0 {
+                self.check_receiver(&addressing)?;
+            }
+            // The cluster ID is sufficient: an initial member with an empty data directory uses this route to check whether its ID is
+            // taken.
+            return Ok(self.signed(json_response(StatusCode::OK, &self.service.members())));
+        }
+        self.check_sender(&addressing)?;
+        self.check_own_boot(&addressing, &head.headers)?;
+        let from = addressing.sender.member;
+        match head.uri.path() {
+            "/raft" => self.take_messages(from, &head.headers, body).await,
+            "/raft/call" => self.relay(&head.headers, body).await,
+            _ => {
+                let ends = (from, self.identity.member);
+                self.snapshots
+                    .receive(&self.service, ends, body, self.limits.snapshot_idle_timeout)
+                    .await?;
+                Ok(empty_response())
+            }
+        }
+    }
+
+    /// A CA can also sign certificates of clients and of other members. The certificate must therefore be valid for the registered or the
+    /// configured host of the sender. Only a sender without a known address can use the URL that it advertises.
+    fn check_certificate(&self, addressing: &Addressing<'_>, certificate: &ClientCertificate) -> Result<(), PeerRejection> {
+        let sender = &addressing.sender;
+        let is_valid = |url: &Url| url.host_str().is_some_and(|host| certificate.identifies_peer(host));
+        let own_cluster = self.transport.as_ref().filter(|_| sender.cluster_id == self.identity.cluster_id);
+        let known = own_cluster.and_then(|transport| transport.has_address(sender.member, is_valid));
+        if known.unwrap_or_else(|| is_valid_for_sender(certificate, sender)) {
+            return Ok(());
+        }
+        let detail = format!(
+            "the certificate of the sender is not valid for the peer URL of member {}. If the member has moved, run `metcd member update`",
+            sender.member
+        );
+        let code = "certificate_mismatch";
+        self.note(addressing, PeerRejection { code, detail })
+    }
+
+    fn check_cluster(&self, addressing: &Addressing<'_>) -> Result<(), PeerRejection> {
+        let (theirs, own) = (addressing.sender.cluster_id, self.identity.cluster_id);
+        if theirs == own {
+            return Ok(());
+        }
+        let detail = format!(
+            "member {} belongs to cluster {own:016x}, the sender to {theirs:016x}",
+            self.identity.member
+        );
+        self.service.foreign_request(&addressing.sender, addressing.to);
+        let code = "cluster_mismatch";
+        match addressing.to {
+            // The rejection tells a probing member the cluster ID, so it is no sign of a fault.
+            0 => Err(PeerRejection { code, detail }),
+            _ => self.note(addressing, PeerRejection { code, detail }),
+        }
+    }
+
+    fn check_receiver(&self, addressing: &Addressing<'_>) -> Result<(), PeerRejection> {
+        if addressing.to == self.identity.member {
+            return Ok(());
+        }
+        let detail = format!(
+            "this is member {}, not {}: a peer URL is wrong",
+            self.identity.member, addressing.to
+        );
+        self.note(
+            addressing,
+            PeerRejection {
+                code: "wrong_receiver",
+                detail,
+            },
+        )
+    }
+
+    fn check_sender(&self, addressing: &Addressing<'_>) -> Result<(), PeerRejection> {
+        self.check_receiver(addressing)?;
+        if addressing.sender.member == self.identity.member {
+            let detail = format!("the sender uses this member's ID {}", addressing.sender.member);
+            return self.note(
+                addressing,
+                PeerRejection {
+                    code: "unknown_member",
+                    detail,
+                },
+            );
+        }
+        self.service
+            .admit(&addressing.sender)
+            .or_else(|rejection| self.note(addressing, rejection))?;
+        if let Some(transport) = &self.transport {
+            transport.note_request(&addressing.sender);
+        }
+        Ok(())
+    }
+
+    /// Rejects the request and stops this member if the sender has seen a later boot, or a different boot with the same count.
+    fn check_own_boot(&self, addressing: &Addressing<'_>, headers: &HeaderMap) -> Result<(), PeerRejection> {
+        if !wire::known_boot(headers).is_some_and(|known| self.service.end_if_outdated(known)) {
+            return Ok(());
+        }
+        let detail = format!(
+            "member {} runs on an older copy of its data directory and is stopping",
+            self.identity.member
+        );
+        self.note(addressing, PeerRejection { code: OUTDATED, detail })
+    }
+
+    fn note(&self, addressing: &Addressing<'_>, rejection: PeerRejection) -> Result<(), PeerRejection> {
+        self.rejections.note(addressing.sender.member, rejection.code, &rejection.detail);
+        Err(rejection)
+    }
+
+    async fn take_messages<B>(&self, from: u64, headers: &HeaderMap, body: B) -> Result<PeerResponse, Problem>
+    where
+        B: HttpBody<Data = Bytes> + Unpin,
+        B::Error: Display,
+    {
+        let position = StreamPosition::parse(headers).map_err(Problem::invalid)?;
+        // Use a dedicated buffer of the body's size, because the entries reference it for as long as Raft keeps them.
+        let body = read_body(body, self.limits.max_body_bytes).await.map_err(body_problem)?;
+        if let Some(link) = self.transport.as_ref().and_then(|transport| transport.link(from)) {
+            link.note_received(body.len());
+        }
+        let messages = wire::decode_batch(&body).map_err(Problem::invalid)?;
+        let messages = validate::check_batch(messages, from, self.identity.member).map_err(Problem::invalid)?;
+        let expects_response = ride::expects_response(&messages);
+        let step = |messages| self.service.step(from, messages);
+        let Some(position) = position else {
+            step(messages)?;
+            return Ok(self.answer_messages(from, StreamKind::Control, expects_response).await);
+        };
+        let limits = WindowLimits {
+            gap_timeout: self.limits.gap_timeout,
+            max_held_bytes: self.limits.max_body_bytes,
+        };
+        match self.streams.of(from).deliver(position, messages, body.len(), limits, step).await? {
+            Delivered::Stepped => Ok(self.answer_messages(from, StreamKind::Append, expects_response).await),
+            Delivered::Stale => Err(Problem::new(
+                StatusCode::CONFLICT,
+                "stale_stream",
+                format!("batch {position} is stale"),
+            )),
+        }
+    }
+
+    /// Builds the `200` response to a batch, with piggybacked messages if they are ready in time.
+    async fn answer_messages(&self, from: u64, kind: StreamKind, expects_response: bool) -> PeerResponse {
+        let mut answer = self.answer_with_ride(from, kind, expects_response).await;
+        let fails_for = self.transport.as_ref().and_then(|transport| transport.fails_for(from));
+        if let Some(age) = fails_for.filter(|age| *age >= UNREACHED_AFTER) {
+            let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+            answer.headers_mut().insert(wire::UNREACHED_MS, age_ms.into());
+        }
+        answer
+    }
+
+    async fn answer_with_ride(&self, from: u64, kind: StreamKind, expects_response: bool) -> PeerResponse {
+        let link = self
+            .transport
+            .as_ref()
+            .filter(|_| expects_response)
+            .and_then(|transport| transport.link(from));
+        let Some(link) = link else { return empty_response() };
+        let body = link.rides.wait(kind).await;
+        if body.is_empty() {
+            return empty_response();
+        }
+        let mut answer = Response::new(Full::new(body));
+        *answer.headers_mut() = wire::own_headers(&self.identity, from);
+        answer
+            .headers_mut()
+            .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
+        answer
+    }
+
+    async fn relay<B>(&self, headers: &HeaderMap, body: B) -> Result<PeerResponse, Problem>
+    where
+        B: HttpBody<Data = Bytes> + Unpin,
+        B::Error: Display,
+    {
+        let deadline_ms = headers.get(wire::DEADLINE_MS).and_then(|value| value.to_str().ok()?.parse().ok());
+        let deadline = Duration::from_millis(deadline_ms.ok_or_else(|| Problem::invalid("the metcd-deadline-ms header is missing"))?);
+        let body = read_body(body, MAX_CALL_BYTES).await.map_err(body_problem)?;
+        let request: LeaderRequest = serde_json::from_slice(&body).map_err(Problem::invalid)?;
+        let outcome = self.service.call(request, deadline.min(MAX_CALL_DEADLINE)).await;
+        Ok(json_response(StatusCode::OK, &outcome))
+    }
+
+    /// Adds the member ID header, as the client listener does. Regular Raft responses omit it.
+    fn signed(&self, mut answer: PeerResponse) -> PeerResponse {
+        let headers = answer.headers_mut();
+        headers.insert(wire::MEMBER, self.identity.member.into());
+        headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+        answer
+    }
+}
+
+/// Returns the certificate of the connection if its names must match the sender.
+pub(super) fn certificate_with_names(extensions: &::http::Extensions) -> Option<&ClientCertificate> {
+    let remote = extensions.get::<Remote>()?;
+    (remote.certificate.as_deref()).filter(|certificate| !certificate.identifies_any_peer(remote.addr.ip()))
+}
+
+/// Whether the certificate is valid for the URL that the sender advertises.
+pub(super) fn is_valid_for_sender(certificate: &ClientCertificate, sender: &SenderIdentity<'_>) -> bool {
+    let url = sender.peer_url.and_then(|url| url.parse::<Url>().ok());
+    url.is_some_and(|url| url.host_str().is_some_and(|host| certificate.identifies_peer(host)))
+}
+
+fn body_problem<E: Display>(err: ReadBodyError<E>) -> Problem {
+    match err {
+        ReadBodyError::TooLarge => Problem::new(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            "request_too_large",
+            "the request body exceeds this member's size limit",
+        ),
+        ReadBodyError::Broken(err) => Problem::invalid(err),
+    }
+}
+
+fn empty_response() -> PeerResponse {
+    Response::new(Full::new(Bytes::new()))
+}
+
+pub(super) fn json_response(status: StatusCode, value: &impl serde::Serialize) -> PeerResponse {
+    let Ok(body) = serde_json::to_vec(value) else {
+        let mut failed = empty_response();
+        *failed.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
+        return failed;
+    };
+    let mut answer = Response::new(Full::new(Bytes::from(body)));
+    *answer.status_mut() = status;
+    answer
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    answer
+}

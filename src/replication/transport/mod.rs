@@ -1,0 +1,168 @@
+//! Peer transport: HTTP POST requests over `reqwest` to a dedicated listener. Every message is validated before Raft steps it.
+//!
+//! Sending: [`Transport`] has two [streams](stream) per peer, each with a bounded queue, a task and its own connections. The *control*
+//! stream carries small messages that can be reordered (heartbeats, votes, append responses, read indexes). The *append* stream carries
+//! large messages in order (appends, forwarded proposals). Queued messages are batched into one `POST /raft`.
+//!
+//! Receiving: [`PeerServer`] is a service for [`crate::listener`]. It checks sender and receiver, decodes and validates the messages, restores
+//! the order of the append stream ([`window`]) and queues the messages for the replica.
+//!
+//! *Invariants*
+//! - `send` never blocks. If the queue is full or the peer is down or rejects the sender, messages are dropped and the peer is reported as
+//!   unreachable. Raft retransmits as needed.
+//! - A body is sent at most once (rule 17). There are no retries, redirects or proxies ([`http`]).
+//! - `200` means queued, not persisted. The response can carry piggybacked messages, which are validated like a request ([`ride`]).
+//! - A request is accepted only with a known sender, the correct receiver and cluster, and a bounded size (rule 27).
+//! - The result of each snapshot transfer is reported exactly once (rule 28).
+
+mod addresses;
+mod first_start;
+pub(crate) mod fuzzing;
+mod http;
+mod inbound;
+mod outbound;
+mod queue;
+mod resolve;
+mod ride;
+pub mod sizes;
+mod snapshot_in;
+mod snapshot_out;
+mod stream;
+mod validate;
+mod window;
+mod wire;
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use raft::eraftpb::Message;
+
+use crate::replication::replica::{LeaderError, LeaderReply, LeaderRequest};
+
+pub use first_start::{FirstStartServer, FirstStartService, NO_CLUSTER};
+pub use inbound::PeerServer;
+pub use outbound::{FetchError, PeerMetrics, Transport, with_sources};
+pub use queue::StreamMetrics;
+pub use wire::WireError;
+
+pub use crate::replication::replica::admission::{MEMBER_REMOVED, Peer, PeerRejection, SenderIdentity};
+
+/// Identity that this member presents to its peers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Identity {
+    /// Cluster ID.
+    pub cluster_id: u64,
+    /// Member ID. It is 0 until an ID is assigned, and only [`Transport::fetch_members`] works until then.
+    pub member: u64,
+    /// Identifies the data directory.
+    pub incarnation: u64,
+    /// Boot ID. It increases with every start and separates the append streams of different boots.
+    pub boot: u64,
+    /// Advertised peer URL. It is sent with every request, so that a peer that does not know this member can fetch its member table.
+    pub peer_url: Arc<str>,
+}
+
+/// Size limits and timeouts. The defaults suit an election timeout of one second.
+#[derive(Debug, Clone)]
+pub struct TransportLimits {
+    /// Maximum body size of `POST /raft`. Must be equal on all members, see [`sizes`].
+    pub max_body_bytes: usize,
+    /// Maximum batch size. A batch always carries at least one message.
+    pub batch_bytes: usize,
+    /// Maximum number of queued messages per stream.
+    pub queue_messages: usize,
+    /// Maximum queued bytes per append stream. A control stream gets a sixteenth. One message always fits.
+    pub queue_bytes: usize,
+    /// Maximum number of in-flight requests per append stream.
+    pub append_in_flight: usize,
+    /// Connect timeout. A slower DNS lookup continues, and the next attempt uses its result (see [`resolve`]).
+    pub connect_timeout: Duration,
+    /// Timeout of a control request. Its messages are useless after about one election timeout.
+    pub control_timeout: Duration,
+    /// Timeout of an append request. A paused peer blocks the stream for this time. A large request to a live peer gets longer.
+    pub append_timeout: Duration,
+    /// Time for which the receiver waits for a missing batch after later batches have arrived.
+    pub gap_timeout: Duration,
+    /// Time without progress after which either side aborts a snapshot transfer.
+    pub snapshot_idle_timeout: Duration,
+    /// Timeout from the last byte of a snapshot until the receiver confirms that it is verified and durable.
+    pub snapshot_finish_timeout: Duration,
+}
+
+impl Default for TransportLimits {
+    fn default() -> Self {
+        TransportLimits {
+            max_body_bytes: sizes::MAX_BODY_BYTES,
+            batch_bytes: 1 << 20,
+            queue_messages: 4096,
+            queue_bytes: 64 << 20,
+            append_in_flight: 4,
+            connect_timeout: Duration::from_millis(500),
+            control_timeout: Duration::from_secs(1),
+            append_timeout: Duration::from_secs(4),
+            gap_timeout: Duration::from_millis(50),
+            snapshot_idle_timeout: Duration::from_secs(30),
+            snapshot_finish_timeout: Duration::from_secs(300),
+        }
+    }
+}
+
+/// Notifications from the transport to the replica. Implementations must only enqueue.
+pub trait PeerEvents: Send + Sync + 'static {
+    /// Messages to the peer were lost, or it is still unreachable. See `RawNode::report_unreachable`.
+    fn unreachable(&self, peer: u64);
+    /// A peer refuses connections, and its outage has just begun. A port that has been closed for longer is no sign of a crash.
+    fn connection_refused(&self, _peer: u64) {}
+    /// Called exactly once per snapshot transfer. See `RawNode::report_snapshot`.
+    fn snapshot_sent(&self, peer: u64, ok: bool);
+    /// Validated messages arrived piggybacked on a response. They are dropped if the sender is not admitted or the queue is full.
+    fn answered(&self, sender: &SenderIdentity<'_>, messages: Vec<Message>);
+    /// The peer reports that it has been unable to reach this member for `age`. `None` means that it has recovered.
+    fn unreached(&self, peer: u64, age: Option<Duration>);
+    /// A peer reports that this member was removed. The member must log this and stop.
+    fn removed(&self, detail: String);
+    /// A peer rejected this member (`412`) for another reason. Called for each rejection. The transport logs once per peer and code.
+    fn refused(&self, peer: u64, code: &str, detail: String);
+}
+
+/// Error code of a member that is stopping because it was started from an older copy of its data directory.
+const OUTDATED: &str = "member_outdated";
+
+/// The replica's queue is full. The response is `429`, and the sender reports this member as unreachable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the member's queue of peer messages is full")]
+pub struct Busy;
+
+/// Interface from the peer listener to the member. The cluster ID and the receiver are checked before each call.
+pub trait PeerService: Send + Sync + 'static {
+    /// Checks that the sender is a member with this incarnation. Called for every request, so it must be cheap.
+    fn admit(&self, sender: &SenderIdentity<'_>) -> Result<(), PeerRejection>;
+    /// Notes a rejected request from another cluster for its member `to`. A probe has the receiver 0.
+    fn foreign_request(&self, _sender: &SenderIdentity<'_>, _to: u64) {}
+    /// Stops this member and returns `true` if its data directory predates `known`, a boot ID that a peer has seen.
+    fn end_if_outdated(&self, known: u64) -> bool;
+    /// Enqueues validated messages. Their commit indexes have *not* been checked against the log.
+    fn step(&self, from: u64, messages: Vec<Message>) -> Result<(), Busy>;
+    /// Executes a relayed request if this member is the leader.
+    fn call(&self, request: LeaderRequest, deadline: Duration) -> BoxFuture<'static, Result<LeaderReply, LeaderError>>;
+    /// Returns the local member table for `GET /raft/members`.
+    fn members(&self) -> serde_json::Value;
+    /// Returns the directory for incoming snapshots. Leftover `incoming-*.tmp` files can be deleted at startup.
+    fn snapshot_dir(&self) -> PathBuf;
+    /// Verifies a complete received snapshot. Runs on a blocking thread.
+    fn verify_snapshot(&self, message: &Message, file: &Path) -> Result<(), String>;
+    /// Enqueues a verified, durable snapshot and takes ownership of its file.
+    fn snapshot_received(&self, from: u64, message: Message, file: PathBuf) -> Result<(), Busy>;
+}
+
+/// Data of an outgoing snapshot. It is read on a blocking thread, a few chunks ahead of the network.
+pub trait SnapshotSource: Send + 'static {
+    /// Returns the next chunk, ideally 64 KiB to 1 MiB, or `None` at the end.
+    fn next_chunk(&mut self) -> io::Result<Option<Bytes>>;
+}

@@ -1,0 +1,523 @@
+//! [`Transport`], the sending side of peer traffic.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    error::Error as StdError,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use axum::http::StatusCode;
+use parking_lot::{Mutex, RwLock};
+use raft::eraftpb::{Message, MessageType};
+use reqwest::{Method, Url};
+use tokio::{
+    runtime::Handle,
+    sync::{Semaphore, SemaphorePermit},
+    time::{Instant, timeout_at},
+};
+
+use super::{
+    Identity, Peer, PeerEvents, SenderIdentity, SnapshotSource, TransportLimits,
+    addresses::PeerAddresses,
+    first_start::FIRST_START_PATH,
+    http::{self, Client},
+    queue::{Pushed, Queue, StreamKind, StreamMetrics},
+    resolve::Resolver,
+    snapshot_out::{self, Report},
+    stream::{Destination, Link, PeerStream, RejectionLog, read_problem},
+    wire,
+};
+use crate::replication::consensus::is_response;
+use crate::replication::replica::{LeaderError, LeaderReply, LeaderRequest};
+use crate::telemetry::HistogramView;
+use crate::tls::Security;
+
+/// Time added to the deadline of a relayed request for the response to arrive.
+const CALL_SLACK: Duration = Duration::from_millis(100);
+/// Maximum number of concurrent relayed requests, each of which uses a connection. Further requests wait, so that many lease renewals
+/// through a follower cannot exhaust the file descriptors of either member.
+const MAX_CALLS: usize = 64;
+/// Idle connections that are kept for relayed requests. Renewals complete in bursts, so a small pool would cost most of them a new
+/// connection and TLS handshake.
+const MAX_IDLE_CALLS: usize = MAX_CALLS / 2;
+/// Maximum response size for [`Transport::call`] and [`Transport::fetch_members`].
+const MAX_ANSWER_BYTES: usize = 4 << 20;
+
+/// Sends messages to peers. Cheap to clone. The streams close when [`Transport::set_peers`] gets an empty list or the last clone is
+/// dropped.
+#[derive(Clone)]
+pub struct Transport(Arc<Inner>);
+
+struct Inner {
+    identity: Identity,
+    limits: Arc<TransportLimits>,
+    events: Arc<dyn PeerEvents>,
+    peers: RwLock<HashMap<u64, Arc<PeerHandle>>>,
+    /// Peer URLs from the configuration.
+    listed: RwLock<BTreeMap<u64, String>>,
+    resolver: Resolver,
+    streams: Arc<AtomicU64>,
+    /// Client for relayed requests, snapshots and member tables.
+    side_client: Client,
+    security: Security,
+    calls: Semaphore,
+    runtime: Handle,
+    rejections: Arc<RejectionLog>,
+}
+
+struct PeerHandle {
+    destination: Destination,
+    control: Arc<Queue>,
+    append: Arc<Queue>,
+    link: Arc<Link>,
+    snapshot_underway: Arc<Mutex<bool>>,
+}
+
+impl PeerHandle {
+    fn stream(&self, kind: StreamKind) -> &Arc<Queue> {
+        match kind {
+            StreamKind::Control => &self.control,
+            StreamKind::Append => &self.append,
+        }
+    }
+}
+
+impl Drop for PeerHandle {
+    fn drop(&mut self) {
+        self.control.close();
+        self.append.close();
+    }
+}
+
+/// Metrics of the streams to one peer.
+#[derive(Debug, Clone, PartialEq)]
+pub struct PeerMetrics {
+    /// ID of the peer.
+    pub peer: u64,
+    /// Control stream.
+    pub control: StreamMetrics,
+    /// Append stream.
+    pub append: StreamMetrics,
+    /// Bytes of Raft messages received from the peer.
+    pub received_bytes: u64,
+    /// Durations of requests on the control stream.
+    pub round_trips: HistogramView,
+}
+
+/// Failure to fetch a peer's member table.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum FetchError {
+    /// The URL is invalid.
+    #[error("{0} is not a peer URL")]
+    BadUrl(String),
+    /// No valid response arrived in time.
+    #[error("{0}")]
+    Unreachable(String),
+    /// A server responded, but the TLS settings of both sides do not match.
+    #[error("{0}")]
+    Untrusted(String),
+    /// The peer returned an error.
+    #[error("{status} {code}: {detail}")]
+    Refused {
+        /// HTTP status.
+        status: u16,
+        /// Problem code, for example `cluster_mismatch`.
+        code: String,
+        /// Error message.
+        detail: String,
+    },
+}
+
+impl Transport {
+    /// Creates a transport without peers. Its tasks run on `runtime`.
+    pub fn start(
+        identity: Identity,
+        limits: TransportLimits,
+        events: Arc<dyn PeerEvents>,
+        runtime: Handle,
+        security: Security,
+    ) -> reqwest::Result<Transport> {
+        let resolver = Resolver::system(runtime.clone());
+        Ok(Transport(Arc::new(Inner {
+            side_client: Client::new(&limits, MAX_IDLE_CALLS, resolver.clone(), security.clone())?,
+            security,
+            calls: Semaphore::new(MAX_CALLS),
+            identity,
+            limits: Arc::new(limits),
+            events,
+            peers: RwLock::default(),
+            listed: RwLock::default(),
+            resolver,
+            streams: Arc::default(),
+            runtime,
+            rejections: Arc::default(),
+        })))
+    }
+
+    /// Sets the configured peer URLs, which are tried if a registered URL is unreachable. Must be called before
+    /// [`set_peers`](Self::set_peers).
+    pub fn set_listed(&self, listed: BTreeMap<u64, String>) {
+        *self.0.listed.write() = listed;
+    }
+
+    /// Records a request from an admitted peer.
+    pub(super) fn note_request(&self, sender: &SenderIdentity<'_>) {
+        let peers = self.0.peers.read();
+        let Some(handle) = peers.get(&sender.member) else { return };
+        handle.link.request.note();
+        if let Some(url) = sender.peer_url {
+            handle.destination.places.note_named(url);
+        }
+    }
+
+    /// Whether the registered or the configured URL of a peer satisfies `predicate`. Returns `None` for an unknown peer.
+    pub(super) fn has_address(&self, peer: u64, predicate: impl Fn(&Url) -> bool) -> Option<bool> {
+        Some(self.0.peers.read().get(&peer)?.destination.places.any_trusted(predicate))
+    }
+
+    /// Whether the peer sent a request in the last `within`. A response does not prove that the peer can reach this member.
+    pub fn is_reached_by(&self, peer: u64, within: Duration) -> bool {
+        let peers = self.0.peers.read();
+        let since = peers.get(&peer).and_then(|handle| handle.link.request.elapsed());
+        since.is_some_and(|since| since <= within)
+    }
+
+    /// Whether the last request with entries or proposals for the peer failed. Probes detect the recovery.
+    pub fn is_append_stream_down(&self, peer: u64) -> bool {
+        let peers = self.0.peers.read();
+        peers.get(&peer).is_some_and(|handle| handle.append.down.load(Ordering::Relaxed))
+    }
+
+    /// Returns the URL that the peer last advertised, if any.
+    pub fn address_named_by(&self, peer: u64) -> Option<String> {
+        self.0.peers.read().get(&peer)?.destination.places.named()
+    }
+
+    /// Whether `member` responds at `url`.
+    pub async fn is_at(&self, member: u64, url: &str, timeout: Duration) -> bool {
+        self.fetch_table(&self.0.identity, member, url, timeout).await.is_ok()
+    }
+
+    /// Replaces the set of peers, ignoring the local ID. Peers with an unchanged URL keep their streams. All other queues are dropped.
+    pub fn set_peers(&self, peers: Vec<Peer>) {
+        let mut current = self.0.peers.write();
+        current.retain(|id, handle| {
+            peers
+                .iter()
+                .any(|peer| peer.id == *id && handle.destination.places.is_known_as(&peer.url))
+        });
+        for peer in peers {
+            if let Some(handle) = current.get(&peer.id) {
+                handle.destination.set_known_boot(peer.boot);
+                continue;
+            }
+            if peer.id == self.0.identity.member {
+                continue;
+            }
+            match self.connect(&peer) {
+                Ok(handle) => drop(current.insert(peer.id, Arc::new(handle))),
+                Err(err) => {
+                    tracing::error!(target: "metcd::transport::outbound", peer = peer.id, url = peer.url, error = %err, "cannot send to this peer")
+                }
+            }
+        }
+    }
+
+    fn connect(&self, peer: &Peer) -> Result<PeerHandle, FetchError> {
+        let inner = &self.0;
+        let listed = inner.listed.read().get(&peer.id).cloned();
+        let places = PeerAddresses::new(&peer.url, listed.as_deref()).ok_or_else(|| FetchError::BadUrl(peer.url.clone()))?;
+        let destination = Destination::new(&inner.identity, peer, places, inner.streams.clone());
+        let link = Arc::new(Link::default());
+        let stream = |kind| {
+            let queue = Arc::new(Queue::new(kind, &inner.limits));
+            // Each stream has its own client, so that streams share no connections.
+            let client = Client::new(
+                &inner.limits,
+                inner.limits.append_in_flight,
+                inner.resolver.clone(),
+                inner.security.clone(),
+            )
+            .map_err(|err| FetchError::Unreachable(with_sources(&err)))?;
+            let stream = PeerStream::new(
+                queue.clone(),
+                client,
+                inner.limits.clone(),
+                inner.events.clone(),
+                destination.clone(),
+                inner.rejections.clone(),
+                link.clone(),
+            );
+            inner.runtime.spawn(stream.run());
+            Ok(queue)
+        };
+        let control = stream(StreamKind::Control)?;
+        let append = stream(StreamKind::Append)?;
+        Ok(PeerHandle {
+            control,
+            append,
+            link,
+            snapshot_underway: Arc::default(),
+            destination,
+        })
+    }
+
+    /// Queues messages without blocking. Messages that cannot be queued are dropped and reported. Snapshots use
+    /// [`send_snapshot`](Self::send_snapshot).
+    pub fn send(&self, messages: Vec<Message>) {
+        let peers = self.0.peers.read();
+        // Wake the streams after all messages are queued, so that they are sent as one batch.
+        let mut wake: [Option<&Arc<Queue>>; 8] = [None; 8];
+        let mut waiting = 0;
+        for message in messages.into_iter().flat_map(super::sizes::split) {
+            let (to, kind) = (message.to, message.get_msg_type());
+            debug_assert_ne!(kind, MessageType::MsgSnapshot, "snapshots go through send_snapshot");
+            let Some(peer) = peers.get(&to) else {
+                // The peer has no known URL, so Raft must not wait for it.
+                self.0.events.unreachable(to);
+                continue;
+            };
+            // Only Raft responses qualify. Piggybacked requests would make an unreachable peer appear reachable.
+            let can_ride = is_response(&message) && peer.link.rides.is_any();
+            let queue = peer.stream(StreamKind::of(kind));
+            match queue.push(message, can_ride) {
+                Pushed::First => match wake.get_mut(waiting) {
+                    Some(slot) => (*slot, waiting) = (Some(queue), waiting + 1),
+                    None => queue.wake(),
+                },
+                Pushed::Behind | Pushed::Down => {}
+                Pushed::Full => self.0.events.unreachable(to),
+            }
+        }
+        wake.into_iter().flatten().for_each(|queue| queue.wake());
+    }
+
+    /// Sends an empty batch to a peer, unless a request is in flight or the peer is known to be down. A follower otherwise sends no
+    /// requests to an idle leader, and would not notice that its port is closed.
+    pub fn probe(&self, peer: u64) {
+        if let Some(handle) = self.0.peers.read().get(&peer) {
+            handle.control.wants_probe.store(true, Ordering::Relaxed);
+            handle.control.wake();
+        }
+    }
+
+    /// Streams a snapshot to `message.to` and calls [`PeerEvents::snapshot_sent`] exactly once. Fails immediately if a transfer to that
+    /// peer is in progress.
+    pub fn send_snapshot(&self, message: Message, body: Box<dyn SnapshotSource>) {
+        let report = Report::new(message.to, self.0.events.clone());
+        let Some(peer) = self.0.peers.read().get(&message.to).cloned() else {
+            return;
+        };
+        let Some(underway) = snapshot_out::TransferPermit::begin(&peer.snapshot_underway) else {
+            return;
+        };
+        let (client, limits, rejections) = (self.0.side_client.clone(), self.0.limits.clone(), self.0.rejections.clone());
+        let (destination, own_events) = (peer.destination.clone(), self.0.events.clone());
+        self.0.runtime.spawn(async move {
+            let _underway = underway;
+            match snapshot_out::send(&client, &destination, &message, body, &limits).await {
+                Ok(()) => report.sent(),
+                Err(snapshot_out::SendError::Refused { code, detail }) => {
+                    rejections.note(destination.peer, &code, &detail);
+                    if code == super::MEMBER_REMOVED {
+                        own_events.removed(detail);
+                    }
+                }
+                Err(snapshot_out::SendError::Failed { status, code, detail }) => {
+                    tracing::debug!(target: "metcd::transport::outbound", peer = destination.peer, %status, code, detail, "peer rejected a snapshot");
+                    // Warn only once, because Raft keeps retrying.
+                    rejections.note(destination.peer, &code, &detail);
+                }
+                Err(err) => tracing::warn!(target: "metcd::transport::outbound", peer = destination.peer, error = %err, "failed to send a snapshot"),
+            }
+        });
+    }
+
+    /// Acquires one of [`MAX_CALLS`] permits and returns it with the remaining time.
+    async fn acquire_call_permit(&self, deadline: Duration) -> Option<(SemaphorePermit<'_>, Duration)> {
+        if let Ok(place) = self.0.calls.try_acquire() {
+            return Some((place, deadline));
+        }
+        let until = Instant::now() + deadline;
+        let place = timeout_at(until, self.0.calls.acquire()).await.ok()?.ok()?;
+        Some((place, until.saturating_duration_since(Instant::now())))
+    }
+
+    /// Relays a request to `to`, which executes it if it is the leader. `NoLeader` means that the request was not started. After `Timeout`,
+    /// the outcome is unknown.
+    pub async fn call(&self, to: u64, request: &LeaderRequest, deadline: Duration) -> Result<LeaderReply, LeaderError> {
+        let Some(peer) = self.0.peers.read().get(&to).cloned() else {
+            return Err(LeaderError::NoLeader);
+        };
+        let (_place, deadline) = self.acquire_call_permit(deadline).await.ok_or(LeaderError::NoLeader)?;
+        let url = url_of(&peer.destination.places.base(), "raft/call").map_err(|_| LeaderError::NoLeader)?;
+        let client = &self.0.side_client;
+        let request = client
+            .request(Method::POST, url)
+            .headers(peer.destination.headers())
+            .header(wire::DEADLINE_MS, deadline.as_millis().to_string())
+            .timeout(deadline + CALL_SLACK)
+            .json(request)
+            .build()
+            .map_err(|_| LeaderError::NoLeader)?;
+        let response = match client.send(request).await {
+            Ok(response) => response,
+            Err(err) if err.is_unsent() => return Err(LeaderError::NoLeader),
+            Err(_) => return Err(LeaderError::Timeout),
+        };
+        match response.status() {
+            StatusCode::OK => {}
+            StatusCode::PRECONDITION_FAILED => {
+                // The request was rejected before execution.
+                let (code, detail) = read_problem(response).await;
+                self.0.rejections.note(to, &code, &detail);
+                if code == super::MEMBER_REMOVED {
+                    self.0.events.removed(detail);
+                } else {
+                    self.0.events.refused(to, &code, detail);
+                }
+                return Err(LeaderError::NoLeader);
+            }
+            status if status.is_client_error() => return Err(LeaderError::NoLeader),
+            _ => return Err(LeaderError::Timeout),
+        }
+        let Ok(body) = read_answer(response).await else {
+            return Err(LeaderError::Timeout);
+        };
+        serde_json::from_slice(&body).unwrap_or(Err(LeaderError::Timeout))
+    }
+
+    /// Sends `GET /raft/members` to any member at `url`. Works before this member has joined.
+    pub async fn fetch_members(&self, url: &str, timeout: Duration) -> Result<serde_json::Value, FetchError> {
+        self.fetch_table(&self.0.identity, 0, url, timeout).await
+    }
+
+    /// Fetches the member table of another cluster, to diagnose a `cluster_mismatch`.
+    pub async fn fetch_members_of(&self, cluster_id: u64, url: &str, timeout: Duration) -> Result<serde_json::Value, FetchError> {
+        let sender = Identity {
+            cluster_id,
+            ..self.0.identity.clone()
+        };
+        self.fetch_table(&sender, 0, url, timeout).await
+    }
+
+    /// Fetches the report of a member that has rejected a request with [`NO_CLUSTER`](super::NO_CLUSTER).
+    pub async fn fetch_first_start(&self, url: &str, timeout: Duration) -> Result<serde_json::Value, FetchError> {
+        self.fetch(&self.0.identity, 0, url_of(url, FIRST_START_PATH)?, timeout).await
+    }
+
+    /// Fetches `/version`, which the peer port of etcd serves.
+    pub async fn fetch_version(&self, url: &str, timeout: Duration) -> Result<serde_json::Value, FetchError> {
+        self.fetch(&self.0.identity, 0, url_of(url, "version")?, timeout).await
+    }
+
+    /// Fetches the member table from `member` at `url`. ID 0 matches any member.
+    async fn fetch_table(&self, sender: &Identity, member: u64, url: &str, timeout: Duration) -> Result<serde_json::Value, FetchError> {
+        self.fetch(sender, member, url_of(url, "raft/members")?, timeout).await
+    }
+
+    async fn fetch(&self, sender: &Identity, member: u64, url: Url, timeout: Duration) -> Result<serde_json::Value, FetchError> {
+        let unreachable = |err: http::Error| match err {
+            http::Error::Untrusted(_) => FetchError::Untrusted(with_sources(&err)),
+            http::Error::Http(_) => FetchError::Unreachable(with_sources(&err)),
+        };
+        let client = &self.0.side_client;
+        let request = client
+            .request(Method::GET, url)
+            .headers(wire::own_headers(sender, member))
+            .timeout(timeout)
+            .build()
+            .map_err(|err| unreachable(err.into()))?;
+        let response = client.send(request).await.map_err(unreachable)?;
+        let status = response.status();
+        if status != StatusCode::OK {
+            let (code, detail) = read_problem(response).await;
+            return Err(FetchError::Refused {
+                status: status.as_u16(),
+                code,
+                detail,
+            });
+        }
+        let body = read_answer(response).await.map_err(FetchError::Unreachable)?;
+        serde_json::from_slice(&body).map_err(|err| FetchError::Refused {
+            status: status.as_u16(),
+            code: "invalid_answer".to_owned(),
+            detail: format!("the response is not valid JSON: {err}"),
+        })
+    }
+
+    /// Returns the state that the streams to a peer share.
+    pub(super) fn link(&self, peer: u64) -> Option<Arc<Link>> {
+        self.0.peers.read().get(&peer).map(|handle| handle.link.clone())
+    }
+
+    /// Returns the duration for which the peer has been unreachable, or `None` if no request is failing or pending. A response on either
+    /// stream resets it, so that a large request on a slow link does not count as a failure.
+    pub(super) fn fails_for(&self, peer: u64) -> Option<Duration> {
+        let peers = self.0.peers.read();
+        let handle = peers.get(&peer)?;
+        let fails_for = handle.control.fails_for().max(handle.append.fails_for())?;
+        Some(handle.link.answer.elapsed().map_or(fails_for, |since| since.min(fails_for)))
+    }
+
+    /// Returns the peer IDs in ascending order.
+    pub fn peers(&self) -> Vec<u64> {
+        let mut ids: Vec<u64> = self.0.peers.read().keys().copied().collect();
+        ids.sort_unstable();
+        ids
+    }
+
+    /// Returns the number of inbound and outbound plaintext connections in a cluster that otherwise uses TLS.
+    pub fn plain_connections(&self) -> usize {
+        match &self.0.security {
+            Security::ByKeys { plain: Some(plain), .. } => plain.get(),
+            Security::ByKeys { plain: None, .. } | Security::None => 0,
+        }
+    }
+
+    /// Returns the metrics of all streams, ordered by peer ID.
+    pub fn metrics(&self) -> Vec<PeerMetrics> {
+        let of = |(&peer, handle): (&u64, &Arc<PeerHandle>)| PeerMetrics {
+            peer,
+            control: handle.control.metrics(),
+            append: handle.append.metrics(),
+            received_bytes: handle.link.received_bytes.load(Ordering::Relaxed),
+            round_trips: handle.link.round_trips.view(),
+        };
+        let mut all: Vec<_> = self.0.peers.read().iter().map(of).collect();
+        all.sort_by_key(|metrics| metrics.peer);
+        all
+    }
+}
+
+/// Appends `path` to a peer URL.
+pub(super) fn url_of(base: &str, path: &str) -> Result<Url, FetchError> {
+    Url::parse(&format!("{}/{path}", base.trim_end_matches('/'))).map_err(|_| FetchError::BadUrl(base.to_owned()))
+}
+
+async fn read_answer(mut response: reqwest::Response) -> Result<Vec<u8>, String> {
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await.map_err(|err| with_sources(&err))? {
+        body.extend_from_slice(&chunk);
+        if body.len() > MAX_ANSWER_BYTES {
+            return Err("the response is too large".into());
+        }
+    }
+    Ok(body)
+}
+
+/// Formats an error with its causes. The message of reqwest is only "error sending request".
+pub fn with_sources(error: &dyn StdError) -> String {
+    let mut text = error.to_string();
+    let mut next = error.source();
+    while let Some(source) = next {
+        text.push_str(": ");
+        text.push_str(&source.to_string());
+        next = source.source();
+    }
+    text
+}

@@ -1,0 +1,6 @@
+//! The engines: [`wal`] holds the log of step 2, and [`store`] has the `KvStore` of step 4.
+
+pub mod disk;
+mod engines;
+pub mod store;
+pub mod wal;

@@ -1,0 +1,417 @@
+//! The store directory: one engine directory per *generation*, and a `STORE` file that names the current generation.
+//!
+//! ```text
+//! store/STORE        engine, format, generation, `fence` (checksummed, replaced atomically)
+//! store/CLEAN        generation and newest batch (checksummed), present only after a clean close
+//! store/<engine>-3/  the engine's files
+//! ```
+//!
+//! *Invariants*
+//! - Clearing a store starts a new generation. The new directory is complete before `STORE` names it, and the old directory is removed
+//!   afterwards. A crash leaves one of the two intact.
+//! - `fence` is the durability record: the number of the last synced batch. Each batch also stores its number in the engine. If RocksDB
+//!   recovers to a lower number, it has lost acknowledged data and opening fails (rule 11).
+//! - sled can be inconsistent after a power failure, so it uses `CLEAN` instead. The marker is written after the final sync and durably
+//!   removed before the engine is reopened. A store without it is discarded.
+//! - Create, rename and remove are followed by an fsync of the file, directory and parent (rule 4).
+
+use std::{
+    fs, io,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+};
+
+use parking_lot::Mutex;
+
+use super::StoreError;
+use crate::storage::disk;
+
+const FILE_NAME: &str = "STORE";
+const CLEAN_NAME: &str = "CLEAN";
+
+/// The format that this build reads and writes. sled format 1 had neither `CLEAN` nor a snapshot to rebuild from, so the two formats are
+/// incompatible in both directions.
+fn format_of(engine: &str) -> u64 {
+    if engine == "sled" { 2 } else { 1 }
+}
+
+/// Contents of the `STORE` file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Marker {
+    /// Number of the current engine directory.
+    pub(super) generation: u64,
+    /// Number of the last batch known to be durable in it.
+    pub(super) fence: u64,
+}
+
+/// Marker of a new store.
+const FIRST: Marker = Marker { generation: 1, fence: 0 };
+
+/// A store's directory, opened for one engine.
+#[derive(Debug)]
+pub(super) struct StoreDir {
+    dir: PathBuf,
+    engine: &'static str,
+    marker: Mutex<Marker>,
+}
+
+impl StoreDir {
+    /// Opens or creates the directory and removes leftovers of an interrupted `clear`.
+    pub(super) fn open(dir: &Path, engine: &'static str) -> Result<StoreDir, StoreError> {
+        let marker = match read(dir, engine)? {
+            Some(marker) => marker,
+            None => {
+                create_dir_durably(&engine_dir(dir, engine, FIRST.generation))?;
+                replace(dir, engine, FIRST)?;
+                FIRST
+            }
+        };
+        let opened = StoreDir {
+            dir: dir.to_owned(),
+            engine,
+            marker: Mutex::new(marker),
+        };
+        opened.remove_other_generations()?;
+        Ok(opened)
+    }
+
+    pub(super) fn marker(&self) -> Marker {
+        *self.marker.lock()
+    }
+
+    /// The current engine directory.
+    pub(super) fn current(&self) -> PathBuf {
+        engine_dir(&self.dir, self.engine, self.marker().generation)
+    }
+
+    /// Whether the current generation has no files yet.
+    pub(super) fn is_new(&self) -> Result<bool, StoreError> {
+        let current = self.current();
+        let mut entries = fs::read_dir(&current).map_err(|error| io_error("listing", &current, error))?;
+        Ok(entries.next().is_none())
+    }
+
+    /// Records that the current generation is durable up to `batch`. No writes may follow before [`take_clean`](Self::take_clean).
+    pub(super) fn mark_clean(&self, batch: u64) -> Result<(), StoreError> {
+        write_durably(
+            &self.dir,
+            CLEAN_NAME,
+            &format!("generation {}\nbatch {batch}", self.marker().generation),
+        )
+    }
+
+    /// Durably removes the `CLEAN` marker. Returns its batch number if it was valid for the current generation.
+    pub(super) fn take_clean(&self) -> Result<Option<u64>, StoreError> {
+        let path = self.dir.join(CLEAN_NAME);
+        let batch = match fs::read(&path) {
+            Ok(bytes) => clean_batch(&bytes, self.marker().generation),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(io_error("reading", &path, error)),
+        };
+        fs::remove_file(&path).map_err(|error| io_error("removing", &path, error))?;
+        sync_dir(&self.dir)?;
+        Ok(batch)
+    }
+
+    /// Replaces the current generation with an empty generation.
+    pub(super) fn discard(&self) -> Result<(), StoreError> {
+        self.prepare_next()?;
+        self.switch_to_next()?;
+        self.remove_other_generations()
+    }
+
+    /// Fails if `batch`, the newest batch in the engine, is older than the durability record.
+    #[cfg(any(test, feature = "rocksdb"))]
+    pub(super) fn check_durability_record(&self, batch: u64) -> Result<(), StoreError> {
+        let fence = self.marker().fence;
+        if batch >= fence {
+            return Ok(());
+        }
+        Err(StoreError::Refused(format!(
+            "{} lost data: it recovered to batch {batch}, but batch {fence} was durable. The disk or the file system dropped \
+             acknowledged writes. Remove this member and add it again under a new id with an empty data directory",
+            self.current().display()
+        )))
+    }
+
+    /// Records that all batches up to `batch` are durable. Call it only after the sync.
+    #[cfg(any(test, feature = "rocksdb"))]
+    pub(super) fn update_durability_record(&self, batch: u64) -> Result<(), StoreError> {
+        let mut marker = self.marker.lock();
+        if batch > marker.fence {
+            let raised = Marker { fence: batch, ..*marker };
+            replace(&self.dir, self.engine, raised)?;
+            *marker = raised;
+        }
+        Ok(())
+    }
+
+    /// Creates the directory of the next generation, empty.
+    pub(super) fn prepare_next(&self) -> Result<PathBuf, StoreError> {
+        let next = engine_dir(&self.dir, self.engine, self.marker().generation + 1);
+        remove_tree(&next)?;
+        create_dir_durably(&next)?;
+        Ok(next)
+    }
+
+    /// Makes the next generation the current one, durably.
+    pub(super) fn switch_to_next(&self) -> Result<(), StoreError> {
+        let mut marker = self.marker.lock();
+        let next = Marker {
+            generation: marker.generation + 1,
+            fence: 0,
+        };
+        replace(&self.dir, self.engine, next)?;
+        *marker = next;
+        Ok(())
+    }
+
+    /// Removes every engine directory but the current one.
+    pub(super) fn remove_other_generations(&self) -> Result<(), StoreError> {
+        let current = self.current();
+        let prefix = format!("{}-", self.engine);
+        let failed = |error| io_error("listing", &self.dir, error);
+        for entry in fs::read_dir(&self.dir).map_err(failed)? {
+            let entry = entry.map_err(failed)?;
+            if entry.file_name().to_string_lossy().starts_with(&prefix) && entry.path() != current {
+                remove_tree(&entry.path())?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Assigns the directory to an engine without files. Fails if it belongs to another engine.
+pub(super) fn claim(dir: &Path, engine: &str) -> Result<(), StoreError> {
+    if read(dir, engine)?.is_none() {
+        create_dir_durably(dir)?;
+        replace(dir, engine, FIRST)?;
+    }
+    Ok(())
+}
+
+/// Rejects a directory of another engine or format.
+pub(super) fn check(dir: &Path, engine: &str) -> Result<(), StoreError> {
+    read(dir, engine).map(drop)
+}
+
+/// The marker, if there is one.
+fn read(dir: &Path, engine: &str) -> Result<Option<Marker>, StoreError> {
+    let path = dir.join(FILE_NAME);
+    match fs::read_to_string(&path) {
+        Ok(text) => parse(&text, engine, &path).map(Some),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(StoreError::Corrupt(format!("{} is corrupted", path.display()))),
+        Err(error) => Err(io_error("reading", &path, error)),
+    }
+}
+
+fn engine_dir(dir: &Path, engine: &str, generation: u64) -> PathBuf {
+    dir.join(format!("{engine}-{generation}"))
+}
+
+fn parse(text: &str, engine: &str, path: &Path) -> Result<Marker, StoreError> {
+    let corrupted = || StoreError::Corrupt(format!("{} is corrupted", path.display()));
+    let body = checked_body(text).ok_or_else(corrupted)?;
+    let number = |name: &str| field(body, name).and_then(|value| value.parse::<u64>().ok()).ok_or_else(corrupted);
+    let found = field(body, "engine").ok_or_else(corrupted)?;
+    let (format, known) = (number("format")?, format_of(found));
+    if format > known {
+        return Err(StoreError::Refused(format!(
+            "{} has format {format}, this build reads up to {known}: start the newer version, or use another data directory",
+            path.display()
+        )));
+    }
+    if format < known {
+        return Err(StoreError::Refused(format!(
+            "{} has format {format}, this build reads {known}: start the older version and take a backup to restore with this one, or remove \
+             this member and add it again under a new id with an empty data directory",
+            path.display()
+        )));
+    }
+    if found != engine {
+        return Err(StoreError::Refused(format!(
+            "{} belongs to the engine {found}, not {engine}: set store.backend = \"{found}\", or use another data directory",
+            path.display()
+        )));
+    }
+    Ok(Marker {
+        generation: number("generation")?,
+        fence: number("fence")?,
+    })
+}
+
+/// Verifies the checksum and returns the text before it.
+fn checked_body(text: &str) -> Option<&str> {
+    let (body, crc) = text.trim_end().rsplit_once("\ncrc32c ")?;
+    (u32::from_str_radix(crc, 16).ok()? == crc32c::crc32c(body.as_bytes())).then_some(body)
+}
+
+fn field<'a>(body: &'a str, name: &str) -> Option<&'a str> {
+    body.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))
+}
+
+/// Returns the batch number of a valid `CLEAN` file of this generation.
+fn clean_batch(bytes: &[u8], generation: u64) -> Option<u64> {
+    let body = checked_body(str::from_utf8(bytes).ok()?)?;
+    let number = |name: &str| field(body, name)?.parse::<u64>().ok();
+    if number("generation")? == generation {
+        number("batch")
+    } else {
+        None
+    }
+}
+
+fn replace(dir: &Path, engine: &str, marker: Marker) -> Result<(), StoreError> {
+    let Marker { generation, fence } = marker;
+    let format = format_of(engine);
+    write_durably(
+        dir,
+        FILE_NAME,
+        &format!("metcd-store\nformat {format}\nengine {engine}\ngeneration {generation}\nfence {fence}"),
+    )
+}
+
+/// Replaces a file by this text and its checksum.
+fn write_durably(dir: &Path, name: &str, body: &str) -> Result<(), StoreError> {
+    let text = format!("{body}\ncrc32c {:08x}\n", crc32c::crc32c(body.as_bytes()));
+    let path = dir.join(name);
+    disk::write_atomically(&path, text.as_bytes()).map_err(|error| io_error("writing", &path, error))
+}
+
+fn create_dir_durably(dir: &Path) -> Result<(), StoreError> {
+    disk::create_dir_durably(dir).map_err(|error| io_error("creating", dir, error))
+}
+
+/// Makes the entries of a directory durable.
+pub(super) fn sync_dir(dir: &Path) -> Result<(), StoreError> {
+    disk::sync_dir(dir).map_err(|error| io_error("syncing", dir, error))
+}
+
+/// The bytes of all files below a directory, as the file system counts them.
+pub(super) fn disk_bytes(dir: &Path) -> u64 {
+    let Ok(entries) = fs::read_dir(dir) else { return 0 };
+    entries
+        .flatten()
+        .map(|entry| match entry.metadata() {
+            Ok(metadata) if metadata.is_dir() => disk_bytes(&entry.path()),
+            Ok(metadata) => metadata.blocks() * 512,
+            Err(_) => 0,
+        })
+        .sum()
+}
+
+pub(super) fn remove_tree(dir: &Path) -> Result<(), StoreError> {
+    match fs::remove_dir_all(dir) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io_error("removing", dir, error)),
+        _ => Ok(()),
+    }
+}
+
+/// An [`StoreError::Io`] that names the file.
+pub(super) fn io_error(what: &str, path: &Path, source: io::Error) -> StoreError {
+    StoreError::Io {
+        what: format!("{what} {}", path.display()),
+        source,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rejection(result: Result<StoreDir, StoreError>) -> String {
+        match result {
+            Err(StoreError::Refused(text)) => text,
+            other => panic!("not rejected: {other:?}"),
+        }
+    }
+
+    #[test]
+    fn another_engine_is_rejected_by_name() {
+        let dir = tempfile::tempdir().unwrap();
+        StoreDir::open(dir.path(), "sled").unwrap();
+        let text = rejection(StoreDir::open(dir.path(), "rocksdb"));
+        assert!(text.contains("store.backend = \"sled\""), "{text}");
+        assert!(claim(dir.path(), "memory").is_err());
+    }
+
+    #[test]
+    fn another_format_is_rejected_without_changes() {
+        for (format, engine, advice) in [
+            (3, "sled", "start the newer version"),
+            (1, "sled", "add it again under a new id"),
+            (2, "rocksdb", "start the newer version"),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let body = format!("metcd-store\nformat {format}\nengine {engine}\ngeneration 1\nfence 0");
+            write_durably(dir.path(), FILE_NAME, &body).unwrap();
+            let data = engine_dir(dir.path(), engine, 1).join("db");
+            create_dir_durably(data.parent().unwrap()).unwrap();
+            fs::write(&data, b"x").unwrap();
+            let text = rejection(StoreDir::open(dir.path(), engine));
+            assert!(text.contains(&format!("format {format}")) && text.contains(advice), "{text}");
+            assert!(data.exists());
+        }
+    }
+
+    #[test]
+    fn clean_marker_is_consumed_once_and_must_be_valid() {
+        let dir = tempfile::tempdir().unwrap();
+        let opened = StoreDir::open(dir.path(), "sled").unwrap();
+        assert_eq!(opened.take_clean().unwrap(), None);
+        opened.mark_clean(7).unwrap();
+        let path = dir.path().join(CLEAN_NAME);
+        let good = fs::read(&path).unwrap();
+        assert_eq!(opened.take_clean().unwrap(), Some(7));
+        assert!(!path.exists());
+        assert_eq!(opened.take_clean().unwrap(), None);
+        for i in 0..good.len() - 1 {
+            let mut bad = good.clone();
+            bad[i] ^= 1;
+            fs::write(&path, &bad).unwrap();
+            assert_eq!(opened.take_clean().unwrap(), None, "byte {i}");
+        }
+        fs::write(&path, &good[..good.len() / 2]).unwrap();
+        assert_eq!(opened.take_clean().unwrap(), None);
+        fs::write(&path, &good).unwrap();
+        opened.discard().unwrap();
+        assert_eq!(opened.take_clean().unwrap(), None, "the marker belongs to another generation");
+        assert!(opened.is_new().unwrap());
+    }
+
+    #[test]
+    fn every_corrupted_byte_of_the_marker_is_detected() {
+        let dir = tempfile::tempdir().unwrap();
+        StoreDir::open(dir.path(), "sled").unwrap().update_durability_record(77).unwrap();
+        let path = dir.path().join(FILE_NAME);
+        let good = fs::read(&path).unwrap();
+        for i in 0..good.len() - 1 {
+            let mut bad = good.clone();
+            bad[i] ^= 1;
+            fs::write(&path, &bad).unwrap();
+            let result = StoreDir::open(dir.path(), "sled");
+            assert!(matches!(result, Err(StoreError::Corrupt(_))), "byte {i}: {result:?}");
+        }
+    }
+
+    #[test]
+    fn engine_behind_the_durability_record_is_rejected() {
+        let dir = tempfile::tempdir().unwrap();
+        StoreDir::open(dir.path(), "sled").unwrap().update_durability_record(5).unwrap();
+        let opened = StoreDir::open(dir.path(), "sled").unwrap();
+        assert!(opened.check_durability_record(5).is_ok() && opened.check_durability_record(9).is_ok());
+        let error = opened.check_durability_record(4).unwrap_err().to_string();
+        assert!(error.contains("lost data") && error.contains("new id"), "{error}");
+    }
+
+    #[test]
+    fn an_interrupted_clear_leaves_the_old_generation() {
+        let dir = tempfile::tempdir().unwrap();
+        let opened = StoreDir::open(dir.path(), "sled").unwrap();
+        let next = opened.prepare_next().unwrap();
+        let reopened = StoreDir::open(dir.path(), "sled").unwrap();
+        assert_eq!(reopened.marker().generation, 1);
+        assert!(!next.exists() && reopened.current().exists());
+    }
+}

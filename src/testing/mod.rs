@@ -1,0 +1,9 @@
+//! Support for the simulation, the fuzzers and the unit tests. A release build contains none of it.
+
+#[macro_use]
+pub mod mutants;
+
+#[cfg(test)]
+pub(crate) mod child;
+#[cfg(any(feature = "fuzzing", debug_assertions))]
+pub mod fuzzing;

@@ -33,7 +33,9 @@ fn each_safety_rule_has_a_test() {
 
 #[test]
 fn the_path_of_a_put_names_existing_code() {
-    let (_, section) = include_str!("../ARCHITECTURE.md").split_once("### PUT").expect("the section");
+    let (_, section) = include_str!("../CONTRIBUTING.md")
+        .split_once("## The path of a PUT")
+        .expect("the section");
     let table = section.lines().skip_while(|line| !line.starts_with("| 1 |"));
     let rows: Vec<&str> = table.take_while(|line| line.starts_with('|')).collect();
     let column = |at: usize| -> BTreeSet<&str> {

@@ -19,6 +19,12 @@
 //! - The names are the only index. A listing shows what can be restored, so no separate record can become stale.
 //! - The order of objects never depends on a clock.
 //! - Apply never waits for the backup, and an upload never pins history.
+//!
+//! The apply thread of every member copies applied entries into a bounded queue (`replication/raft_loop/backlog.rs`). The leader, or its
+//! substitute, compares the end of the stored backup with its own history (`history.rs`) and uploads the later entries (`uploader.rs`). A
+//! second thread writes, verifies and deletes full backups (`scheduler.rs`). `rebuild.rs` restores.
+//!
+//! The backup adds no replicated state. Its objects contain snapshots and log entries, so a later release must keep reading both.
 
 mod catalog;
 mod connect;

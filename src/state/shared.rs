@@ -1,4 +1,6 @@
 //! State that the apply thread publishes to readers.
+//!
+//! A snapshot replaces the entire state. Readers therefore check the epoch of the state after each read.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,6 @@
 //! Member status, health checks and store maintenance.
+//!
+//! Readiness has one definition, which all probes and metrics use.
 
 use std::time::Duration;
 

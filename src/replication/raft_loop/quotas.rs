@@ -2,6 +2,8 @@
 //!
 //! A task advances the [`QuotaMeter`]. A write waits for that task only near a limit. Writes in flight are not counted yet, so together they
 //! can exceed a quota.
+//!
+//! Only the limits are replicated. Each member counts the usage.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,5 +1,8 @@
 //! Scheduling of checkpoints, which make the state durable outside the log and allow log compaction. The schedule considers log growth, a
 //! shrinking state, low disk space and earlier failures. Times are milliseconds of the replica's clock.
+//!
+//! Snapshots yield to writes. They are throttled, and members take them at 70 to 100 % of the threshold, so that they rarely coincide. An
+//! idle member takes them earlier.
 
 /// Log growth that triggers a checkpoint. The size of the last snapshot is used if it is larger.
 const MIN_BYTES_BETWEEN: u64 = 128 << 20;

@@ -3,6 +3,9 @@
 //! A renewal is acknowledged only after a quorum has confirmed the leadership since its arrival. [`Renewal`]s are batched for the next
 //! ReadIndex round and take effect when the round's index is applied locally. The time that a renewal spends in the server does not
 //! count against its lease.
+//!
+//! `lease_clock` tracks the deadlines. The leader proposes `LeaseExpire`, and each member deletes the attached keys when it applies that
+//! command. A large lease stays with the TTL 0 after each step, so that any leader proposes the next step.
 
 use std::collections::{BTreeMap, VecDeque};
 

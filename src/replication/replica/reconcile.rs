@@ -1,4 +1,6 @@
 //! Reconciles the Raft configuration with the desired member roles. Also selects learners for promotion and successors for the leader.
+//!
+//! A new voter needs a connection to the leader in both directions. A voter that cannot send would endanger the quorum.
 
 use std::collections::BTreeMap;
 

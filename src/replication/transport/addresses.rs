@@ -1,4 +1,6 @@
 //! Address failover for a peer. The registered URL is tried first, then the advertised and the configured URL.
+//!
+//! An address change therefore needs no quorum.
 
 use parking_lot::Mutex;
 use reqwest::Url;

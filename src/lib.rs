@@ -1,5 +1,5 @@
-//! metcd: a key-value server that is replicated by Raft. Applications use [`client`]. The other modules are the implementation of the
-//! program, and have no stable interface.
+//! metcd: a key-value server that is replicated by Raft. Applications use the crate `metcd-client`, which is also available as [`client`].
+//! The other modules are the implementation of the program, and have no stable interface.
 //!
 //! A write takes four steps, as in etcd's raftexample:
 //!
@@ -25,7 +25,6 @@ pub mod api;
 pub mod backup;
 #[doc(hidden)]
 pub mod cli;
-pub mod client;
 #[doc(hidden)]
 pub mod config;
 #[doc(hidden)]
@@ -33,8 +32,6 @@ pub mod datadir;
 mod etcd_proto;
 #[doc(hidden)]
 pub mod listener;
-#[doc(hidden)]
-pub mod member_url;
 #[doc(hidden)]
 pub mod recovery;
 #[doc(hidden)]
@@ -44,18 +41,18 @@ pub mod server;
 #[doc(hidden)]
 pub mod snapshot;
 #[doc(hidden)]
-pub mod socket_url;
-#[doc(hidden)]
 pub mod state;
 #[doc(hidden)]
 pub mod storage;
 #[doc(hidden)]
 pub mod telemetry;
 #[doc(hidden)]
-pub mod text;
-#[doc(hidden)]
 pub mod tls;
-mod v1;
+
+pub use metcd_client as client;
+use metcd_client::v1;
+#[doc(hidden)]
+pub use metcd_client::{member_url, socket_url, text};
 
 // The paths of 0.2.0. This crate does not use them.
 #[cfg(any(feature = "fuzzing", debug_assertions))]

@@ -23,7 +23,7 @@ fn each_safety_rule_has_a_test() {
     let numbers: Vec<u32> = rules.lines().filter_map(|line| line.split_once(". ")?.0.parse().ok()).collect();
     assert_eq!(numbers, (1..=31).collect::<Vec<_>>());
     let mut text = String::new();
-    for directory in ["src", "tests"] {
+    for directory in ["src", "clients/rust/src", "tests"] {
         sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join(directory), &mut text);
     }
     for number in numbers {
@@ -56,12 +56,13 @@ fn the_path_of_a_put_names_existing_code() {
 }
 
 /// The modules of `src`, lowest layer first. A module can import only earlier modules, so there are no cycles and each module can be read
-/// without its users.
+/// without its users. `text`, `member_url`, `socket_url`, `v1` and `client` are re-exports of the client crate.
 const MODULES: &[&str] = &[
     "testing/mutants",
     "text",
     "member_url",
     "socket_url",
+    "v1",
     "tls",
     "storage/disk",
     "config",
@@ -85,7 +86,6 @@ const MODULES: &[&str] = &[
     "backup",
     "api/operations",
     "api",
-    "v1",
     "api/etcd",
     "api/http",
     "api/router",

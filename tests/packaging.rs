@@ -159,7 +159,7 @@ fn image_sources_exist_and_are_not_ignored() {
         let is_sent = source == "." || sent.iter().any(|sent| Path::new(source).starts_with(sent));
         assert!(is_sent, "{source} is in .dockerignore");
     }
-    for needed in ["Cargo.toml", "Cargo.lock", "src", "config", "benches"] {
+    for needed in ["Cargo.toml", "Cargo.lock", "src", "clients/rust", "config", "benches"] {
         assert!(sent.contains(&needed), "the build reads {needed}");
     }
 }
@@ -343,7 +343,7 @@ fn the_crate_has_every_file_that_its_sources_include() {
     included(&root().join("src"), &mut needed);
     assert!(needed.len() > 1, "{needed:?}");
     let output = Command::new(env!("CARGO"))
-        .args(["package", "--list", "--allow-dirty", "--offline"])
+        .args(["package", "--package", "metcd", "--list", "--allow-dirty", "--offline"])
         .current_dir(root())
         .output()
         .expect("cargo runs");

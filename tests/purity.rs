@@ -139,7 +139,11 @@ fn only_listed_files_read_the_wall_clock() {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut files = Vec::new();
     rust_files(&source, &mut files);
-    assert!(files.len() > 100, "{files:?}");
+    rust_files(&source.with_file_name("clients/rust/src"), &mut files);
+    assert!(
+        files.len() > 100 && files.iter().any(|file| file.ends_with("kept_lease.rs")),
+        "{files:?}"
+    );
     let (excused, others): (Vec<PathBuf>, Vec<PathBuf>) = files
         .into_iter()
         .partition(|file| WALL_CLOCK_USERS.iter().any(|(excused, _)| *file == source.join(excused)));

@@ -12,7 +12,7 @@ use x509_parser::oid_registry::OID_X509_EXT_NAME_CONSTRAINTS;
 use x509_parser::time::ASN1Time;
 use x509_parser::x509::X509Version;
 
-use super::anchors::{Anchors, Usage, can_sign, parse};
+use super::anchors::{Anchors, Usage, can_sign, has_usage, parse};
 use super::provider;
 use super::signatures::{element, is_signed};
 
@@ -68,16 +68,6 @@ fn is_usable(certificate: &X509Certificate<'_>, usage: Usage, now: ASN1Time) -> 
         is_known || !extension.critical && extension.oid != OID_X509_EXT_NAME_CONSTRAINTS
     });
     is_understood && has_usage(certificate, usage) && certificate.validity().is_valid_at(now)
-}
-
-/// A certificate without the extension has all usages.
-pub(super) fn has_usage(certificate: &X509Certificate<'_>, usage: Usage) -> bool {
-    certificate.extended_key_usage().is_ok_and(|usages| {
-        usages.is_none_or(|usages| match usage {
-            Usage::Server => usages.value.any || usages.value.server_auth,
-            Usage::Client => usages.value.any || usages.value.client_auth,
-        })
-    })
 }
 
 fn has_issued(issuer: &X509Certificate<'_>, encoded: &[u8], subject: &X509Certificate<'_>, below: usize) -> bool {

@@ -27,10 +27,10 @@ use tokio_rustls::rustls::{
 };
 use x509_parser::parse_x509_certificate;
 
-use super::anchors::{Usage, parse};
-use super::chain::has_usage;
+use super::anchors::{Usage, has_usage, parse};
 use super::secret::{PeerSecret, SecretError};
-use super::{CaVerifier, CertError, CertFiles, Contents, provider};
+use super::trust::{PEER_NAME, is_of_member};
+use super::{CaVerifier, CertError, CertFiles, Contents, provider, verify_signatures};
 
 /// Key derivation context. Changing it breaks compatibility with other releases.
 const PURPOSE: &str = "metcd: Ed25519 key of members for TLS, version 1";
@@ -38,9 +38,6 @@ const PURPOSE: &str = "metcd: Ed25519 key of members for TLS, version 1";
 const PKCS8_HEAD: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];
-
-/// Common name of the certificates that are derived from a secret. Clients use it to detect that they connected to a peer port.
-pub(super) const NAME: &str = "a member of a metcd cluster";
 
 /// Error loading the peer keys.
 #[derive(Debug, thiserror::Error)]
@@ -285,18 +282,10 @@ fn key_of(secret: &PeerSecret) -> Result<KeyPair, PeerKeyError> {
     pair.map_err(|error| PeerKeyError::Key(error.to_string()))
 }
 
-/// Whether the certificate has the common name of the certificates that are derived from a secret. The name authenticates no peer.
-pub(super) fn is_of_member(certificate: &CertificateDer<'_>) -> bool {
-    parse_x509_certificate(certificate).is_ok_and(|(_, parsed)| {
-        let mut names = parsed.subject().iter_common_name();
-        names.any(|name| name.as_str() == Ok(NAME))
-    })
-}
-
 /// Wraps the key in a self-signed certificate.
 fn wrapped(pair: &KeyPair) -> Result<CertifiedKey, PeerKeyError> {
     let mut params = CertificateParams::default();
-    params.distinguished_name.push(DnType::CommonName, NAME);
+    params.distinguished_name.push(DnType::CommonName, PEER_NAME);
     let certificate = params.self_signed(pair).map_err(|error| PeerKeyError::Key(error.to_string()))?;
     let key = PrivatePkcs8KeyDer::from(pair.serialize_der());
     let key = provider().key_provider.load_private_key(key.into());

@@ -14,7 +14,7 @@ use x509_parser::extensions::GeneralName;
 
 use super::anchors::{Anchors, Usage, parse};
 use super::revocation::Revoked;
-use super::{Policy, chain, provider};
+use super::{Policy, chain, provider, verify_signatures};
 
 /// Prefix of an allowed name that refers to the common name.
 const COMMON_NAME: &str = "CN=";
@@ -185,7 +185,7 @@ impl ClientCertificate {
 
     /// Returns whether the holder can act as the peer at `host`. The peer secret is valid for all hosts.
     pub fn identifies_peer(&self, host: &str) -> bool {
-        self.common_name.as_deref() == Some(super::peer::NAME) || chain::has_host(&self.leaf, host)
+        self.common_name.as_deref() == Some(super::trust::PEER_NAME) || chain::has_host(&self.leaf, host)
     }
 
     /// Returns whether a holder that connects from `address` can act as any peer. As in etcd, a separate client certificate needs either

@@ -76,6 +76,7 @@ fn index_links_to_every_page() {
 fn pages_cited_outside_the_manual_exist() {
     let kinds = [
         ("src", "rs"),
+        ("clients/rust", "rs"),
         ("config", "toml"),
         ("config", "yml"),
         ("packaging", "yaml"),

@@ -90,7 +90,7 @@ fn error_table_has_every_code_with_its_status() {
 
 #[test]
 fn quoted_messages_exist_in_the_source() {
-    let source = source("src");
+    let source = source("src") + &source("clients/rust/src");
     let rows = Page::open("docs/troubleshooting.md").rows("Message");
     let parts = rows
         .iter()

@@ -226,7 +226,8 @@ impl Client {
     }
 
     /// Like [`new_token`](Client::new_token), but also returns the effective TTL, which the server caps at that of the caller's credentials.
-    pub(crate) async fn new_token_with_ttl(
+    #[doc(hidden)]
+    pub async fn new_token_with_ttl(
         &self,
         user: Option<&str>,
         label: &str,

@@ -19,7 +19,8 @@ impl Client {
     }
 
     /// Like [`members`](Self::members), and marks the witnesses.
-    pub(crate) async fn member_list(&self) -> Result<MemberList, ClientError> {
+    #[doc(hidden)]
+    pub async fn member_list(&self) -> Result<MemberList, ClientError> {
         self.fetch(&self.reading(Target::new("/members"))).await
     }
 
@@ -32,14 +33,16 @@ impl Client {
     }
 
     /// Like [`add_member`](Self::add_member), with another type for the response.
-    pub(crate) async fn add_member_as<T: DeserializeOwned>(&self, member: &NewMember) -> Result<(T, bool), ClientError> {
+    #[doc(hidden)]
+    pub async fn add_member_as<T: DeserializeOwned>(&self, member: &NewMember) -> Result<(T, bool), ClientError> {
         let call = ClientRequest::once(Method::POST, Target::new("/members"), json::to_bytes(member)?);
         let response = self.send(&call).await?;
         Ok((response.json()?, response.status == http::StatusCode::CREATED))
     }
 
     /// Registers a joining member.
-    pub(crate) async fn register(&self, member: &AddMember) -> Result<Member, ClientError> {
+    #[doc(hidden)]
+    pub async fn register(&self, member: &AddMember) -> Result<Member, ClientError> {
         let call = ClientRequest::once(Method::POST, Target::new("/members"), json::to_bytes(member)?);
         self.fetch(&call).await
     }

@@ -12,7 +12,8 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 
 use super::socket::{self, WithSockets};
 use crate::text::root_cause;
-use crate::tls::{Connector, Trust, handshake_failure, verdict_of};
+use crate::tls::connect::Connector;
+use crate::tls::trust::{Trust, handshake_failure, verdict_of};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Idle timeout of pooled connections. Shorter than the server's timeout.

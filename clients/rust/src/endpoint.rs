@@ -73,22 +73,22 @@ const DEFAULT_PEER_PORT: u16 = 3380;
 const ETCD_PORT: u16 = 2379;
 
 /// Expands user input to URLs. Addresses are separated by commas or whitespace. Quotes and `http://` are optional.
-pub(crate) fn spelled_out(typed: &str) -> Vec<String> {
+pub fn spelled_out(typed: &str) -> Vec<String> {
     spelled_out_as("http", typed)
 }
 
 /// Like [`spelled_out`], with `scheme` as the default scheme.
-pub(crate) fn spelled_out_as(scheme: &str, typed: &str) -> Vec<String> {
+pub fn spelled_out_as(scheme: &str, typed: &str) -> Vec<String> {
     each_spelled_out(typed, scheme, DEFAULT_PORT)
 }
 
 /// Like [`spelled_out_as`], with etcd's default port.
-pub(crate) fn etcd_spelled_out(scheme: &str, typed: &str) -> Vec<String> {
+pub fn etcd_spelled_out(scheme: &str, typed: &str) -> Vec<String> {
     each_spelled_out(typed, scheme, ETCD_PORT)
 }
 
 /// Expands a single peer address.
-pub(crate) fn peer_spelled_out(typed: &str) -> Option<String> {
+pub fn peer_spelled_out(typed: &str) -> Option<String> {
     match each_spelled_out(typed, "http", DEFAULT_PEER_PORT).as_slice() {
         [url] => Some(url.clone()),
         _ => None,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use http::{HeaderMap, StatusCode, header};
 use serde::Deserialize;
 
-use crate::tls::TLS_FAILED;
+use crate::tls::trust::TLS_FAILED;
 
 /// Outcome of a failed write. Always `NotApplied` for reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -160,7 +160,7 @@ pub struct Problem {
 }
 
 /// Code for error responses without problem details, which do not come from metcd.
-pub(crate) const NO_PROBLEM: &str = "http";
+pub const NO_PROBLEM: &str = "http";
 
 impl Problem {
     /// Parses an error response. Any other body, such as a proxy's error page, gets the code `http`.

@@ -243,7 +243,8 @@ impl Client {
     }
 
     /// Returns a page that contains only the number of keys and the revision.
-    pub(crate) async fn count(&self, range: &Range, revision: Option<u64>) -> Result<Page, ClientError> {
+    #[doc(hidden)]
+    pub async fn count(&self, range: &Range, revision: Option<u64>) -> Result<Page, ClientError> {
         let options = ListOptions {
             count_only: true,
             revision,
@@ -277,7 +278,8 @@ impl Client {
     }
 
     /// Like [`txn`](Client::txn), for JSON text that is sent unchanged.
-    pub(crate) async fn txn_text(&self, text: impl Into<Bytes>) -> Result<Value, ClientError> {
+    #[doc(hidden)]
+    pub async fn txn_text(&self, text: impl Into<Bytes>) -> Result<Value, ClientError> {
         self.fetch(&self.writing(Method::POST, Target::new("/v1/txn"), text)).await
     }
 

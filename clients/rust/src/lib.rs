@@ -1,8 +1,8 @@
 //! The Rust client, used by the command line, the shell and applications.
 //!
 //! ```no_run
-//! # async fn example() -> Result<(), metcd::client::ClientError> {
-//! use metcd::client::Client;
+//! # async fn example() -> Result<(), metcd_client::ClientError> {
+//! use metcd_client::Client;
 //!
 //! let client = Client::new(["http://127.0.0.1:3379", "http://127.0.0.1:4379"])?;
 //! client.put(b"greeting", "hello").await?;
@@ -24,6 +24,9 @@
 //!
 //! Connections use HTTP/1.1 with keep-alive. The client uses hyper directly, because reqwest's URL type normalizes the path segments `.`
 //! and `..` even if they are percent-encoded. Both are valid keys.
+
+// Set here instead of in Cargo.toml, so that tests can use `unwrap` and `expect`.
+#![cfg_attr(not(test), warn(clippy::expect_used, clippy::unwrap_used))]
 
 mod auth;
 mod cluster;
@@ -47,11 +50,24 @@ mod tests;
 mod usage;
 pub mod watch;
 
+// Shared with the server, which requires the exact version of this crate. Hidden items can change in any release.
+#[doc(hidden)]
+pub mod member_url;
+#[doc(hidden)]
+pub mod socket_url;
+#[doc(hidden)]
+pub mod text;
+#[doc(hidden)]
+pub mod tls;
+#[doc(hidden)]
+pub mod v1;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 pub use encode::percent_encode;
-pub(crate) use error::NO_PROBLEM;
+#[doc(hidden)]
+pub use error::NO_PROBLEM;
 pub use error::{ClientError, Outcome, Problem};
 pub use history::HistoryOptions;
 pub use kv::{Condition, GetOptions, ListOptions, Put, PutOptions, Range, Waited, delete_operation, put_operation};
@@ -59,15 +75,16 @@ pub use local_copy::LocalCopy;
 pub use lock::{Lock, LockError, Observer};
 pub use scan::Scan;
 pub use stream::ByteStream;
+pub use tls::trust::{Trust, TrustError};
 
 pub use crate::v1::{
     Changes, Deleted, KeyValue, Leader, Lease, LeaseDetail, Member, Members, NewMember, NewToken, Page, PastChange, Role, Token, User,
 };
 
-use crate::tls::Trust;
 use connection::Connections;
 use endpoint::Endpoints;
-pub(crate) use endpoint::{etcd_spelled_out, peer_spelled_out, spelled_out, spelled_out_as};
+#[doc(hidden)]
+pub use endpoint::{etcd_spelled_out, peer_spelled_out, spelled_out, spelled_out_as};
 use http::HeaderValue;
 
 /// Default request timeout, equal to the server's default.
@@ -152,7 +169,8 @@ impl Client {
     }
 
     /// Returns a client for a URL from the member list. It has the token only if the URL is an endpoint of this client.
-    pub(crate) fn with_discovered_endpoint(&self, url: &str) -> Result<Client, ClientError> {
+    #[doc(hidden)]
+    pub fn with_discovered_endpoint(&self, url: &str) -> Result<Client, ClientError> {
         let mut client = self.with_endpoints([url])?;
         if !client.endpoints().all(|url| self.endpoints().any(|known| known == url)) {
             client.authorization = None;
@@ -183,7 +201,8 @@ impl Client {
     }
 
     /// Omits the `Idempotency-Key`, so that bulk writes do not fill the server's table. A retried write can then be applied twice.
-    pub(crate) fn without_idempotency_keys(mut self) -> Client {
+    #[doc(hidden)]
+    pub fn without_idempotency_keys(mut self) -> Client {
         self.sends_idempotency_keys = false;
         self
     }

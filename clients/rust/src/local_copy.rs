@@ -17,8 +17,8 @@ const RETRY: Duration = Duration::from_millis(200);
 /// and keeps its last state during an outage.
 ///
 /// ```no_run
-/// # async fn example(client: metcd::client::Client) -> Result<(), metcd::client::ClientError> {
-/// let mut config = client.local_copy(metcd::client::Range::Prefix(b"config/".to_vec())).await?;
+/// # async fn example(client: metcd_client::Client) -> Result<(), metcd_client::ClientError> {
+/// let mut config = client.local_copy(metcd_client::Range::Prefix(b"config/".to_vec())).await?;
 /// loop {
 ///     let level = config.get(b"config/log-level");
 ///     config.changed().await?;

@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use super::kept_lease::KeptLease;
 use super::watch::{EventKind, Message, WatchOptions};
 use super::{Client, ClientError, Condition, KeyValue, ListOptions, LocalCopy, PutOptions, Range};
-use crate::api::is_entry_id;
+use crate::v1::is_entry_id;
 
 /// Delay before a failed read is retried.
 const RETRY: Duration = Duration::from_millis(200);
@@ -36,7 +36,7 @@ pub enum LockError {
 /// A held lock, or the leadership of an election. A task renews its lease. Dropping it releases the lock in the background.
 ///
 /// ```no_run
-/// # async fn example(client: metcd::client::Client) -> Result<(), metcd::client::LockError> {
+/// # async fn example(client: metcd_client::Client) -> Result<(), metcd_client::LockError> {
 /// let lock = client.lock(b"app/nightly", std::time::Duration::from_secs(10)).await?;
 /// let fenced = lock.fenced();
 /// tokio::select! {
@@ -208,7 +208,8 @@ impl Lock {
 /// The steps of an acquisition. The command line reports between them.
 impl Lock {
     /// Grants the lease of a contender.
-    pub(crate) async fn prepare(client: &Client, name: &[u8], ttl: Duration) -> Result<Lock, ClientError> {
+    #[doc(hidden)]
+    pub async fn prepare(client: &Client, name: &[u8], ttl: Duration) -> Result<Lock, ClientError> {
         if name.is_empty() {
             return Err(ClientError::Invalid("the name of a lock or election must not be empty".to_owned()));
         }
@@ -224,7 +225,8 @@ impl Lock {
     }
 
     /// Joins the queue.
-    pub(crate) async fn join(&mut self, value: Bytes) -> Result<(), ClientError> {
+    #[doc(hidden)]
+    pub async fn join(&mut self, value: Bytes) -> Result<(), ClientError> {
         loop {
             self.key = [&self.name[..], format!("/{:x}", self.lease()).as_bytes()].concat();
             let options = PutOptions {
@@ -247,7 +249,8 @@ impl Lock {
     }
 
     /// Returns the current revision and the entries ahead of this one, starting with the holder.
-    pub(crate) async fn predecessors(&self) -> Result<(u64, Vec<KeyValue>), LockError> {
+    #[doc(hidden)]
+    pub async fn predecessors(&self) -> Result<(u64, Vec<KeyValue>), LockError> {
         let (revision, mut entries) = self.client.read_queue(&self.name).await?;
         let position = entries.iter().position(|kv| kv.key == self.key && kv.create_revision == self.token);
         entries.truncate(position.ok_or_else(|| self.deleted())?);
@@ -255,7 +258,8 @@ impl Lock {
     }
 
     /// Waits for all predecessors. Outages are tolerated while the lease lasts.
-    pub(crate) async fn wait_for_turn(&self) -> Result<(), LockError> {
+    #[doc(hidden)]
+    pub async fn wait_for_turn(&self) -> Result<(), LockError> {
         let is_first = async || {
             let (revision, ahead) = self.predecessors().await?;
             if let Some(previous) = ahead.last() {

@@ -6,10 +6,11 @@ use std::task::{Context, Poll};
 use futures_util::future::BoxFuture;
 use http::{HeaderValue, Request, Uri, header};
 use hyper_util::rt::TokioIo;
-use tower::{BoxError, Service};
+use tower_service::Service;
 
 use crate::socket_url::SocketUrl;
-use crate::tls::{Connection, Connector, Trust, secure};
+use crate::tls::connect::{BoxError, Connection, Connector, secure};
+use crate::tls::trust::Trust;
 
 const SCHEME: &str = "socket";
 

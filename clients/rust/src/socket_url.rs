@@ -2,10 +2,9 @@
 
 use std::fmt;
 use std::io;
-use std::os::fd::OwnedFd;
 
 use serde::{Deserialize, Serialize};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::TcpStream;
 
 /// The longest path that Linux accepts in a socket address.
 const MAX_PATH_BYTES: usize = 107;
@@ -39,20 +38,29 @@ impl SocketUrl {
     }
 
     /// Returns the URL that requests use on the connection. The certificate of a `unixs` socket must be valid for `localhost`.
-    pub(crate) fn http_url(&self) -> http::Uri {
+    pub fn http_url(&self) -> http::Uri {
         http::Uri::from_static(if self.is_secure { "https://localhost" } else { "http://localhost" })
     }
 
-    /// Connects to the socket, without a TLS handshake. See [`as_tcp`].
-    pub(crate) async fn connect(&self) -> io::Result<TcpStream> {
-        as_tcp(UnixStream::connect(&self.path).await?)
+    /// Connects to the socket, without a TLS handshake. See `as_tcp`.
+    #[cfg(unix)]
+    pub async fn connect(&self) -> io::Result<TcpStream> {
+        as_tcp(tokio::net::UnixStream::connect(&self.path).await?)
+    }
+
+    /// Fails, because this system has no Unix sockets.
+    #[cfg(not(unix))]
+    pub async fn connect(&self) -> io::Result<TcpStream> {
+        let message = "Unix sockets are not supported on this system: use an http:// or https:// endpoint";
+        Err(io::Error::new(io::ErrorKind::Unsupported, message))
     }
 }
 
 /// Converts a connection to the type that the layers above use. Reading, writing, peeking and closing are the same system calls for all
 /// stream sockets. Only TCP options and the address methods fail.
-pub(crate) fn as_tcp(stream: UnixStream) -> io::Result<TcpStream> {
-    TcpStream::from_std(OwnedFd::from(stream.into_std()?).into())
+#[cfg(unix)]
+pub fn as_tcp(stream: tokio::net::UnixStream) -> io::Result<TcpStream> {
+    TcpStream::from_std(std::os::fd::OwnedFd::from(stream.into_std()?).into())
 }
 
 impl fmt::Display for SocketUrl {

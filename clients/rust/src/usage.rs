@@ -9,8 +9,7 @@ use super::encode::Target;
 use super::kv::millis;
 use super::request::ClientRequest;
 use super::{Client, ClientError, json};
-use crate::api::UsageQuery;
-use crate::v1::usage::{NewQuota, Quotas, Top, Usage};
+use crate::v1::usage::{NewQuota, Quotas, Top, Usage, UsageQuery};
 
 fn grouped(path: &str, query: &UsageQuery) -> Target {
     let mut target = Target::new(path);
@@ -30,12 +29,14 @@ fn quota(prefix: &[u8], per_child: bool) -> Target {
 
 impl Client {
     /// Returns the keys, live bytes and history bytes per prefix.
-    pub(crate) async fn usage(&self, query: &UsageQuery) -> Result<Usage, ClientError> {
+    #[doc(hidden)]
+    pub async fn usage(&self, query: &UsageQuery) -> Result<Usage, ClientError> {
         self.fetch(&self.reading(grouped("/v1/usage", query))).await
     }
 
     /// Returns the load of the responding member during the next `interval`.
-    pub(crate) async fn top(&self, query: &UsageQuery, interval: Duration) -> Result<Top, ClientError> {
+    #[doc(hidden)]
+    pub async fn top(&self, query: &UsageQuery, interval: Duration) -> Result<Top, ClientError> {
         // Unlike a long poll, a retry needs the entire interval.
         let mut target = grouped("/v1/top", query);
         target.set("wait", millis(interval));
@@ -44,12 +45,14 @@ impl Client {
     }
 
     /// Lists the quotas with their usage.
-    pub(crate) async fn quotas(&self) -> Result<Quotas, ClientError> {
+    #[doc(hidden)]
+    pub async fn quotas(&self) -> Result<Quotas, ClientError> {
         self.fetch(&self.reading(Target::new("/v1/quotas"))).await
     }
 
     /// Creates or changes a quota.
-    pub(crate) async fn set_quota(&self, prefix: &[u8], per_child: bool, max_bytes: u64) -> Result<(), ClientError> {
+    #[doc(hidden)]
+    pub async fn set_quota(&self, prefix: &[u8], per_child: bool, max_bytes: u64) -> Result<(), ClientError> {
         let body = json::to_bytes(&NewQuota { max_bytes })?;
         self.send(&ClientRequest::keyed(Method::PUT, quota(prefix, per_child), body))
             .await
@@ -57,7 +60,8 @@ impl Client {
     }
 
     /// Removes a quota. Fails with `not_found` if it does not exist.
-    pub(crate) async fn remove_quota(&self, prefix: &[u8], per_child: bool) -> Result<(), ClientError> {
+    #[doc(hidden)]
+    pub async fn remove_quota(&self, prefix: &[u8], per_child: bool) -> Result<(), ClientError> {
         let call = ClientRequest::keyed(Method::DELETE, quota(prefix, per_child), Bytes::new());
         self.send(&call).await.map(drop)
     }

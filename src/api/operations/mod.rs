@@ -57,7 +57,6 @@ pub use self::error::{FailedRequest, Outcome, RequestError};
 pub use self::etcd_backup::{EtcdBackup, EtcdBackupError};
 pub use self::kv::{GetResult, MAX_KEY_BYTES, check_key, check_key_size};
 pub use self::lease::{Lease, Leases, MAX_TTL};
-pub(crate) use self::lock::is_entry_id;
 pub use self::lock::{Acquired, Claim, Dialect, EntryId, Fence, Lock, LockError, LockPage, Queue, Tenure};
 use self::logins::Logins;
 pub use self::member::{Changed, Health, Leader, Member, Members, Progress};

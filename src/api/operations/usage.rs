@@ -11,7 +11,8 @@ use crate::state::command::{Body, KeySpan, SetQuota};
 use crate::state::outcome::Success;
 use crate::state::quota::QuotaReport;
 use crate::state::reader::StateReader;
-use crate::state::usage::{Usage, UsageQuery};
+use crate::state::usage::{Amount, Usage, UsageQuery};
+use crate::v1::usage as wire;
 
 /// Maximum number of quotas, because each change rewrites all of them.
 const MAX_QUOTAS: usize = 1000;
@@ -70,5 +71,31 @@ impl Api {
         }
         let done = |success| if success == Success::Done { Ok(()) } else { Err(success) };
         self.write(context, Body::SetQuota(quota), idempotency, done).await
+    }
+}
+
+impl From<Usage> for wire::Usage {
+    fn from(usage: Usage) -> wire::Usage {
+        let amount = |amount: Amount| wire::Amount {
+            keys: amount.keys,
+            live_bytes: amount.live_bytes,
+            history_bytes: amount.history_bytes,
+        };
+        let entries = usage.entries.into_iter().map(|entry| wire::UsageEntry {
+            name: if entry.is_key {
+                wire::Name::key(entry.name)
+            } else {
+                wire::Name::prefix(entry.name)
+            },
+            depth: entry.depth,
+            amount: amount(entry.amount),
+        });
+        wire::Usage {
+            revision: usage.revision,
+            compacted_revision: usage.compacted_revision,
+            total: amount(usage.total),
+            entries: entries.collect(),
+            omitted: usage.omitted,
+        }
     }
 }

@@ -16,7 +16,7 @@ use crate::cli::client::args::{Keys, PrefixFlag, bytes, duration, prefix_flag, w
 use crate::cli::io::output::{self, Format, argument, hint, warn};
 use crate::cli::print;
 use crate::client::{Client, ClientError, NewToken, Role, Token, User};
-use crate::v1::{Access, set_bytes};
+use crate::v1::{self, set_bytes};
 
 /// Name of the administrator role and of the first administrator.
 const ROOT: &str = "root";
@@ -176,8 +176,24 @@ pub enum TokenCommand {
     },
 }
 
+/// [`v1::Access`] as an argument. The client crate does not depend on clap.
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+pub enum Access {
+    /// Get, list and watch.
+    Read,
+    /// Put and delete.
+    Write,
+    /// Read and write.
+    Readwrite,
+}
+
 /// Returns the JSON permission for `keys`.
 fn permission(access: Access, mut keys: Value) -> Value {
+    let access = match access {
+        Access::Read => v1::Access::Read,
+        Access::Write => v1::Access::Write,
+        Access::Readwrite => v1::Access::Readwrite,
+    };
     keys["access"] = json!(access);
     keys
 }

@@ -9,13 +9,13 @@ use clap::Args;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::holder::{self, DETAIL_TIMEOUT};
-use crate::api::is_entry_id;
 use crate::cli::CliError;
 use crate::cli::client::Session;
 use crate::cli::client::args::{bytes, duration, duration_or_none, key};
 use crate::cli::io::output::{self, Format};
 use crate::cli::io::process::{Ended, interrupted, spawn};
 use crate::client::{KeyValue, Lock, LockError};
+use crate::v1::is_entry_id;
 
 const LOCKS: &str = "lock/";
 const ELECTIONS: &str = "elect/";
@@ -181,10 +181,10 @@ fn passed_on(ended: Ended) -> Result<(), CliError> {
 }
 
 fn failed(error: LockError) -> CliError {
-    match error {
-        LockError::Request(error) => error.into(),
-        LockError::LeaseLost(_) | LockError::KeyDeleted(_) => CliError::Failed(error.to_string()),
+    if let LockError::Request(error) = error {
+        return error.into();
     }
+    CliError::Failed(error.to_string())
 }
 
 fn announce(format: Format, lock: &Lock) -> Result<(), CliError> {

@@ -15,6 +15,7 @@ use crate::state::mvcc::row::Version;
 use crate::state::shared::Published;
 use crate::state::tables::try_scan;
 use crate::storage::store::{Order, Table};
+pub use crate::v1::usage::UsageQuery;
 
 /// Maximum records per store scan. Bounds the time for which an engine lock is held.
 const STEP: usize = 1000;
@@ -29,26 +30,6 @@ pub fn child_len(key: &[u8], parent: usize, delimiter: &[u8]) -> Option<usize> {
         _ => rest.windows(delimiter.len()).position(|window| window == delimiter),
     };
     Some(parent + 1 + at? + delimiter.len())
-}
-
-/// Selects and groups the keys of a [`Usage`].
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct UsageQuery {
-    /// Only keys with this prefix count.
-    pub prefix: Vec<u8>,
-    /// Ends the name of a level.
-    pub delimiter: Vec<u8>,
-    /// Number of levels below the prefix.
-    pub depth: usize,
-    /// Maximum number of entries.
-    pub limit: usize,
-}
-
-impl UsageQuery {
-    /// The largest `depth` that a client can request.
-    pub const MAX_DEPTH: u64 = 32;
-    /// The largest `limit` that a client can request.
-    pub const MAX_LIMIT: u64 = 10_000;
 }
 
 /// The size of a set of keys.

@@ -9,7 +9,8 @@ use std::fmt::Write as _;
 
 /// Returns whether the character can control a terminal, reorder a line or hide a difference between two texts. U+200C and
 /// U+200D are safe, because emoji and several scripts need them.
-pub(crate) fn is_unsafe(c: char) -> bool {
+#[inline]
+pub fn is_unsafe(c: char) -> bool {
     let is_direction = matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{206f}');
     let is_separator = matches!(c, '\u{2028}' | '\u{2029}');
     let is_invisible = matches!(c, '\u{200b}' | '\u{2060}'..='\u{2064}' | '\u{feff}' | '\u{fff9}'..='\u{fffb}');
@@ -17,7 +18,7 @@ pub(crate) fn is_unsafe(c: char) -> bool {
 }
 
 /// Escapes unsafe characters and invalid UTF-8. `keep_lines` leaves newlines and tabs unchanged.
-pub(crate) fn visible(bytes: &[u8], keep_lines: bool) -> String {
+pub fn visible(bytes: &[u8], keep_lines: bool) -> String {
     escaped(bytes, |c| match c {
         '\n' | '\t' if keep_lines => Escape::None,
         c if c.is_control() => Escape::Bytes,
@@ -27,7 +28,8 @@ pub(crate) fn visible(bytes: &[u8], keep_lines: bool) -> String {
 }
 
 /// Escapes the unsafe characters that a JSON encoder leaves in strings. The value of the document is unchanged.
-pub(crate) fn visible_json(json: &str) -> Cow<'_, str> {
+#[inline]
+pub fn visible_json(json: &str) -> Cow<'_, str> {
     // Characters below DEL are already escaped, or are whitespace between tokens.
     let is_left = |c: char| c >= '\x7f' && is_unsafe(c);
     if json.bytes().all(|byte| byte < 0x7f) || !json.contains(is_left) {
@@ -37,7 +39,7 @@ pub(crate) fn visible_json(json: &str) -> Cow<'_, str> {
 }
 
 /// The notation of a character in [`escaped`].
-pub(crate) enum Escape {
+pub enum Escape {
     None,
     /// A backslash before the character.
     Backslash,
@@ -50,7 +52,7 @@ pub(crate) enum Escape {
 }
 
 /// Writes each character in the notation that `escape` selects, and invalid UTF-8 as `\xNN`.
-pub(crate) fn escaped(bytes: &[u8], escape: impl Fn(char) -> Escape) -> String {
+pub fn escaped(bytes: &[u8], escape: impl Fn(char) -> Escape) -> String {
     let mut out = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for c in chunk.valid().chars() {

@@ -6,7 +6,7 @@
 //! - Input other than UTF-16 is passed through without its mark. The caller validates it, because the caller can report the line.
 //! - [`Utf8Reader`] buffers one chunk at a time.
 
-pub(crate) mod escape;
+pub mod escape;
 
 use std::borrow::Cow;
 use std::io::{self, Read};
@@ -27,6 +27,7 @@ enum Encoding {
 }
 
 /// Returns the encoding and the length of the byte-order mark.
+#[inline]
 fn recognise(head: &[u8]) -> (Encoding, usize) {
     match head {
         [0xef, 0xbb, 0xbf, ..] => (Encoding::Plain, 3),
@@ -42,6 +43,7 @@ fn recognise(head: &[u8]) -> (Encoding, usize) {
 ///
 /// # Errors
 /// The text is invalid UTF-16.
+#[inline]
 pub fn to_utf8(text: &[u8]) -> io::Result<Cow<'_, [u8]>> {
     match recognise(text) {
         (Encoding::Plain, mark) => Ok(Cow::Borrowed(text.get(mark..).unwrap_or_default())),
@@ -65,6 +67,7 @@ pub fn read_file(path: &Path) -> io::Result<String> {
 
 /// Removes whitespace and a byte-order mark around a text, such as a token from `$(cat FILE)`.
 #[must_use]
+#[inline]
 pub fn trim(text: &str) -> &str {
     text.trim_matches(|c: char| c == BOM || c.is_whitespace())
 }
@@ -182,7 +185,7 @@ impl<R: Read> Read for Utf8Reader<R> {
 }
 
 /// Returns the message of the innermost source of an error.
-pub(crate) fn root_cause(error: &dyn std::error::Error) -> String {
+pub fn root_cause(error: &dyn std::error::Error) -> String {
     let mut cause = error;
     while let Some(source) = cause.source() {
         cause = source;

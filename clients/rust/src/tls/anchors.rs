@@ -12,13 +12,13 @@ use x509_parser::x509::X509Version;
 
 /// The side that presents a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Usage {
+pub enum Usage {
     Server,
     Client,
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Anchors {
+pub struct Anchors {
     /// The certificates that can sign. It can be empty.
     pub issuers: RootCertStore,
     pub all: Vec<CertificateDer<'static>>,
@@ -50,7 +50,7 @@ impl Anchors {
             if !now.is_some_and(|now| parsed.validity().is_valid_at(now)) {
                 return Err(CertificateError::Expired.into());
             }
-            let is_allowed = super::chain::has_usage(&parsed, usage);
+            let is_allowed = has_usage(&parsed, usage);
             is_allowed.then_some(()).ok_or_else(|| CertificateError::InvalidPurpose.into())
         };
         self.all.iter().any(|listed| listed == leaf).then(check)
@@ -65,13 +65,23 @@ impl Anchors {
 }
 
 /// RFC 5280, 4.2.1.3 and 4.2.1.9. A certificate of version 1 has no extensions, so only a self-signed one counts as a CA.
-pub(super) fn can_sign(certificate: &X509Certificate<'_>) -> bool {
+pub fn can_sign(certificate: &X509Certificate<'_>) -> bool {
     let has_usage = (certificate.key_usage()).is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign()));
     let is_old_root = certificate.version() == X509Version::V1 && certificate.subject() == certificate.issuer();
     is_old_root || (certificate.is_ca() && has_usage)
 }
 
-pub(super) fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, CertificateError> {
+/// A certificate without the extension has all usages.
+pub fn has_usage(certificate: &X509Certificate<'_>, usage: Usage) -> bool {
+    certificate.extended_key_usage().is_ok_and(|usages| {
+        usages.is_none_or(|usages| match usage {
+            Usage::Server => usages.value.any || usages.value.server_auth,
+            Usage::Client => usages.value.any || usages.value.client_auth,
+        })
+    })
+}
+
+pub fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, CertificateError> {
     let (_, parsed) = parse_x509_certificate(certificate).map_err(|_| CertificateError::BadEncoding)?;
     Ok(parsed)
 }

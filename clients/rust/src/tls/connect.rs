@@ -1,8 +1,6 @@
 //! TCP and TLS connector for hyper clients.
 
 use std::net::IpAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
@@ -11,61 +9,14 @@ use hyper_util::client::legacy::connect::{self, Connected, HttpConnector};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::either::Either;
-use tower::Service;
+use tower_service::Service;
 
-use super::peer::PeerKeys;
 use super::trust::{Trust, verdict};
 
-type Error = Box<dyn std::error::Error + Send + Sync>;
-
-/// Authentication of peer connections. The URL scheme is ignored.
-#[derive(Debug, Clone)]
-pub enum Security {
-    /// Plaintext without authentication.
-    None,
-    /// Mutual TLS with the peer secret or with certificates.
-    ByKeys {
-        /// The keys, which can be reloaded at any time.
-        keys: Arc<PeerKeys>,
-        /// TLS configuration that uses `keys`.
-        config: Arc<ClientConfig>,
-        /// Counts connections that fell back to plaintext. `None` disables the fallback.
-        plain: Option<Gauge>,
-    },
-}
-
-/// A shared count of live objects.
-#[derive(Debug, Clone, Default)]
-pub struct Gauge(Arc<AtomicUsize>);
-
-/// Guard that decrements its [`Gauge`] when dropped.
-#[derive(Debug)]
-pub struct Counted(Gauge);
-
-impl Gauge {
-    /// Returns the current count.
-    #[must_use]
-    pub fn get(&self) -> usize {
-        self.0.load(Relaxed)
-    }
-
-    /// Increments the count until the guard is dropped.
-    #[must_use]
-    pub fn enter(&self) -> Counted {
-        self.0.fetch_add(1, Relaxed);
-        Counted(self.clone())
-    }
-}
-
-impl Drop for Counted {
-    fn drop(&mut self) {
-        self.0.0.fetch_sub(1, Relaxed);
-    }
-}
+pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Connector that uses TLS for `https` URLs and verifies the server certificate.
 #[derive(Debug, Clone)]
@@ -85,10 +36,10 @@ impl Connector {
 
 impl Service<Uri> for Connector {
     type Response = Connection;
-    type Error = Error;
-    type Future = BoxFuture<'static, Result<Connection, Error>>;
+    type Error = BoxError;
+    type Future = BoxFuture<'static, Result<Connection, BoxError>>;
 
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
         self.tcp.poll_ready(cx).map_err(Into::into)
     }
 
@@ -109,7 +60,7 @@ pub type Socket = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 ///
 /// # Errors
 /// Fails if the certificate is not trusted or the server closes the connection.
-pub async fn secure(tcp: TcpStream, url: &Uri, trust: &Trust) -> Result<Socket, Error> {
+pub async fn secure(tcp: TcpStream, url: &Uri, trust: &Trust) -> Result<Socket, BoxError> {
     if url.scheme_str() != Some("https") {
         return Ok(Either::Left(tcp));
     }
@@ -121,7 +72,7 @@ pub async fn secure(tcp: TcpStream, url: &Uri, trust: &Trust) -> Result<Socket, 
 }
 
 /// Converts a URL host to a TLS server name, removing the brackets of an IPv6 address.
-pub(super) fn server_name(host: &str) -> Result<ServerName<'static>, Error> {
+pub fn server_name(host: &str) -> Result<ServerName<'static>, BoxError> {
     match host.trim_matches(['[', ']']).parse::<IpAddr>() {
         Ok(address) => Ok(address.into()),
         Err(_) => Ok(ServerName::try_from(host.trim_end_matches('.').to_owned())?),

@@ -23,7 +23,7 @@ pub enum KeyError {
 }
 
 /// Describes a file that has certificates or a key in another encoding than PEM. The text follows the name of the file.
-pub(super) fn other_encoding(file: &[u8]) -> Option<&'static str> {
+pub fn other_encoding(file: &[u8]) -> Option<&'static str> {
     const PKCS7_OID: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x07";
     let is_der = file.first() == Some(&0x30) && std::str::from_utf8(file).is_err();
     // The sequence of PKCS #12 starts with the version 3, and that of PKCS #7 with its content type.
@@ -48,17 +48,17 @@ fn normalize(pem: &[u8]) -> String {
 }
 
 /// Returns the certificates in file order.
-pub(super) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {
+pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {
     CertificateDer::pem_slice_iter(normalize(pem).as_bytes()).collect()
 }
 
 /// Returns the certificate revocation lists in file order.
-pub(super) fn revocation_lists(pem: &[u8]) -> Result<Vec<CertificateRevocationListDer<'static>>, Error> {
+pub fn revocation_lists(pem: &[u8]) -> Result<Vec<CertificateRevocationListDer<'static>>, Error> {
     CertificateRevocationListDer::pem_slice_iter(normalize(pem).as_bytes()).collect()
 }
 
 /// Returns the certificates that precede the first malformed section.
-pub(super) fn leading_certificates(pem: &[u8]) -> Vec<CertificateDer<'static>> {
+pub fn leading_certificates(pem: &[u8]) -> Vec<CertificateDer<'static>> {
     CertificateDer::pem_slice_iter(normalize(pem).as_bytes())
         .map_while(Result::ok)
         .collect()

@@ -11,6 +11,8 @@ use super::anchors::parse;
 use super::provider;
 
 /// Implements the signature methods of `ServerCertVerifier` or `ClientCertVerifier` with the algorithms of the provider.
+#[doc(hidden)]
+#[macro_export]
 macro_rules! verify_signatures {
     (allow_tls12: $allow_tls12:literal) => {
         fn verify_tls12_signature(
@@ -24,7 +26,7 @@ macro_rules! verify_signatures {
                     "peer connections require TLS 1.3".to_owned(),
                 ));
             }
-            super::signatures::verify_tls12(message, certificate, signature)
+            $crate::tls::signatures::verify_tls12(message, certificate, signature)
         }
 
         fn verify_tls13_signature(
@@ -33,7 +35,7 @@ macro_rules! verify_signatures {
             certificate: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, tokio_rustls::rustls::Error> {
-            super::signatures::verify_tls13(message, certificate, signature)
+            $crate::tls::signatures::verify_tls13(message, certificate, signature)
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -44,8 +46,8 @@ macro_rules! verify_signatures {
 
 type Verdict = Result<HandshakeSignatureValid, Error>;
 
-/// Also works for the certificates that only [`super::chain`] can read.
-pub(super) fn verify_tls12(message: &[u8], certificate: &CertificateDer<'_>, signed: &DigitallySignedStruct) -> Verdict {
+/// Also works for the certificates that etcd accepts and WebPKI cannot parse.
+pub fn verify_tls12(message: &[u8], certificate: &CertificateDer<'_>, signed: &DigitallySignedStruct) -> Verdict {
     let algorithms = provider().signature_verification_algorithms;
     if ParsedCertificate::try_from(certificate).is_ok() {
         return crypto::verify_tls12_signature(message, certificate, signed, &algorithms);
@@ -59,7 +61,7 @@ pub(super) fn verify_tls12(message: &[u8], certificate: &CertificateDer<'_>, sig
 }
 
 /// Like [`verify_tls12`], for TLS 1.3.
-pub(super) fn verify_tls13(message: &[u8], certificate: &CertificateDer<'_>, signed: &DigitallySignedStruct) -> Verdict {
+pub fn verify_tls13(message: &[u8], certificate: &CertificateDer<'_>, signed: &DigitallySignedStruct) -> Verdict {
     let algorithms = provider().signature_verification_algorithms;
     if ParsedCertificate::try_from(certificate).is_ok() {
         return crypto::verify_tls13_signature(message, certificate, signed, &algorithms);
@@ -68,7 +70,7 @@ pub(super) fn verify_tls13(message: &[u8], certificate: &CertificateDer<'_>, sig
 }
 
 /// Whether one of the algorithms fits the key and accepts the signature.
-pub(super) fn is_signed(
+pub fn is_signed(
     mut algorithms: impl Iterator<Item = &'static dyn SignatureVerificationAlgorithm>,
     key: &SubjectPublicKeyInfo<'_>,
     message: &[u8],
@@ -82,7 +84,7 @@ pub(super) fn is_signed(
 }
 
 /// Returns the content of an element of a DER sequence.
-pub(super) fn element(sequence: &[u8], position: usize) -> Option<&[u8]> {
+pub fn element(sequence: &[u8], position: usize) -> Option<&[u8]> {
     let mut rest = Any::from_der(sequence).ok()?.1.data;
     for _ in 0..position {
         rest = Any::from_der(rest).ok()?.0;

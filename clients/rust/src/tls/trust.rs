@@ -16,8 +16,11 @@ use tokio_rustls::rustls::{
 };
 
 use super::anchors::{self, Usage};
-use super::peer::is_of_member;
 use super::{pem, provider};
+use crate::verify_signatures;
+
+/// Common name of the certificates that are derived from a secret. Clients use it to detect that they connected to a peer port.
+pub const PEER_NAME: &str = "a member of a metcd cluster";
 
 /// Trust anchors for server certificates. Cheap to clone.
 #[derive(Clone)]
@@ -122,6 +125,7 @@ impl Trust {
     ///
     /// # Errors
     /// Fails if the certificate or key is unusable.
+    #[doc(hidden)]
     pub fn for_http2(&self, identity: Option<(&[u8], &[u8])>) -> Result<Trust, TrustError> {
         let trust = match identity {
             Some((certificate, key)) => self.with_identity(certificate, key)?,
@@ -147,6 +151,7 @@ impl Trust {
 
     /// Returns a copy that presents the client certificate of `other`, unless it has its own.
     #[must_use]
+    #[doc(hidden)]
     pub fn or_identity_of(self, other: &Trust) -> Trust {
         match (&self.0.identity, &other.0.identity) {
             (None, Some(identity)) => self.presenting(Some(identity.clone())),
@@ -159,7 +164,8 @@ impl Trust {
         Trust(Arc::new(Inner { anchors, identity, config }))
     }
 
-    pub(super) fn config(&self) -> Result<Arc<ClientConfig>, TrustError> {
+    #[doc(hidden)]
+    pub fn config(&self) -> Result<Arc<ClientConfig>, TrustError> {
         self.0
             .config
             .get_or_init(|| client_config(&self.0.anchors, self.0.identity.clone()))
@@ -255,6 +261,14 @@ impl ServerCertVerifier for Verifier {
     verify_signatures!(allow_tls12: true);
 }
 
+/// Whether the certificate has the common name of the certificates that are derived from a secret. The name authenticates no peer.
+pub fn is_of_member(certificate: &CertificateDer<'_>) -> bool {
+    anchors::parse(certificate).is_ok_and(|parsed| {
+        let mut names = parsed.subject().iter_common_name();
+        names.any(|name| name.as_str() == Ok(PEER_NAME))
+    })
+}
+
 /// Searches an error and its sources for a TLS verification error.
 pub fn verdict_of(mut error: Option<&(dyn std::error::Error + 'static)>) -> Option<TrustError> {
     while let Some(one) = error {
@@ -271,10 +285,10 @@ pub fn verdict_of(mut error: Option<&(dyn std::error::Error + 'static)>) -> Opti
 }
 
 /// Starts the text of [`handshake_failure`]. A message with this text must not suggest that the server is down.
-pub(crate) const TLS_FAILED: &str = "TLS handshake failed: ";
+pub const TLS_FAILED: &str = "TLS handshake failed: ";
 
 /// Describes a connection error if the server responded, and one side rejected the handshake.
-pub(crate) fn handshake_failure(error: &(dyn std::error::Error + 'static)) -> Option<String> {
+pub fn handshake_failure(error: &(dyn std::error::Error + 'static)) -> Option<String> {
     let of_tls = |error: &(dyn std::error::Error + 'static)| {
         let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
         (error.is::<TrustError>() || inner.is_some_and(|inner| inner.is::<rustls::Error>())).then(|| error.to_string())
@@ -301,7 +315,7 @@ pub fn no_server_config() -> ClientConfig {
 }
 
 /// Extracts the verification error from a failed handshake. Returns `None` for other connection errors.
-pub(super) fn verdict(error: &io::Error) -> Option<TrustError> {
+pub fn verdict(error: &io::Error) -> Option<TrustError> {
     let error = error.get_ref()?.downcast_ref::<rustls::Error>()?;
     if matches!(error, rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)) {
         return Some(TrustError::Plain);
@@ -345,77 +359,4 @@ fn rejection_of_client(alert: AlertDescription) -> Option<TrustError> {
     }
     let (_, reason) = REASONS.iter().find(|(known, _)| *known == alert)?;
     Some(TrustError::CertificateRejected(reason))
-}
-
-#[cfg(test)]
-mod tests {
-    use tokio_rustls::rustls::pki_types::pem::PemObject as _;
-
-    use tokio::io::duplex;
-    use tokio_rustls::rustls::ServerConfig;
-    use tokio_rustls::{TlsAcceptor, TlsConnector};
-
-    use super::super::issue::{Authority, Issued};
-    use super::*;
-
-    /// Runs a handshake for host `name` and returns the client's verification result.
-    async fn judge(trust: &Trust, server: &Issued, name: &'static str) -> Result<(), TrustError> {
-        let chain = vec![CertificateDer::from_pem_slice(server.cert.as_bytes()).unwrap()];
-        let key = rustls::pki_types::PrivateKeyDer::from_pem_slice(server.key.as_bytes()).unwrap();
-        let builder = ServerConfig::builder_with_provider(provider())
-            .with_safe_default_protocol_versions()
-            .unwrap();
-        let config = builder.with_no_client_auth().with_single_cert(chain, key).unwrap();
-        let (one, other) = duplex(1 << 16);
-        let connector = TlsConnector::from(trust.config().unwrap());
-        let dial = connector.connect(ServerName::try_from(name).unwrap(), one);
-        let (_, dialled) = tokio::join!(TlsAcceptor::from(Arc::new(config)).accept(other), dial);
-        dialled
-            .map(drop)
-            .map_err(|error| verdict(&error).unwrap_or_else(|| panic!("{error}")))
-    }
-
-    #[tokio::test]
-    async fn issuer_and_host_name_are_verified() {
-        let (authority, ca) = Authority::create().unwrap();
-        let server = authority.sign_server(&["kv.example".to_owned()], 7).unwrap();
-        let trust = Trust::only(ca.cert.as_bytes()).unwrap();
-        assert_eq!(judge(&trust, &server, "kv.example").await, Ok(()));
-        let other = judge(&trust, &server, "other.example").await;
-        assert!(
-            matches!(&other, Err(TrustError::Refused(why)) if why.contains("other.example")),
-            "{other:?}"
-        );
-        let (_, stranger) = Authority::create().unwrap();
-        let trust = Trust::only(stranger.cert.as_bytes()).unwrap();
-        assert_eq!(judge(&trust, &server, "kv.example").await, Err(TrustError::UnknownIssuer));
-        // A pinned certificate is valid for any name.
-        assert_eq!(
-            judge(&Trust::exactly(server.cert.as_bytes()).unwrap(), &server, "other.example").await,
-            Ok(())
-        );
-        assert!(
-            judge(&Trust::exactly(ca.cert.as_bytes()).unwrap(), &server, "kv.example")
-                .await
-                .is_err()
-        );
-        assert_eq!(Trust::only(server.key.as_bytes()).unwrap_err(), TrustError::NoCertificate);
-    }
-
-    /// `openssl req -x509` sets the CA flag on self-signed certificates.
-    #[tokio::test]
-    async fn self_signed_certificate_is_its_own_ca() {
-        let key = rcgen::KeyPair::generate().unwrap();
-        let mut params = rcgen::CertificateParams::new(["kv.example".to_owned()]).unwrap();
-        for is_ca in [rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained), rcgen::IsCa::NoCa] {
-            params.is_ca = is_ca;
-            let server = Issued {
-                cert: params.self_signed(&key).unwrap().pem(),
-                key: key.serialize_pem(),
-            };
-            let trust = Trust::only(server.cert.as_bytes()).unwrap();
-            assert_eq!(judge(&trust, &server, "kv.example").await, Ok(()));
-            assert!(judge(&trust, &server, "other.example").await.is_err());
-        }
-    }
 }

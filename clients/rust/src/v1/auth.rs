@@ -64,16 +64,16 @@ impl std::fmt::Debug for NewToken {
 
 /// The response to a login or to the creation of a token.
 #[derive(Deserialize, Serialize)]
-pub(crate) struct CreatedToken {
+pub struct CreatedToken {
     #[serde(flatten)]
-    pub(crate) token: NewToken,
+    pub token: NewToken,
     /// Seconds, or `None` if the token does not expire.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) ttl: Option<Number>,
+    pub ttl: Option<Number>,
 }
 
 /// Permission type.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize, clap::ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Access {
     /// Get, list and watch.
@@ -87,42 +87,42 @@ pub enum Access {
 /// The body of `PUT /v1/auth`.
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct EnableAuth {
-    pub(crate) enabled: bool,
+pub struct EnableAuth {
+    pub enabled: bool,
 }
 
 /// The response of `/v1/auth`.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default)]
-pub(crate) struct AuthStatus {
-    pub(crate) enabled: bool,
-    pub(crate) revision: u64,
+pub struct AuthStatus {
+    pub enabled: bool,
+    pub revision: u64,
     /// Insecure listeners of the responding member.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) warnings: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 /// The body of `POST /v1/auth/login`.
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Login {
-    pub(crate) user: String,
-    pub(crate) password: String,
+pub struct Login {
+    pub user: String,
+    pub password: String,
 }
 
 /// The body of `PUT` and `PATCH /v1/auth/users/{name}`.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct UserUpdate {
+pub struct UserUpdate {
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) roles: Option<Vec<String>>,
+    pub roles: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) certificate: Option<bool>,
+    pub certificate: Option<bool>,
     /// `null` removes the password. An absent field keeps it, even in a PUT, because clients cannot read it.
     #[serde(default, deserialize_with = "nullable", skip_serializing_if = "Option::is_none")]
-    pub(crate) password: Option<Option<String>>,
+    pub password: Option<Option<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) old_password: Option<String>,
+    pub old_password: Option<String>,
 }
 
 /// Distinguishes `null` from an absent field.
@@ -132,42 +132,42 @@ fn nullable<'de, D: Deserializer<'de>>(json: D) -> Result<Option<Option<String>>
 
 /// The response of `GET /v1/auth/users`.
 #[derive(Deserialize, Serialize)]
-pub(crate) struct Users {
+pub struct Users {
     #[serde(default)]
-    pub(crate) users: Vec<User>,
+    pub users: Vec<User>,
 }
 
 /// The response of `GET /v1/auth/roles`.
 #[derive(Deserialize, Serialize)]
-pub(crate) struct Roles {
+pub struct Roles {
     #[serde(default)]
-    pub(crate) roles: Vec<Role>,
+    pub roles: Vec<Role>,
 }
 
 /// The response of `GET /v1/auth/tokens`. The server adds `ttl` to each [`Token`] that expires.
 #[derive(Deserialize, Serialize)]
-pub(crate) struct Tokens<T> {
+pub struct Tokens<T> {
     #[serde(default = "Vec::new")]
-    pub(crate) tokens: Vec<T>,
+    pub tokens: Vec<T>,
 }
 
 /// The body of `PUT /v1/auth/roles/{name}`. The client passes the permissions as JSON values, and the server validates them.
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct RoleUpdate<P> {
+pub struct RoleUpdate<P> {
     #[serde(default = "Vec::new")]
-    pub(crate) permissions: Vec<P>,
+    pub permissions: Vec<P>,
 }
 
 /// The body of `POST /v1/auth/tokens`.
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct TokenRequest {
+pub struct TokenRequest {
     /// Defaults to the caller.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) user: Option<String>,
+    pub user: Option<String>,
     #[serde(default)]
-    pub(crate) label: String,
+    pub label: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) ttl: Option<super::Ttl>,
+    pub ttl: Option<super::Ttl>,
 }

@@ -98,7 +98,7 @@ pub struct Page {
     pub count: u64,
     /// Whether a page follows.
     pub more: bool,
-    /// Cursor for [`ListOptions::after`](crate::client::ListOptions::after).
+    /// Cursor for [`ListOptions::after`](crate::ListOptions::after).
     pub next: Option<String>,
 }
 
@@ -122,7 +122,9 @@ pub enum EventKind {
 }
 
 impl EventKind {
-    pub(crate) fn name(self) -> &'static str {
+    #[doc(hidden)]
+    #[inline]
+    pub fn name(self) -> &'static str {
         match self {
             EventKind::Put => "put",
             EventKind::Delete => "delete",
@@ -148,7 +150,7 @@ pub struct Event {
 pub struct Changes {
     /// Changes, newest first. Can be empty even if more pages follow.
     pub changes: Vec<PastChange>,
-    /// Value for [`HistoryOptions::before`](crate::client::HistoryOptions::before), or `None` on the last page.
+    /// Value for [`HistoryOptions::before`](crate::HistoryOptions::before), or `None` on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<u64>,
 }
@@ -171,11 +173,11 @@ pub struct PastChange {
 /// The body of `POST /v1/compact`.
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Compact {
-    pub(crate) revision: u64,
+pub struct Compact {
+    pub revision: u64,
     /// Allows a future revision: the store jumps to it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) leap: bool,
+    pub leap: bool,
 }
 
 #[cfg(test)]

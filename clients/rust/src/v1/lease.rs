@@ -13,7 +13,9 @@ pub struct Lease {
 }
 
 impl Lease {
-    pub(crate) fn new(id: u64, ttl_ms: u64) -> Lease {
+    #[doc(hidden)]
+    #[inline]
+    pub fn new(id: u64, ttl_ms: u64) -> Lease {
         let (id, ttl) = (id.to_string(), ttl_ms as f64 / 1000.0);
         Lease { id, ttl }
     }
@@ -44,17 +46,17 @@ pub struct LeaseDetail {
 /// The body of `POST /v1/leases`.
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Grant {
-    pub(crate) ttl: Ttl,
+pub struct Grant {
+    pub ttl: Ttl,
     /// If absent, the cluster assigns the ID.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) id: Option<LeaseId>,
+    pub id: Option<LeaseId>,
 }
 
 /// A TTL in a request, with millisecond precision. Clients send seconds, which all releases accept.
 #[derive(Deserialize, Serialize)]
 #[serde(untagged, expecting = "expected a number of seconds or a duration such as \"30s\"")]
-pub(crate) enum Ttl {
+pub enum Ttl {
     Seconds(f64),
     Duration(String),
 }
@@ -62,15 +64,15 @@ pub(crate) enum Ttl {
 /// A lease ID in a request. Responses always use the string form.
 #[derive(Deserialize, Serialize)]
 #[serde(untagged, expecting = "expected a decimal lease ID")]
-pub(crate) enum LeaseId {
+pub enum LeaseId {
     Number(u64),
     Text(String),
 }
 
 /// The response of `GET /v1/leases`. The server omits the keys of each lease.
 #[derive(Deserialize, Serialize)]
-pub(crate) struct LeaseList<T> {
+pub struct LeaseList<T> {
     #[serde(default)]
-    pub(crate) revision: u64,
-    pub(crate) leases: Vec<T>,
+    pub revision: u64,
+    pub leases: Vec<T>,
 }

@@ -35,12 +35,12 @@ pub struct Member {
 
 /// The response to `POST /members`. The released type [`Member`] cannot get new fields.
 #[derive(Deserialize, Serialize)]
-pub(crate) struct AddedMember {
+pub struct AddedMember {
     #[serde(flatten)]
-    pub(crate) member: Member,
+    pub member: Member,
     /// The shell command that starts the member. Missing before 0.3.0.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) command: Option<String>,
+    pub command: Option<String>,
 }
 
 /// The cluster membership.
@@ -56,19 +56,19 @@ pub struct Members {
 
 /// The response of `GET /members`, with the fields that the released [`Member`] lacks.
 #[derive(Debug, Clone, Deserialize, Serialize)]
-pub(crate) struct MemberList {
-    pub(crate) cluster_id: String,
-    pub(crate) leader: Option<u64>,
-    pub(crate) members: Vec<ListedMember>,
+pub struct MemberList {
+    pub cluster_id: String,
+    pub leader: Option<u64>,
+    pub members: Vec<ListedMember>,
 }
 
 /// An entry of [`MemberList`].
 #[derive(Debug, Clone, Deserialize, Serialize)]
-pub(crate) struct ListedMember {
+pub struct ListedMember {
     #[serde(flatten)]
-    pub(crate) member: Member,
+    pub member: Member,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) witness: bool,
+    pub witness: bool,
 }
 
 /// A member to be added.
@@ -104,32 +104,32 @@ pub struct Leader {
 /// The body of `POST /leader`.
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Transfer {
-    pub(crate) id: u64,
+pub struct Transfer {
+    pub id: u64,
 }
 
 /// The body of `POST /members`. [`NewMember`] is the released subset for applications.
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct AddMember {
+pub struct AddMember {
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) id: Option<u64>,
-    pub(crate) peer_url: String,
-    pub(crate) client_url: Option<String>,
+    pub id: Option<u64>,
+    pub peer_url: String,
+    pub client_url: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) name: Option<String>,
+    pub name: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) role: Option<MemberRole>,
+    pub role: Option<MemberRole>,
     /// The decimal ID of the data directory. Sent by a member that registers itself.
-    pub(crate) incarnation: Option<String>,
+    pub incarnation: Option<String>,
     /// Sent by a witness that registers itself. Older members reject the field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) witness: bool,
+    pub witness: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum MemberRole {
+pub enum MemberRole {
     Voter,
     Learner,
 }
@@ -137,21 +137,21 @@ pub(crate) enum MemberRole {
 /// The body of `PATCH /members/{id}`.
 #[derive(Default, PartialEq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct UpdateMember {
+pub struct UpdateMember {
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) peer_url: Option<String>,
+    pub peer_url: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) client_url: Option<String>,
+    pub client_url: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) name: Option<String>,
+    pub name: Option<String>,
 }
 
 /// The body of `POST /members/replace`.
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct ReplaceMember<A> {
-    pub(crate) remove: u64,
-    pub(crate) add: A,
+pub struct ReplaceMember<A> {
+    pub remove: u64,
+    pub add: A,
 }
 
 #[cfg(test)]

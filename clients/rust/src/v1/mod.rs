@@ -1,9 +1,9 @@
-//! The JSON bodies and the URL encoding of the HTTP API, shared by the server (`http`) and the [`crate::client`].
+//! The JSON bodies and the URL encoding of the HTTP API, shared by the server and the client.
 //!
 //! Invariants:
 //! - Fields are serialized in the order of their declaration, which is the order in `openapi.json`.
 //! - Requests reject unknown fields. Responses accept them, so that a client works with a newer server.
-//! - The `pub` types are the released API of the client. A new field would break struct literals and patterns in applications.
+//! - The types that the crate root exports are the released API. A new field would break struct literals and patterns in applications.
 //!
 //! The server writes keys, values and events directly into a buffer for speed (`api/http/json.rs`). Transactions and permissions are untyped
 //! JSON in the client, so their types are in `http`.
@@ -12,35 +12,43 @@ mod auth;
 mod kv;
 mod lease;
 mod member;
-pub(crate) mod percent;
-pub(crate) mod usage;
+pub mod percent;
+pub mod usage;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serializer;
 use serde_json::{Number, Value};
 
-pub(crate) use self::auth::{
-    Access, AuthStatus, CreatedToken, EnableAuth, Login, RoleUpdate, Roles, TokenRequest, Tokens, UserUpdate, Users,
-};
+pub use self::auth::{Access, AuthStatus, CreatedToken, EnableAuth, Login, RoleUpdate, Roles, TokenRequest, Tokens, UserUpdate, Users};
 pub use self::auth::{NewToken, Role, Token, User};
-pub(crate) use self::kv::Compact;
+pub use self::kv::Compact;
 pub use self::kv::{Changes, Deleted, Event, EventKind, KeyValue, Page, PastChange};
-pub(crate) use self::lease::{Grant, LeaseId, LeaseList, Ttl};
+pub use self::lease::{Grant, LeaseId, LeaseList, Ttl};
 pub use self::lease::{Lease, LeaseDetail};
-pub(crate) use self::member::{AddMember, AddedMember, ListedMember, MemberList, MemberRole, ReplaceMember, Transfer, UpdateMember};
+pub use self::member::{AddMember, AddedMember, ListedMember, MemberList, MemberRole, ReplaceMember, Transfer, UpdateMember};
 pub use self::member::{Leader, Member, Members, NewMember};
 
 /// Sets the field `name` of an object if the bytes are UTF-8. Otherwise sets `name_base64`.
-pub(crate) fn set_bytes(object: &mut Value, name: &str, bytes: &[u8]) {
+#[inline]
+pub fn set_bytes(object: &mut Value, name: &str, bytes: &[u8]) {
     match std::str::from_utf8(bytes) {
         Ok(text) => object[name] = text.into(),
         Err(_) => object[format!("{name}_base64")] = STANDARD.encode(bytes).into(),
     }
 }
 
+/// Returns whether the part of a key after `NAME/` identifies an entry of a lock. Older releases of `metcd lock` write the lease ID in decimal, and
+/// etcd's Go client writes a sign.
+#[inline]
+pub fn is_entry_id(id: &[u8]) -> bool {
+    let digits = id.strip_prefix(b"-").unwrap_or(id);
+    (1..=20).contains(&digits.len()) && digits.iter().all(u8::is_ascii_hexdigit)
+}
+
 /// Converts milliseconds to seconds, as an integer if possible.
-pub(crate) fn seconds(ms: u64) -> Number {
+#[inline]
+pub fn seconds(ms: u64) -> Number {
     if ms.is_multiple_of(1000) {
         return (ms / 1000).into();
     }

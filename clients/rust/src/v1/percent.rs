@@ -1,7 +1,8 @@
 //! Percent-encoding of bytes. Input is decoded exactly once and is not normalized. `+` does not mean a space.
 
 /// Decodes `%XX` escapes. Returns `None` if an escape is invalid.
-pub(crate) fn decode(raw: &[u8]) -> Option<Vec<u8>> {
+#[inline]
+pub fn decode(raw: &[u8]) -> Option<Vec<u8>> {
     let mut bytes = Vec::with_capacity(raw.len());
     let mut rest = raw.iter();
     while let Some(&byte) = rest.next() {
@@ -13,19 +14,22 @@ pub(crate) fn decode(raw: &[u8]) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
+#[inline]
 fn hex_digit(digit: u8) -> Option<u8> {
     char::from(digit).to_digit(16).map(|value| value as u8)
 }
 
 /// Encodes bytes for a path or a query value. `/` is not escaped, for readability.
-pub(crate) fn encode(bytes: &[u8]) -> String {
+#[inline]
+pub fn encode(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     push_encoded(&mut text, bytes, true);
     text
 }
 
 /// Appends the bytes and escapes all except the unreserved characters of RFC 3986. With `keep_slash`, `/` is not escaped either.
-pub(crate) fn push_encoded(text: &mut String, bytes: &[u8], keep_slash: bool) {
+#[inline]
+pub fn push_encoded(text: &mut String, bytes: &[u8], keep_slash: bool) {
     const HEX: &[u8; 16] = b"0123456789ABCDEF";
     for &byte in bytes {
         if byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b'~') || keep_slash && byte == b'/' {

@@ -30,6 +30,7 @@ use crate::state::folders::FolderQuery;
 use crate::state::outcome::{KeyValue, TxnResult};
 use crate::state::reader::{RangeQuery, ReadError, StateReader};
 use crate::state::watch::WatchFilter;
+use crate::v1::is_entry_id;
 
 /// Delay before a step is retried after a transient error.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -288,13 +289,6 @@ fn is_transient(failed: &FailedRequest) -> bool {
         failed.rejection,
         RequestError::Unavailable(Unavailable::NoLeader | Unavailable::Timeout(_) | Unavailable::NotReady(_)) | RequestError::QueueFull
     )
-}
-
-/// Returns whether the part of a key after `NAME/` identifies an entry. Older releases of `metcd lock` write the lease ID in decimal, and
-/// etcd's Go client writes a sign.
-pub(crate) fn is_entry_id(id: &[u8]) -> bool {
-    let digits = id.strip_prefix(b"-").unwrap_or(id);
-    (1..=20).contains(&digits.len()) && digits.iter().all(u8::is_ascii_hexdigit)
 }
 
 fn span_of(name: &[u8]) -> KeySpan {

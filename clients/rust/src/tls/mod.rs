@@ -1,0 +1,32 @@
+//! Outgoing TLS connections, and the checks of certificates that the client shares with the server.
+//!
+//! *Invariants*
+//! - The crypto provider is always passed explicitly, so the process-wide default of an application has no effect.
+//! - The server certificate is verified before any data is sent. Verification errors include a remedy.
+
+pub mod anchors;
+pub mod connect;
+#[cfg(feature = "p521")]
+mod curves;
+pub mod pem;
+pub mod signatures;
+pub mod trust;
+
+use std::sync::{Arc, LazyLock};
+
+use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
+
+/// Returns the ring crypto provider, with the additions of the feature `p521`.
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, but aws-lc-rs takes minutes to compile"
+)]
+pub fn provider() -> Arc<CryptoProvider> {
+    static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+        let provider = ring::default_provider();
+        #[cfg(feature = "p521")]
+        let provider = curves::extend(provider);
+        Arc::new(provider)
+    });
+    PROVIDER.clone()
+}

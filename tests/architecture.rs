@@ -1,9 +1,24 @@
-//! Structural checks: each rule of ARCHITECTURE.md has a test, modules are layered, required build settings are present, and a release
-//! build cannot contain mutants.
+//! Structural checks: the documents name existing code, each safety rule has a test, modules are layered, log targets keep their names,
+//! required build settings are present, and a release build cannot contain mutants.
+
+#[path = "common/imports.rs"]
+mod imports;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::LazyLock;
+
+use imports::{Crate, circles, group_length, tokens};
+
+static METCD: LazyLock<Crate> = LazyLock::new(|| Crate::read(&source()));
+
+/// For each file of `src`, the files whose items it uses or exports.
+static IMPORTS: LazyLock<BTreeMap<&str, BTreeSet<&str>>> = LazyLock::new(|| METCD.imports(true));
+
+fn source() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("src")
+}
 
 /// Appends the contents of all Rust files under `directory` to `text`.
 fn sources(directory: &Path, text: &mut String) {
@@ -44,8 +59,7 @@ fn the_path_of_a_put_names_existing_code() {
     };
     let (files, types) = (column(2), column(4));
     assert!(!files.is_empty());
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let read = |file: &&str| std::fs::read_to_string(source.join(file)).unwrap_or_else(|error| panic!("{file}: {error}"));
+    let read = |file: &&str| std::fs::read_to_string(source().join(file)).unwrap_or_else(|error| panic!("{file}: {error}"));
     let code: String = files.iter().map(read).collect();
     for name in types {
         assert!(
@@ -53,6 +67,34 @@ fn the_path_of_a_put_names_existing_code() {
             "{name} is not on the path"
         );
     }
+}
+
+#[test]
+fn documents_name_existing_files() {
+    for page in ["../ARCHITECTURE.md", "../CONTRIBUTING.md", "lib.rs"] {
+        let text = std::fs::read_to_string(source().join(page)).unwrap();
+        let spans = text.split("```").step_by(2).flat_map(|prose| prose.split('`').skip(1).step_by(2));
+        let paths: Vec<&str> = spans
+            .filter(|span| span.ends_with(".rs") || (span.ends_with('/') && !span.starts_with('/')))
+            .collect();
+        assert!(!paths.is_empty(), "{page}");
+        for path in paths {
+            assert!(
+                source().join(path).exists() || source().join("..").join(path).exists(),
+                "{page}: {path}"
+            );
+        }
+    }
+}
+
+#[test]
+fn the_tree_shows_all_of_at_most_18_entries() {
+    let entries = std::fs::read_dir(source()).unwrap();
+    let entries: BTreeSet<String> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+    assert!(entries.len() <= 18, "{entries:?}");
+    let lines = include_str!("../ARCHITECTURE.md").lines();
+    let shown = lines.filter_map(|line| Some(line.strip_prefix("├─ ").or(line.strip_prefix("└─ "))?.split_once('/')?.0));
+    assert_eq!(entries, shown.chain(["lib.rs", "main.rs"]).map(str::to_owned).collect());
 }
 
 /// The modules of `src`, lowest layer first. A module can import only earlier modules, so there are no cycles and each module can be read
@@ -92,130 +134,177 @@ const MODULES: &[&str] = &[
     "client",
     "server",
     "cli",
-    "main",
     "testing/fuzzing",
     "testing",
 ];
 
-/// Returns the production code of each file under `source`.
-fn shipped_files(source: &Path) -> Vec<(PathBuf, String)> {
-    let mut directories = vec![source.to_owned()];
-    let (mut files, mut only_tests) = (Vec::new(), BTreeSet::new());
-    while let Some(directory) = directories.pop() {
-        for entry in std::fs::read_dir(directory).unwrap() {
-            let path = entry.unwrap().path();
-            if path.is_dir() {
-                directories.push(path);
-            } else if path.extension().is_some_and(|extension| extension == "rs") {
-                let code = shipped(&path, &mut only_tests);
-                files.push((path, code));
-            }
-        }
-    }
-    files.retain(|(path, _)| !path.ancestors().any(|part| only_tests.contains(&part.with_extension(""))));
-    files
+/// Returns the innermost entry of [`MODULES`] that contains a file.
+fn module_of(file: &str) -> &'static str {
+    let containing = MODULES
+        .iter()
+        .filter(|module| Path::new(file).with_extension("").starts_with(module));
+    let innermost = containing.max_by_key(|module| module.len());
+    innermost.unwrap_or_else(|| panic!("{file} is missing from the list of modules"))
 }
 
-/// Returns the entry of [`MODULES`] that contains a path, or else the first segment of the path.
-fn module_of(path: &str) -> String {
-    let segments: Vec<&str> = path.split('/').take(2).collect();
-    Some(segments.join("/"))
-        .filter(|both| MODULES.contains(&both.as_str()))
-        .unwrap_or(segments[0].to_owned())
+/// Returns each file in `directory` with each file that it imports.
+fn imports_of(directory: &str) -> impl Iterator<Item = (&'static str, &'static str)> {
+    let files = IMPORTS
+        .iter()
+        .filter(move |(file, _)| file.starts_with(directory) && **file != "lib.rs");
+    assert!(files.clone().next().is_some(), "{directory} has no files");
+    files.flat_map(|(file, imported)| imported.iter().map(|imported| (*file, *imported)))
 }
 
-/// Returns the modules that the production code of each module imports.
-fn imports() -> BTreeMap<String, BTreeSet<String>> {
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let mut found = BTreeMap::new();
-    for (path, code) in shipped_files(&source) {
-        let module = module_of(path.strip_prefix(&source).unwrap().with_extension("").to_str().unwrap());
-        let mut named = BTreeSet::new();
-        for group in imported_modules(&code, "crate::") {
-            let inner = imported_modules(&code, &format!("crate::{group}::"));
-            named.extend(inner.iter().map(|inner| module_of(&format!("{group}/{inner}"))));
-            named.extend(inner.is_empty().then_some(group));
-        }
-        named.remove(&module);
-        found.entry(module).or_insert_with(BTreeSet::new).extend(named);
+#[test]
+fn imports_resolve_through_groups_parents_and_exports() {
+    let directory = tempfile::tempdir().unwrap();
+    for (file, code) in [
+        ("lib.rs", "mod a; mod b; pub use b::d as old;"),
+        (
+            "a.rs",
+            "use crate::{b::{self, c::{C as Own}}}; pub struct A; fn f() { b::D::new('{', \"crate::b::B\"); }",
+        ),
+        ("b/mod.rs", "pub mod c; pub mod d; pub use d::*; pub struct B;"),
+        (
+            "b/c.rs",
+            "pub struct C(super::super::a::A); #[cfg(test)] mod tests { use super::super::B; } // super::B",
+        ),
+        (
+            "b/d.rs",
+            "use super::super::old::D as Same; pub struct D; #[cfg(test)] use crate::a::A; const X: super::B = 0;",
+        ),
+    ] {
+        let path = directory.path().join(file);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, code).unwrap();
     }
-    // The crate root only declares modules.
-    found.remove("lib");
-    found
-}
-
-/// Returns a file's code without comments and tests. Adds the extensionless paths of test-only modules to `only_tests`.
-fn shipped(path: &Path, only_tests: &mut BTreeSet<PathBuf>) -> String {
-    let text = std::fs::read_to_string(path).unwrap();
-    let is_root = ["lib", "mod"].contains(&path.file_stem().unwrap().to_str().unwrap());
-    let submodules = if is_root {
-        path.parent().unwrap().to_owned()
-    } else {
-        path.with_extension("")
-    };
-    let mut code = String::new();
-    let mut lines = text.lines().map(str::trim).filter(|line| !line.starts_with("//"));
-    while let Some(line) = lines.next() {
-        if line != "#[cfg(test)]" {
-            code.push_str(line);
-            code.push('\n');
-            continue;
-        }
-        match lines.next().and_then(|line| line.split_once("mod ")) {
-            Some((_, name)) if name.ends_with(';') => drop(only_tests.insert(submodules.join(name.trim_end_matches(';')))),
-            // The tests at the end.
-            Some(_) => break,
-            None => {}
-        }
-    }
-    code
-}
-
-/// Returns the first path segment after each `prefix`, including grouped imports.
-fn imported_modules(code: &str, prefix: &str) -> BTreeSet<String> {
-    let first_name = |path: &str| path.chars().take_while(|&c| c.is_alphanumeric() || c == '_').collect::<String>();
-    let mut named = BTreeSet::new();
-    for path in code.split(prefix).skip(1) {
-        let Some(group) = path.strip_prefix('{') else {
-            named.insert(first_name(path));
-            continue;
-        };
-        let (mut depth, mut begins) = (1, true);
-        for (at, character) in group.char_indices() {
-            match character {
-                '{' => depth += 1,
-                '}' if depth == 1 => break,
-                '}' => depth -= 1,
-                ',' if depth == 1 => begins = true,
-                _ if begins && !character.is_whitespace() => {
-                    named.insert(first_name(&group[at..]));
-                    begins = false;
-                }
-                _ => {}
-            }
-        }
-    }
-    named
+    let example = Crate::read(directory.path());
+    let imports = example.imports(false);
+    assert_eq!(imports["a.rs"], ["b/c.rs", "b/d.rs"].into());
+    assert_eq!(imports["b/c.rs"], ["a.rs"].into());
+    assert_eq!(imports["b/d.rs"], ["b/mod.rs"].into());
+    assert_eq!(circles(&imports), [["a.rs", "b/c.rs"].into()].into());
+    assert!(example.root_names(&vec!["b".into(), "d".into()]).eq(["old"]));
 }
 
 #[test]
 fn modules_import_only_lower_layers() {
-    let imports = imports();
-    let unplaced: Vec<&str> = imports
+    let used: BTreeSet<&str> = IMPORTS
         .keys()
-        .map(String::as_str)
-        .filter(|module| !MODULES.contains(module))
+        .filter(|file| **file != "lib.rs")
+        .map(|file| module_of(file))
         .collect();
-    assert!(unplaced.is_empty(), "{unplaced:?} are missing from the list of modules");
-    for (at, module) in MODULES.iter().enumerate() {
-        let upward: Vec<&String> = imports
-            .get(*module)
-            .into_iter()
-            .flatten()
-            .filter(|named| !MODULES[..at].contains(&named.as_str()))
-            .collect();
-        assert!(upward.is_empty(), "{module} imports {upward:?}, which is not below it");
+    assert_eq!(used, MODULES.iter().copied().collect());
+    let layer = |file: &str| MODULES.iter().position(|module| *module == module_of(file));
+    let upward: Vec<_> = imports_of("").filter(|(file, imported)| layer(imported) > layer(file)).collect();
+    assert!(upward.is_empty(), "these files import a higher layer: {upward:#?}");
+}
+
+/// A circle is a group of files in which each uses an item of each other, directly or indirectly. Lower the limit when you remove one.
+#[test]
+fn few_groups_of_files_import_each_other() {
+    let circles = circles(&METCD.imports(false));
+    assert!(circles.len() <= 30, "{} circles: {circles:#?}", circles.len());
+}
+
+/// The names of the crate root that exist only for the users of 0.2.0.
+const RELEASED_ALIASES: &[&str] = &[
+    "consensus",
+    "disk",
+    "etcd",
+    "etcd_snapshot",
+    "front",
+    "fuzzing",
+    "http",
+    "mutants",
+    "replica",
+    "runtime",
+    "serve",
+    "store",
+    "transport",
+    "wal",
+];
+
+#[test]
+fn the_crate_does_not_use_the_paths_of_0_2_0() {
+    for (path, module) in METCD.0.iter().filter(|(path, _)| !path.is_empty()) {
+        let used: Vec<&str> = METCD.root_names(path).filter(|name| RELEASED_ALIASES.contains(name)).collect();
+        assert!(used.is_empty(), "{} uses {used:?}", module.file);
     }
+}
+
+#[test]
+fn rustdoc_shows_only_the_client() {
+    let code = tokens(include_str!("../src/lib.rs")).concat();
+    let items = code.split(';').filter(|item| item.starts_with("pub") || item.contains("]pub"));
+    let shown: Vec<&str> = items
+        .filter(|item| !item.contains("#[doc(hidden)]") && !item.contains("pub(crate)"))
+        .collect();
+    assert!(matches!(shown[..], [item] if item.ends_with("client")), "{shown:?}");
+}
+
+/// The directories that have moved since 0.2.0, each with the start of its log targets.
+const MOVED: &[(&str, &str)] = &[
+    ("api/etcd", "etcd"),
+    ("api/http", "http"),
+    ("api/operations", "api"),
+    ("api/router", "front"),
+    ("listener", "serve"),
+    ("replication/consensus", "consensus"),
+    ("replication/raft_loop", "runtime"),
+    ("replication/replica", "replica"),
+    ("replication/transport", "transport"),
+    ("snapshot/etcd", "etcd_snapshot"),
+    ("storage/disk", "disk"),
+    ("storage/engines", "engines"),
+    ("storage/store", "store"),
+    ("storage/wal", "wal"),
+];
+
+/// The targets of 0.2.0 that follow `metcd::`, without the constants for the access log, the audit log and requests.
+const RELEASED_TARGETS: &str = "\
+    api api::backup api::context api::error api::etcd_backup api::member api::passwords api::passwords::bcrypt backup::member \
+    backup::scheduler backup::service backup::uploader cli::serve consensus consensus::batching consensus::leaving datadir \
+    datadir::advertised datadir::origin engines::rocksdb engines::sled http::body http::ops recovery::start replica::duties \
+    replica::membership::lost replica::witness runtime runtime::checkpoints runtime::clock runtime::lifecycle runtime::log_metrics \
+    runtime::shared serve serve::authority serve::connection serve::problem serve::slots server server::addresses server::certificate \
+    server::cluster_check server::descriptors server::first_admin server::free_space server::join server::level server::open_ports \
+    server::peer_thread server::peer_tls server::peers server::readiness server::stop state::mvcc::counts store::sled telemetry \
+    transport::inbound transport::outbound transport::snapshot_in transport::stream wal wal::files wal::rocksdb wal::sled::table";
+
+/// Filters such as `log.level = "info,metcd::consensus=debug"` depend on the targets.
+#[test]
+fn log_targets_keep_their_released_names() {
+    let mut unused: BTreeSet<&str> = RELEASED_TARGETS.split_whitespace().collect();
+    let released = unused.clone();
+    for (path, module) in &METCD.0 {
+        let moved = MOVED.iter().find(|(directory, _)| Path::new(&module.file).starts_with(directory));
+        let code: Vec<&str> = module.code.iter().map(String::as_str).collect();
+        for at in 0..code.len() {
+            let [name, "!", "(", ..] = code[at..] else { continue };
+            if !["trace", "debug", "info", "warn", "error", "event", "enabled"].contains(&name) && !name.ends_with("span") {
+                continue;
+            }
+            let statement = &code[at + 2..][..group_length(&code[at + 2..])];
+            let target = match statement {
+                ["(", "target", ":", literal, ..] if literal.starts_with('"') => literal.trim_matches('"').replacen("metcd::", "", 1),
+                ["(", "target", ":", ..] => continue,
+                _ => path.join("::"),
+            };
+            if let Some((directory, start)) = moved {
+                let is_old = Path::new(&target.replace("::", "/")).starts_with(start) && !target.starts_with(&directory.replace('/', "::"));
+                assert!(
+                    is_old || released.contains(target.as_str()),
+                    "{}: {name}!{} needs a target that starts with metcd::{start}",
+                    module.file,
+                    statement.concat()
+                );
+            }
+            unused.remove(target.as_str());
+        }
+    }
+    assert!(unused.is_empty(), "no log statement has the targets {unused:?}");
 }
 
 /// The groups of `src/state`, lowest layer first. `mod` stands for the items and re-exports of `state/mod.rs`.
@@ -246,53 +335,35 @@ const STATE_UPWARD_IMPORTS: &[(&str, &str)] = &[
 
 #[test]
 fn state_groups_import_only_lower_layers() {
-    let state = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/state");
-    let layer = |name: &str| STATE_GROUPS.iter().position(|group| *group == name);
-    let mut upward = BTreeSet::new();
-    for (path, code) in shipped_files(&state) {
-        let file = path.strip_prefix(&state).unwrap().to_str().unwrap();
-        let own = layer(file.split(['/', '.']).next().unwrap()).unwrap_or_else(|| panic!("state/{file} is in no group"));
-        let depth = file.trim_end_matches("/mod.rs").split('/').count();
-        for prefix in ["crate::state::", &"super::".repeat(depth)] {
-            for name in imported_modules(&code, prefix) {
-                let imported = layer(&name).or(layer("mod")).unwrap();
-                if imported > own {
-                    upward.insert((file.to_owned(), STATE_GROUPS[imported]));
-                }
-            }
-        }
-    }
-    let upward: Vec<_> = upward.iter().map(|(file, group)| (file.as_str(), *group)).collect();
-    assert_eq!(upward, STATE_UPWARD_IMPORTS);
+    let layer = |file: &str| {
+        let group = file.split(['/', '.']).nth(1);
+        let layer = STATE_GROUPS.iter().position(|name| Some(*name) == group);
+        layer.unwrap_or_else(|| panic!("{file} is in no group"))
+    };
+    let upward = imports_of("state/").filter(|(file, imported)| imported.starts_with("state/") && layer(imported) > layer(file));
+    let upward = upward.map(|(file, imported)| (&file["state/".len()..], STATE_GROUPS[layer(imported)]));
+    assert_eq!(upward.collect::<BTreeSet<_>>(), STATE_UPWARD_IMPORTS.iter().copied().collect());
 }
 
-/// The API layers only parse requests and format responses. They access the member through the permission checks of `api`.
+/// The API layers only parse requests and format responses. They access the member through the permission checks of `api/operations`,
+/// which exports the types that they need.
 #[test]
 fn api_layers_access_the_member_only_through_the_api() {
-    let imports = imports();
-    for layer in ["api/router", "api/http", "api/etcd"] {
-        for inside in ["storage", "state", "snapshot", "replication", "recovery"] {
-            assert!(
-                !imports[layer].iter().any(|module| module.starts_with(inside)),
-                "{layer} imports {inside}"
-            );
-        }
-        for (path, code) in shipped_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src").join(layer)) {
-            assert!(
-                !["api::", "operations::"]
-                    .iter()
-                    .any(|parent| imported_modules(&code, parent).contains("node")),
-                "{} imports api::node",
-                path.display()
-            );
-        }
+    let is_layer = |file: &str| ["api/router", "api/http", "api/etcd"].contains(&module_of(file));
+    for (path, module) in METCD.0.iter().filter(|(path, module)| !path.is_empty() && is_layer(&module.file)) {
+        let is_inside = |name: &&str| ["storage", "state", "snapshot", "replication", "recovery"].contains(name);
+        assert_eq!(METCD.root_names(path).find(is_inside), None, "{}", module.file);
+        let mut paths = module.paths.iter().chain(&module.exports);
+        let node = paths.find(|path| path.len() > 1 && path.iter().any(|segment| segment == "node"));
+        assert_eq!(node, None, "{}", module.file);
     }
 }
 
 #[test]
 fn http_and_etcd_do_not_import_each_other() {
-    let imports = imports();
-    assert!(!imports["api/http"].contains("api/etcd") && !imports["api/etcd"].contains("api/http"));
+    for (layer, other) in [("api/http/", "api/etcd/"), ("api/etcd/", "api/http/")] {
+        assert_eq!(imports_of(layer).find(|(_, imported)| imported.starts_with(other)), None);
+    }
 }
 
 /// raft-rs and the engines panic on unrecoverable errors. Unwinding would expose partial updates to other threads (rule 5).

@@ -74,7 +74,11 @@ fn replacement(is_huffman: bool, encoded: &[u8]) -> Option<&'static [u8]> {
         encoded
     };
     let error = Authority::try_from(value).err()?;
-    tracing::debug!(target: "metcd::serve::authority", authority = %value[..value.len().min(256)].escape_ascii(), %error, "replaced a malformed :authority");
+    tracing::debug!(
+        target: "metcd::serve::authority",
+        authority = %value[..value.len().min(256)].escape_ascii(), %error,
+        "replaced a malformed :authority"
+    );
     Some(&REPLACEMENT[..value.len().clamp(1, REPLACEMENT.len())])
 }
 

@@ -134,10 +134,19 @@ async fn secure(socket: TcpStream, protocol: Protocol, remote: SocketAddr, tls: 
         Ok(Ok(Accepted::Served(socket))) => return Some(socket),
         Ok(Ok(Accepted::Plain(socket))) => problem::reject_plain(socket, remote, &shared.limits.member, tls).await,
         Ok(Err(error)) if tls.is_for_members() && tls.may_warn() => {
-            tracing::warn!(target: "metcd::serve::connection", %remote, %error, "rejected connection on peer endpoint. TLS handshake failed on the peer port: all members need the same tls.peer.secret_file, or a certificate of tls.peer.ca");
+            tracing::warn!(
+                target: "metcd::serve::connection",
+                %remote, %error,
+                "rejected connection on peer endpoint. TLS handshake failed on the peer port: all members need the same \
+                 tls.peer.secret_file, or a certificate of tls.peer.ca"
+            );
         }
         Ok(Err(error)) if is_certificate_error(&error) && tls.may_warn() => {
-            tracing::warn!(target: "metcd::serve::connection", %remote, %error, "rejected connection on client endpoint: client certificate is missing or invalid");
+            tracing::warn!(
+                target: "metcd::serve::connection",
+                %remote, %error,
+                "rejected connection on client endpoint: client certificate is missing or invalid"
+            );
         }
         Ok(Err(error)) => tracing::debug!(target: "metcd::serve::connection", %remote, %error, "TLS handshake failed"),
         Err(_elapsed) => shared.stats.note_head_timeout(),

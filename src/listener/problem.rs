@@ -127,7 +127,11 @@ pub(super) async fn reject_plain(mut stream: TcpStream, remote: SocketAddr, memb
     if let Some((user, token)) = header_of(head, "authorization").map(|value| claimed(&value))
         && tls.may_warn()
     {
-        tracing::warn!(target: "metcd::serve::problem", %remote, user, token, "a token or password was sent in plaintext and may have been intercepted: replace it");
+        tracing::warn!(
+            target: "metcd::serve::problem",
+            %remote, user, token,
+            "a token or password was sent in plaintext and may have been intercepted: replace it"
+        );
     }
     if let Some(url) = tls.client_url() {
         let detail = format!("this is the TLS peer port; clients are served at {url}");

@@ -8,6 +8,7 @@
 
 #[path = "../cluster/harness.rs"]
 mod harness;
+mod paths;
 #[path = "../common/ports.rs"]
 mod ports;
 #[path = "../common/program.rs"]

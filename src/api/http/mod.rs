@@ -1,7 +1,7 @@
 //! The HTTP API.
 //!
-//! [`crate::api::router`] resolves the route of a request and calls [`handle`]. A handler parses its [`call::HttpCall`], calls the [`Api`], and
-//! returns a response or an [`error::ApiError`], which determines the status code.
+//! [`crate::api::router`] resolves the route of a request and calls [`handle`]. A handler parses its [`call::HttpCall`], calls the [`Api`],
+//! and returns a response or an [`error::ApiError`], which determines the status code.
 //!
 //! Invariants:
 //! - The path and the query parameters are decoded once, as bytes. Dot segments and slashes are not normalized.

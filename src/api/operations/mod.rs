@@ -5,8 +5,8 @@
 //!
 //! Invariants:
 //! - [`access`] checks permissions before a request has any effect, and again for each chunk of a streamed response.
-//! - [`RequestError::outcome`] reports whether a failed write can still be applied. It is never [`Outcome::NotApplied`] for a proposal whose
-//!   result is unknown.
+//! - [`RequestError::outcome`] reports whether a failed write can still be applied. It is never [`Outcome::NotApplied`] for a proposal
+//!   whose result is unknown.
 //! - Limits common to all protocols are checked here. An API layer may check them earlier, to name the field or to avoid an upload.
 //! - This module contains no status codes, headers or JSON.
 

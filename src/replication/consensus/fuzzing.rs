@@ -1,5 +1,5 @@
-//! Fuzzing entry point, see [`crate::testing::fuzzing`]. Member 2 of a three-member cluster steps arbitrary messages that passed the transport's
-//! validation. Entries are persisted and applied immediately.
+//! Fuzzing entry point, see [`crate::testing::fuzzing`]. Member 2 of a three-member cluster steps arbitrary messages that passed the
+//! transport's validation. Entries are persisted and applied immediately.
 
 #![cfg(any(feature = "fuzzing", debug_assertions))]
 

@@ -375,7 +375,11 @@ impl Runtime {
         if needed > level::FIRST
             && let Err(not_yet) = level::admit(needed, self.shared.reader.feature_level())
         {
-            tracing::warn!(target: "metcd::runtime", from = message.from, %not_yet, "dropped a forwarded write that is too large for older members");
+            tracing::warn!(
+                target: "metcd::runtime",
+                from = message.from, %not_yet,
+                "dropped a forwarded write that is too large for older members"
+            );
             return;
         }
         self.replica.step(replica::Event::Message(message));
@@ -512,7 +516,11 @@ impl Runtime {
                 let data_dir = self.options.data_dir.clone();
                 self.side.spawn_blocking(move || {
                     if let Err(error) = reported.write(&data_dir) {
-                        tracing::warn!(target: "metcd::runtime", %error, "cannot record the advertised name and URLs, the next start may advertise them again or miss a change");
+                        tracing::warn!(
+                            target: "metcd::runtime",
+                            %error,
+                            "cannot record the advertised name and URLs, the next start may advertise them again or miss a change"
+                        );
                     }
                 });
             }

@@ -151,7 +151,11 @@ pub(crate) async fn count_quotas(shared: Arc<NodeShared>) {
             Ok(Some(usage)) => drop(quotas.usage.send_replace(usage)),
             Ok(None) | Err(StateError::Replaced) => {}
             Err(error) => {
-                tracing::error!(target: "metcd::runtime::quotas", %error, "cannot count the usage of the quotas, the previous counters apply");
+                tracing::error!(
+                    target: "metcd::runtime::quotas",
+                    %error,
+                    "cannot count the usage of the quotas, the previous counters apply"
+                );
                 tokio::time::sleep(LOG_INTERVAL).await;
             }
         }

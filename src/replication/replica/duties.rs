@@ -123,7 +123,11 @@ impl<F> Replica<F> {
                 self.core.propose(proposal);
             }
             Err(not_yet) => {
-                tracing::debug!(target: "metcd::replica::duties", %not_yet, "maintenance command not proposed, peers must be upgraded first")
+                tracing::debug!(
+                    target: "metcd::replica::duties",
+                    %not_yet,
+                    "maintenance command not proposed, peers must be upgraded first"
+                )
             }
         }
     }
@@ -244,7 +248,11 @@ impl<F> Replica<F> {
         if quarantine != self.duties.quarantine {
             match &quarantine {
                 Some(reason) => {
-                    tracing::error!(target: "metcd::replica::duties", %reason, "member is quarantined, replace it and keep its data directory for analysis")
+                    tracing::error!(
+                        target: "metcd::replica::duties",
+                        %reason,
+                        "member is quarantined, replace it and keep its data directory for analysis"
+                    )
                 }
                 None => tracing::info!(target: "metcd::replica::duties", "quarantine lifted, the members' states match again"),
             }

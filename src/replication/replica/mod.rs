@@ -1,8 +1,9 @@
 //! Sans-I/O replica (PURE). [`Replica::step`] and [`Replica::tick`] take events, and [`Replica::drain`] returns the resulting jobs.
 //!
 //! The replica makes all decisions of a member: the order of effects, snapshot transfer, log compaction, periodic maintenance ([`duties`]),
-//! leader requests and membership changes ([`membership`]). It uses no threads, channels, clocks or disks. [`crate::replication::raft_loop`] executes the
-//! jobs on threads and tasks, and the simulation (`tests/sim`) executes them on simulated machines.
+//! leader requests and membership changes ([`membership`]). It uses no threads, channels, clocks or disks.
+//! [`crate::replication::raft_loop`] executes the jobs on threads and tasks, and the simulation (`tests/sim`) executes them on simulated
+//! machines.
 //!
 //! *Invariants*
 //! - Jobs are executed in the order of emission. The log, the state machine and checkpoints each have a queue.

@@ -233,7 +233,11 @@ impl<F> Replica<F> {
             return;
         };
         if !self.core.is_witness(self.options.id) {
-            tracing::info!(target: "metcd::replica::snapshots", index = start.index, term = start.term, "installed a snapshot from the leader");
+            tracing::info!(
+                target: "metcd::replica::snapshots",
+                index = start.index, term = start.term,
+                "installed a snapshot from the leader"
+            );
         }
         // The offered view belongs to the replaced state and is no longer readable.
         self.withdraw_offer();

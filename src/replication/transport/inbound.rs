@@ -86,7 +86,11 @@ impl Problem {
     }
 
     pub(super) fn response(&self) -> PeerResponse {
-        tracing::debug!(target: "metcd::transport::inbound", status = self.status.as_u16(), code = self.code, detail = %self.detail, "peer request rejected");
+        tracing::debug!(
+            target: "metcd::transport::inbound",
+            status = self.status.as_u16(), code = self.code, detail = %self.detail,
+            "peer request rejected"
+        );
         let Problem {
             status,
             code,

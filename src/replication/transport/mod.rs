@@ -4,8 +4,8 @@
 //! stream carries small messages that can be reordered (heartbeats, votes, append responses, read indexes). The *append* stream carries
 //! large messages in order (appends, forwarded proposals). Queued messages are batched into one `POST /raft`.
 //!
-//! Receiving: [`PeerServer`] is a service for [`crate::listener`]. It checks sender and receiver, decodes and validates the messages, restores
-//! the order of the append stream ([`window`]) and queues the messages for the replica.
+//! Receiving: [`PeerServer`] is a service for [`crate::listener`]. It checks sender and receiver, decodes and validates the messages,
+//! restores the order of the append stream ([`window`]) and queues the messages for the replica.
 //!
 //! *Invariants*
 //! - `send` never blocks. If the queue is full or the peer is down or rejects the sender, messages are dropped and the peer is reported as

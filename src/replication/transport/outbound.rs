@@ -221,7 +221,11 @@ impl Transport {
             match self.connect(&peer) {
                 Ok(handle) => drop(current.insert(peer.id, Arc::new(handle))),
                 Err(err) => {
-                    tracing::error!(target: "metcd::transport::outbound", peer = peer.id, url = peer.url, error = %err, "cannot send to this peer")
+                    tracing::error!(
+                        target: "metcd::transport::outbound",
+                        peer = peer.id, url = peer.url, error = %err,
+                        "cannot send to this peer"
+                    )
                 }
             }
         }
@@ -328,11 +332,19 @@ impl Transport {
                     }
                 }
                 Err(snapshot_out::SendError::Failed { status, code, detail }) => {
-                    tracing::debug!(target: "metcd::transport::outbound", peer = destination.peer, %status, code, detail, "peer rejected a snapshot");
+                    tracing::debug!(
+                        target: "metcd::transport::outbound",
+                        peer = destination.peer, %status, code, detail,
+                        "peer rejected a snapshot"
+                    );
                     // Warn only once, because Raft keeps retrying.
                     rejections.note(destination.peer, &code, &detail);
                 }
-                Err(err) => tracing::warn!(target: "metcd::transport::outbound", peer = destination.peer, error = %err, "failed to send a snapshot"),
+                Err(err) => tracing::warn!(
+                    target: "metcd::transport::outbound",
+                    peer = destination.peer, error = %err,
+                    "failed to send a snapshot"
+                ),
             }
         });
     }

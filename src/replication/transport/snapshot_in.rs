@@ -216,7 +216,11 @@ impl Drop for Incoming {
             && let Err(err) = std::fs::remove_file(&self.path)
             && err.kind() != ErrorKind::NotFound
         {
-            tracing::warn!(target: "metcd::transport::snapshot_in", path = %self.path.display(), error = %err, "cannot remove an incomplete snapshot");
+            tracing::warn!(
+                target: "metcd::transport::snapshot_in",
+                path = %self.path.display(), error = %err,
+                "cannot remove an incomplete snapshot"
+            );
         }
     }
 }

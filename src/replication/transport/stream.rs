@@ -316,7 +316,11 @@ impl PeerStream {
         let mut body = Vec::with_capacity(bytes + 5 * messages.len());
         for (message, _) in messages {
             if let Err(err) = encode_into(&mut body, message) {
-                tracing::error!(target: "metcd::transport::stream", peer = self.destination.peer, error = %err, "failed to encode a Raft message");
+                tracing::error!(
+                    target: "metcd::transport::stream",
+                    peer = self.destination.peer, error = %err,
+                    "failed to encode a Raft message"
+                );
                 self.events.unreachable(self.destination.peer);
                 return None;
             }

@@ -1,8 +1,8 @@
 //! Table migrations, run when a state is opened.
 //!
 //! Tables may be older than the state's feature level: migrating when the level rises would stall all members at once. A build therefore
-//! reads the formats of all supported levels, writes the format of [`Core::tables`](crate::state::core::Core::tables), and migrates at the next
-//! start. A migration waits until the cluster has its level, so that a rollback remains possible.
+//! reads the formats of all supported levels, writes the format of [`Core::tables`](crate::state::core::Core::tables), and migrates at the
+//! next start. A migration waits until the cluster has its level, so that a rollback remains possible.
 //!
 //! *Invariant*: a step and its marker are one atomic batch.
 

@@ -39,7 +39,11 @@ pub fn cut_torn_manifest(dir: &Path) -> io::Result<()> {
     if torn == 0 || torn > TAIL_BYTES || whole == 0 || is_corruption(&content, damage) {
         return Ok(());
     }
-    tracing::info!(target: "metcd::engines::rocksdb", path = %path.display(), bytes = torn, "truncated a torn record at the end of the RocksDB manifest");
+    tracing::info!(
+        target: "metcd::engines::rocksdb",
+        path = %path.display(), bytes = torn,
+        "truncated a torn record at the end of the RocksDB manifest"
+    );
     let file = OpenOptions::new().write(true).open(&path)?;
     file.set_len(whole as u64)?;
     file.sync_all()

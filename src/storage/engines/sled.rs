@@ -28,7 +28,11 @@ pub fn open(config: ::sled::Config, dir: &Path) -> ::sled::Result<::sled::Db> {
 pub fn open_repairable(config: impl Fn() -> ::sled::Config, dir: &Path) -> ::sled::Result<::sled::Db> {
     match open(config(), dir) {
         Err(::sled::Error::Corruption { .. }) if remove_snapshots(dir, "")? > 0 => {
-            tracing::warn!(target: "metcd::engines::sled", path = %dir.display(), "the page table of sled does not match its data, and is rebuilt");
+            tracing::warn!(
+                target: "metcd::engines::sled",
+                path = %dir.display(),
+                "the page table of sled does not match its data, and is rebuilt"
+            );
             crate::storage::disk::sync_dir(dir)?;
             open(config(), dir)
         }

@@ -37,7 +37,11 @@ pub(crate) fn reload_from_disk(dir: &Path, sync: bool) -> Result<(), WalError> {
             file.sync_data().map_err(io_error("fdatasync", &path))?;
         }
         if let Err(error) = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed) {
-            tracing::debug!(target: "metcd::wal::page_cache", path = %path.display(), %error, "cannot evict the file from the page cache, reads may not reflect the disk");
+            tracing::debug!(
+                target: "metcd::wal::files",
+                path = %path.display(), %error,
+                "cannot evict the file from the page cache, reads may not reflect the disk"
+            );
         }
         // sled and raft-engine treat a read error as a torn write and would discard acknowledged entries.
         let read = match sync {
@@ -68,7 +72,11 @@ fn read_and_compare(path: &Path, file: File) -> io::Result<()> {
             Some(Err(error)) if error.kind() == io::ErrorKind::InvalidInput => direct = None,
             Some(Err(error)) => return Err(error),
             Some(Ok(read)) if read == cached.len() && on_disk[..read] != cached[..] => {
-                tracing::warn!(target: "metcd::wal::page_cache", path = %path.display(), offset, "discarding cached data that a failed write did not store");
+                tracing::warn!(
+                    target: "metcd::wal::files",
+                    path = %path.display(), offset,
+                    "discarding cached data that a failed write did not store"
+                );
                 on_disk[read..].fill(0);
                 overwrite(path, on_disk, offset)?;
             }

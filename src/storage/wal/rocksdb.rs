@@ -79,7 +79,11 @@ fn open_db(files: &Path, fence: &Path) -> Result<DB, WalError> {
     let found = DB::open_for_read_only(&up_to_the_damage, files, false).map_err(engine_error)?;
     agree(found.get(META_KEY).map_err(engine_error)?, Some(fence::read(fence)?.0))?;
     drop(found);
-    tracing::info!(target: "metcd::wal::rocksdb", path = %files.display(), "discarded a torn write at the end of the log that was never acknowledged");
+    tracing::info!(
+        target: "metcd::wal::rocksdb",
+        path = %files.display(),
+        "discarded a torn write at the end of the log that was never acknowledged"
+    );
     DB::open(&up_to_the_damage, files).map_err(engine_error)
 }
 

@@ -182,7 +182,11 @@ impl<F> Replica<F> {
                 Plan::Add => adding(0),
                 Plan::Discard(id) => {
                     ready!(self.confirm_loss(id, succession.since_ms, deadline_ms))?;
-                    tracing::info!(target: "metcd::replica::membership::lost", member = id, "removing a learner that was lost before its promotion");
+                    tracing::info!(
+                        target: "metcd::replica::membership::lost",
+                        member = id,
+                        "removing a learner that was lost before its promotion"
+                    );
                     self.discard(id)?
                 }
                 Plan::Await { lost, new, old } => {
@@ -199,7 +203,11 @@ impl<F> Replica<F> {
                 }
                 Plan::Replace(id) => {
                     ready!(self.confirm_loss(id, succession.since_ms, deadline_ms))?;
-                    tracing::warn!(target: "metcd::replica::membership::lost", member = id, "replacing a lost member (cluster.replace_lost_members)");
+                    tracing::warn!(
+                        target: "metcd::replica::membership::lost",
+                        member = id,
+                        "replacing a lost member (cluster.replace_lost_members)"
+                    );
                     adding(id)
                 }
             };

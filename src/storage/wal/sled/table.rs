@@ -265,7 +265,11 @@ impl Table {
         self.put_meta(&newest)?;
         self.checkpoint()?;
         if restored > 0 {
-            tracing::info!(target: "metcd::wal::sled::table", entries = restored, path = %self.path.display(), "replayed log entries from the journal into sled");
+            tracing::info!(
+                target: "metcd::wal::sled::table",
+                entries = restored, path = %self.path.display(),
+                "replayed log entries from the journal into sled"
+            );
         }
         Ok(())
     }

@@ -118,10 +118,7 @@ fn revision_key(revision: u64) -> Vec<u8> {
 
 /// SplitMix64. The outputs are distinct and incompressible.
 fn mix(n: u64) -> u64 {
-    let mut z = n.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
+    metcd::testing::random::Random(n.wrapping_mul(0x9e37_79b9_7f4a_7c15)).draw()
 }
 
 fn resident_mb() -> u64 {

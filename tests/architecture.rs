@@ -101,6 +101,7 @@ fn the_tree_shows_all_of_at_most_18_entries() {
 /// without its users. `text`, `member_url`, `socket_url`, `v1` and `client` are re-exports of the client crate.
 const MODULES: &[&str] = &[
     "testing/mutants",
+    "testing/random",
     "text",
     "member_url",
     "socket_url",

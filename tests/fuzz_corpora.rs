@@ -18,6 +18,7 @@ use metcd::state::command::{
     MembershipChange, Put, RevisionFilter, SortBy, Txn, TxnGet, TxnOp, TxnOpBody,
 };
 use metcd::storage::store::MemoryStore;
+use metcd::testing::random::Random;
 use prost::Message as _;
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, Entry, Message, MessageType};
@@ -72,34 +73,21 @@ fn fuzz_lock_file_lists_every_dependency() {
 /// Default number of mutations per input. `FUZZ_MUTATIONS` overrides it.
 const MUTATIONS: u64 = 60;
 
-/// A seeded random number generator.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, bound: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        ((z ^ (z >> 31)) % bound.max(1) as u64) as usize
-    }
-}
-
 /// Applies up to four mutations: flip a bit, replace a byte, or delete, duplicate or splice a chunk.
 fn mutated(input: &[u8], other: &[u8], random: &mut Random) -> Vec<u8> {
     let mut data = input.to_vec();
-    for _ in 0..1 + random.below(4) {
-        let at = random.below(data.len() + 1);
-        let length = random.below((data.len() - at + 1).min(16));
-        match random.below(5) {
+    for _ in 0..1 + random.index(4) {
+        let at = random.index(data.len() + 1);
+        let length = random.index((data.len() - at + 1).min(16));
+        match random.index(5) {
             0 => {
                 if let Some(byte) = data.get_mut(at) {
-                    *byte ^= 1 << random.below(8);
+                    *byte ^= 1 << random.index(8);
                 }
             }
             1 => {
                 if let Some(byte) = data.get_mut(at) {
-                    *byte = [0, 1, 0x7f, 0x80, 0xff, b'"', b'%', random.below(256) as u8][random.below(8)];
+                    *byte = [0, 1, 0x7f, 0x80, 0xff, b'"', b'%', random.index(256) as u8][random.index(8)];
                 }
             }
             2 => drop(data.drain(at..at + length)),
@@ -108,7 +96,7 @@ fn mutated(input: &[u8], other: &[u8], random: &mut Random) -> Vec<u8> {
                 data.splice(at..at, chunk);
             }
             _ => {
-                let from = random.below(other.len() + 1);
+                let from = random.index(other.len() + 1);
                 let chunk = other[from..(from + 16).min(other.len())].to_vec();
                 data.splice(at..at, chunk);
             }
@@ -130,7 +118,7 @@ fn mutated_inputs_cause_no_panic() {
         for (input, path) in inputs.iter().zip(&paths) {
             for seed in 0..mutations {
                 let mut random = Random(seed);
-                let other = &inputs[random.below(inputs.len())];
+                let other = &inputs[random.index(inputs.len())];
                 let data = mutated(input, other, &mut random);
                 let outcome = std::panic::catch_unwind(|| run(&data));
                 assert!(outcome.is_ok(), "{}, mutation {seed}: {data:?}", path.display());

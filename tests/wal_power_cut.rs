@@ -51,6 +51,8 @@ mod workload;
 
 use disk::{Disk, Mounted};
 
+use metcd::testing::random::Random;
+
 const DISK_BYTES: u64 = 320 * 1024 * 1024;
 /// Disk size for three members.
 const CLUSTER_DISK_BYTES: u64 = 768 * 1024 * 1024;
@@ -65,25 +67,6 @@ const ROLE: &str = "METCD_POWER_CUT_ROLE";
 
 /// Serializes the tests, which would otherwise compete for loop devices and CPU time.
 static ONE_AT_A_TIME: std::sync::Mutex<()> = std::sync::Mutex::new(());
-
-/// A seeded random number generator.
-pub struct Random(pub u64);
-
-impl Random {
-    /// Returns the next number.
-    pub fn draw(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    /// Returns a number below `bound`.
-    pub fn below(&mut self, bound: u64) -> u64 {
-        self.draw() % bound
-    }
-}
 
 /// Instructions for a child process, passed in one environment variable.
 #[derive(Clone)]

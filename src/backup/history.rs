@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use super::BackupError;
 use super::catalog::Catalog;
 use super::destination::Destination;
-use super::member::Member;
+use super::member::BackupContext;
 use super::names::{Object, Point};
 use super::owner::foreign;
 use super::records::{ChangesRecord, Manifest, decode, decode_hash};
@@ -91,7 +91,7 @@ pub(super) fn tip(destination: &Destination, object: Object) -> Result<Tip, Back
 
 /// Compares the newest object, the end of the current chain, and the changes after the index `after`. Unusable objects are excluded from
 /// the catalog. Returns the end of the chain if this member can continue it. `is_owner` is set if an owner record names this cluster.
-pub(super) fn check(member: &Member, catalog: &mut Catalog, after: u64, is_owner: bool) -> Result<Option<Point>, BackupError> {
+pub(super) fn check(member: &BackupContext, catalog: &mut Catalog, after: u64, is_owner: bool) -> Result<Option<Point>, BackupError> {
     let destination = &member.destination;
     let is_empty = catalog.head().is_none();
     destination
@@ -148,7 +148,7 @@ pub(super) fn check(member: &Member, catalog: &mut Catalog, after: u64, is_owner
 }
 
 /// Returns whether this member had the state after an object, or `None` if it no longer knows.
-fn is_own(member: &Member, object: Object, tip: Tip) -> Result<Option<bool>, BackupError> {
+fn is_own(member: &BackupContext, object: Object, tip: Tip) -> Result<Option<bool>, BackupError> {
     if tip.is_own.is_some() {
         return Ok(tip.is_own);
     }
@@ -175,7 +175,7 @@ fn is_own(member: &Member, object: Object, tip: Tip) -> Result<Option<bool>, Bac
 }
 
 /// Returns the link and the hash that this member had at a point, as far as it still knows them.
-fn own_state(member: &Member, point: Point) -> Result<(Option<Link>, Option<u128>), BackupError> {
+fn own_state(member: &BackupContext, point: Point) -> Result<(Option<Link>, Option<u128>), BackupError> {
     let (link, hash) = match member.shared.backlog.batch_at(point.index) {
         None => (None, None),
         Some(batch) if batch.first > point.index => (Some(batch.before.link), Some(batch.before.hash)),

@@ -36,8 +36,8 @@ const MAX_PAUSE: Duration = Duration::from_secs(1);
 /// Free space that temporary files leave in addition to `limits.min_free_disk`. It covers the writes between two checks.
 const SPARE_BYTES: u64 = 64 << 20;
 
-/// A member with `backup.url`.
-pub(super) struct Member {
+/// The values that the backup threads of a member share.
+pub(super) struct BackupContext {
     pub(super) node: Arc<NodeShared>,
     pub(super) shared: Arc<BackupShared>,
     pub(super) destination: Destination,
@@ -98,7 +98,7 @@ pub(super) struct Cursor {
     pub(super) skips: u64,
 }
 
-impl Member {
+impl BackupContext {
     pub(super) fn update(&self, change: impl FnOnce(&mut BackupStatus)) {
         change(&mut self.shared.status.lock());
     }

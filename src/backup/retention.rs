@@ -50,45 +50,63 @@ struct Retained {
 /// Returns `None` if no backup is verified. Nothing is deleted then.
 fn select(catalog: &Catalog, policy: Policy) -> Option<Retained> {
     let verified = catalog.last_verified()?.full;
-    let hourly = one_per_period(catalog, policy.hourly, |time_ms| time_ms / HOUR_MS);
-    let mut fulls: BTreeSet<FullName> = catalog
-        .fulls
-        .iter()
-        .filter(|full| **full >= verified)
-        .chain(&hourly)
-        .copied()
-        .collect();
-    // A listing does not show the altered object that failed a verification. The failed backup may be intact, and the changes after the
-    // object need the next verified backup.
-    let hours: BTreeSet<u64> = hourly.iter().map(|full| full.point.time_ms / HOUR_MS).collect();
+    let hourly = one_per_period(catalog, policy.hourly, hour_of);
+    let mut fulls: BTreeSet<FullName> = since(catalog, verified).chain(hourly.iter().copied()).collect();
     let oldest = *fulls.first()?;
-    let is_recent = |full: &FullName| *full > oldest || hours.contains(&(full.point.time_ms / HOUR_MS));
-    let mut needs_successor = false;
-    for full in &catalog.fulls {
-        let Some(check) = catalog.check_of(full) else { continue };
-        let is_needed = if check.has_passed { needs_successor } else { is_recent(full) };
-        if is_needed {
-            fulls.insert(*full);
-            needs_successor = !check.has_passed;
-        }
-    }
+    fulls.extend(failed_and_their_successors(catalog, oldest, &hourly));
+    // Each point since the oldest backup so far can be restored. The daily and weekly backups restore only their own point.
     let changes_after = fulls.iter().map(|full| full.point.index).min()?;
-    // After a gap, the changes are useless without the first full backup that follows it.
-    let windows = catalog.windows().into_iter().filter(|window| window.end.index > changes_after);
-    fulls.extend(
-        windows
-            .filter_map(|window| window.fulls.first().copied())
-            .filter(|full| full.point.index > changes_after),
-    );
-    fulls.extend(one_per_period(catalog, policy.daily, |time_ms| time_ms / DAY_MS));
-    fulls.extend(one_per_period(catalog, policy.weekly, |time_ms| {
-        (time_ms + WEEK_OFFSET_MS) / WEEK_MS
-    }));
+    fulls.extend(first_after_each_gap(catalog, changes_after));
+    fulls.extend(one_per_period(catalog, policy.daily, day_of));
+    fulls.extend(one_per_period(catalog, policy.weekly, week_of));
     Some(Retained {
         fulls,
         changes_after,
         verified,
     })
+}
+
+fn hour_of(time_ms: u64) -> u64 {
+    time_ms / HOUR_MS
+}
+
+fn day_of(time_ms: u64) -> u64 {
+    time_ms / DAY_MS
+}
+
+fn week_of(time_ms: u64) -> u64 {
+    (time_ms + WEEK_OFFSET_MS) / WEEK_MS
+}
+
+/// Returns the last verified backup and all later ones.
+fn since(catalog: &Catalog, verified: FullName) -> impl Iterator<Item = FullName> {
+    catalog.fulls.iter().copied().filter(move |full| *full >= verified)
+}
+
+/// Returns the failed backups that follow `oldest` or share the hour of an `hourly` backup, each with the next verified backup.
+///
+/// A listing does not show the altered object that failed a verification. The failed backup may be intact, and the changes after the object
+/// need the next verified backup.
+fn failed_and_their_successors(catalog: &Catalog, oldest: FullName, hourly: &[FullName]) -> Vec<FullName> {
+    let hours: BTreeSet<u64> = hourly.iter().map(|full| hour_of(full.point.time_ms)).collect();
+    let is_recent = |full: &FullName| *full > oldest || hours.contains(&hour_of(full.point.time_ms));
+    let (mut needed, mut needs_successor) = (Vec::new(), false);
+    for full in &catalog.fulls {
+        let Some(check) = catalog.check_of(full) else { continue };
+        let is_needed = if check.has_passed { needs_successor } else { is_recent(full) };
+        if is_needed {
+            needed.push(*full);
+            needs_successor = !check.has_passed;
+        }
+    }
+    needed
+}
+
+/// Returns the first full backup after each gap in the retained changes, which are useless without it.
+fn first_after_each_gap(catalog: &Catalog, changes_after: u64) -> Vec<FullName> {
+    let windows = catalog.windows().into_iter().filter(|window| window.end.index > changes_after);
+    let firsts = windows.filter_map(|window| window.fulls.first().copied());
+    firsts.filter(|full| full.point.index > changes_after).collect()
 }
 
 /// Returns one full backup for each of the `count` most recently used periods: the first verified one, or else the first unverified one.

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use super::BackupError;
 use super::catalog::Catalog;
 use super::full::Spooled;
-use super::member::{Backoff, Cursor, Member, Progress, Role, Survey, sleep_unless};
+use super::member::{Backoff, BackupContext, Cursor, Progress, Role, Survey, sleep_unless};
 use super::names::{self, FullName, Object, Point, owner_name};
 use super::throttle::Lane;
 use super::verify;
@@ -29,7 +29,7 @@ const PROBED_OBJECTS: usize = 4;
 const MAX_SKEW_MS: u64 = 60_000;
 
 /// Returns the interval at which every member checks the destination.
-pub(super) fn check_interval(member: &Member) -> Duration {
+pub(super) fn check_interval(member: &BackupContext) -> Duration {
     (6 * member.config.max_lag).min(Duration::from_secs(60))
 }
 
@@ -44,7 +44,7 @@ enum Step {
 }
 
 /// Runs until the role ends.
-pub(super) fn run(member: &Member, progress: &Progress) {
+pub(super) fn run(member: &BackupContext, progress: &Progress) {
     let mut scheduler = Scheduler {
         member,
         progress,
@@ -69,7 +69,7 @@ pub(super) fn run(member: &Member, progress: &Progress) {
 }
 
 struct Scheduler<'a> {
-    member: &'a Member,
+    member: &'a BackupContext,
     progress: &'a Progress,
     listing: Backoff,
     work: Backoff,
@@ -322,7 +322,7 @@ impl Scheduler<'_> {
 }
 
 /// Copies the verification results of a listing to the status.
-pub(super) fn publish_verification(member: &Member, catalog: &Catalog) {
+pub(super) fn publish_verification(member: &BackupContext, catalog: &Catalog) {
     let failed = catalog.checks.last().filter(|check| !check.has_passed);
     let reason = failed.map(|check| match member.destination.read(&check.name()) {
         Ok(reason) => String::from_utf8_lossy(&reason).into_owned(),

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::destination::Destination;
-use super::member::{Backoff, Cursor, Member, Progress, Role, sleep, sleep_unless};
+use super::member::{Backoff, BackupContext, Cursor, Progress, Role, sleep, sleep_unless};
 use super::rebuild::scratch_directory;
 use super::standby::Standby;
 use super::{BackupError, scheduler, uploader};
@@ -25,7 +25,7 @@ type Current = Mutex<Option<Arc<Progress>>>;
 
 /// The running backup of one member.
 pub struct Service {
-    member: Arc<Member>,
+    member: Arc<BackupContext>,
     /// Closed when the uploader has exited.
     finished: oneshot::Receiver<()>,
 }
@@ -41,7 +41,7 @@ impl Service {
             .backup
             .get_or_init(|| Arc::new(BackupShared::new(config.backup.buffer_bytes)))
             .clone();
-        let member = Arc::new(Member {
+        let member = Arc::new(BackupContext {
             node,
             shared,
             destination,
@@ -98,7 +98,7 @@ impl Service {
 }
 
 /// The thread for the changes, until the shutdown.
-fn upload(member: &Member, current: &Current) {
+fn upload(member: &BackupContext, current: &Current) {
     let mut backoff = Backoff::up_to(member.config.max_lag / 2);
     // A substitute starts only if changes are waiting, so that an election causes no requests.
     let wanted = || {
@@ -133,7 +133,7 @@ fn upload(member: &Member, current: &Current) {
     }
 }
 
-fn run(member: &Member, role: Role, cursor: Cursor, current: &Current) {
+fn run(member: &BackupContext, role: Role, cursor: Cursor, current: &Current) {
     let progress = Arc::new(Progress {
         role,
         cursor: Mutex::new(cursor),
@@ -146,7 +146,7 @@ fn run(member: &Member, role: Role, cursor: Cursor, current: &Current) {
 }
 
 /// Uploads the changes that the backup lacks after this member has stopped, in any role.
-fn upload_rest(member: &Member, current: &Current) {
+fn upload_rest(member: &BackupContext, current: &Current) {
     sleep_unless(Duration::MAX, || member.is_stopped.load(Ordering::Acquire));
     let (node, backlog) = (&member.node, &member.shared.backlog);
     let is_sound = node.cluster_check.report().state != CheckState::Blocked && node.reader.divergence(node.id).is_none();
@@ -163,7 +163,7 @@ fn upload_rest(member: &Member, current: &Current) {
 }
 
 /// The thread for full backups on the uploader, and for the checks of the other members.
-fn schedule(member: &Member, current: &Current) {
+fn schedule(member: &BackupContext, current: &Current) {
     let active = || current.lock().clone().filter(|progress| member.ensure_uploader(progress).is_ok());
     let mut standby = Standby::new(member);
     while !member.is_stopping() {

@@ -3,21 +3,21 @@
 use std::time::{Duration, Instant};
 
 use super::BackupError;
-use super::member::{Member, Role};
+use super::member::{BackupContext, Role};
 use super::owner;
 use super::scheduler::{SURVEY_INTERVALS, check_interval, publish_verification};
 use crate::replication::raft_loop::OwnerId;
 
 /// The checks of one member.
 pub(super) struct Standby<'a> {
-    member: &'a Member,
+    member: &'a BackupContext,
     /// The owner record that the uploader reported at the last check.
     checked: Option<OwnerId>,
     wrote_at: Option<Instant>,
 }
 
 impl Standby<'_> {
-    pub(super) fn new(member: &Member) -> Standby<'_> {
+    pub(super) fn new(member: &BackupContext) -> Standby<'_> {
         let (checked, wrote_at) = (None, None);
         Standby { member, checked, wrote_at }
     }

@@ -8,14 +8,14 @@ use prost::Message as _;
 use super::BackupError;
 use super::envelope::Compressed;
 use super::history::Tip;
-use super::member::{Backoff, Cursor, Member, POLL, Progress, Role, sleep, sleep_unless};
+use super::member::{Backoff, BackupContext, Cursor, POLL, Progress, Role, sleep, sleep_unless};
 use super::names::{ChangesName, Object, Point};
 use super::records::{ChangesRecord, encode_hash};
 use super::throttle::Lane;
 use crate::replication::raft_loop::{AppliedBatch, CheckState, Dropped};
 
 /// Claims the destination, and returns the position at which the upload continues.
-pub(super) fn attach(member: &Member, role: Role) -> Result<Cursor, BackupError> {
+pub(super) fn attach(member: &BackupContext, role: Role) -> Result<Cursor, BackupError> {
     let node = &member.node;
     if matches!(role, Role::Leader(_)) {
         member.catch_up()?;
@@ -47,7 +47,7 @@ pub(super) fn attach(member: &Member, role: Role) -> Result<Cursor, BackupError>
 }
 
 /// Returns whether the entries after `index` must be uploaded now.
-pub(super) fn is_due(member: &Member, index: u64) -> bool {
+pub(super) fn is_due(member: &BackupContext, index: u64) -> bool {
     // The rest of the allowed lag is for the upload.
     let max_age = match member.is_stopped.load(Ordering::Acquire) {
         true => Duration::ZERO,
@@ -57,12 +57,12 @@ pub(super) fn is_due(member: &Member, index: u64) -> bool {
 }
 
 /// Several objects fit into the backlog, so that it accepts entries during an upload.
-fn max_bytes(member: &Member) -> u64 {
+fn max_bytes(member: &BackupContext) -> u64 {
     member.destination.object_bytes().min(member.shared.backlog.max_bytes() / 4)
 }
 
 /// Uploads changes until the role ends. During a graceful shutdown, it uploads the remaining changes first.
-pub(super) fn run(member: &Member, progress: &Progress) {
+pub(super) fn run(member: &BackupContext, progress: &Progress) {
     let mut backoff = Backoff::up_to(member.config.max_lag / 2);
     let is_over = || progress.is_revoked.load(Ordering::Acquire) || (member.role() != Some(progress.role) && !member.is_stopping());
     let mut is_failing = false;
@@ -103,7 +103,7 @@ pub(super) fn run(member: &Member, progress: &Progress) {
 }
 
 /// Skips the entries that a substitute has uploaded.
-fn follow_substitute(member: &Member, progress: &Progress) {
+fn follow_substitute(member: &BackupContext, progress: &Progress) {
     let mut cursor = progress.cursor.lock();
     let index = member.shared.backlog.restorable();
     if index > cursor.index {
@@ -134,7 +134,7 @@ fn pack(cluster_id: u64, batches: &[AppliedBatch]) -> Option<(ChangesName, Compr
     Some((ChangesName { end, first, bytes }, content))
 }
 
-fn upload(member: &Member, progress: &Progress, batches: &[AppliedBatch]) -> Result<(), BackupError> {
+fn upload(member: &BackupContext, progress: &Progress, batches: &[AppliedBatch]) -> Result<(), BackupError> {
     let cluster_id = member.node.reader.cluster_id();
     let Some(((changes, content), last)) = pack(cluster_id, batches).zip(batches.last()) else {
         return Ok(());
@@ -154,7 +154,7 @@ fn upload(member: &Member, progress: &Progress, batches: &[AppliedBatch]) -> Res
 }
 
 /// Continues after a gap. The scheduler then starts a full backup.
-fn skip(member: &Member, progress: &Progress, Dropped { newest }: Dropped) {
+fn skip(member: &BackupContext, progress: &Progress, Dropped { newest }: Dropped) {
     let mut cursor = progress.cursor.lock();
     if cursor.is_restorable {
         member.update(|status| status.gaps += 1);

@@ -24,7 +24,7 @@ const READ_BYTES: u64 = 1024 * 1024;
 /// # Errors
 /// See [`InspectError`]. Corruption is reported by the exit code.
 pub fn dump(dir: &Path, out: &mut dyn Write) -> Result<u8, InspectError> {
-    look(dir, out, true)
+    report(dir, out, true)
 }
 
 /// Like [`dump`], but verifies the entries without printing them.
@@ -32,7 +32,7 @@ pub fn dump(dir: &Path, out: &mut dyn Write) -> Result<u8, InspectError> {
 /// # Errors
 /// See [`InspectError`]. Corruption is reported by the exit code.
 pub fn verify(dir: &Path, out: &mut dyn Write) -> Result<u8, InspectError> {
-    look(dir, out, false)
+    report(dir, out, false)
 }
 
 /// The log could not be inspected.
@@ -46,7 +46,7 @@ pub enum InspectError {
     Out(#[from] io::Error),
 }
 
-fn look(dir: &Path, out: &mut dyn Write, with_entries: bool) -> Result<u8, InspectError> {
+fn report(dir: &Path, out: &mut dyn Write, with_entries: bool) -> Result<u8, InspectError> {
     let inspected = inspect(dir)?;
     write_facts(inspected.facts(), out)?;
     match inspected.wal() {

@@ -29,34 +29,34 @@ pub struct AdvertisedInfo {
 /// The content of `advertised.toml`.
 #[derive(Debug, Clone, Default)]
 pub struct Advertised {
-    told: Option<AdvertisedInfo>,
+    recorded: Option<AdvertisedInfo>,
 }
 
 impl Advertised {
     /// Reads the file. If it is missing or unreadable, no setting counts as changed.
     pub fn read(data_dir: &Path) -> Advertised {
         let path = data_dir.join(ADVERTISED_NAME);
-        let told = match std::fs::read_to_string(&path) {
+        let recorded = match std::fs::read_to_string(&path) {
             Ok(text) => toml::from_str(&text).map_err(|error| error.message().to_owned()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error.to_string()),
         };
-        let told = told.unwrap_or_else(|error| {
+        let recorded = recorded.unwrap_or_else(|error| {
             let file = path.display();
             tracing::warn!(%file, error, "cannot read the last published settings; a changed name or client URL is not published");
             None
         });
-        Advertised { told }
+        Advertised { recorded }
     }
 
     /// Returns the last published peer URL.
     pub fn peer_url(&self) -> Option<&str> {
-        self.told.as_ref()?.peer_url.as_deref()
+        self.recorded.as_ref()?.peer_url.as_deref()
     }
 
     /// Returns the value to publish for a field that is `record` in the cluster and `now` in the configuration.
     pub fn news(&self, field: fn(&AdvertisedInfo) -> &str, record: &str, now: &str) -> Option<String> {
-        let has_changed = self.told.as_ref().is_some_and(|told| field(told) != now);
+        let has_changed = self.recorded.as_ref().is_some_and(|recorded| field(recorded) != now);
         ((record.is_empty() || has_changed) && record != now).then(|| now.to_owned())
     }
 
@@ -64,17 +64,17 @@ impl Advertised {
     /// address is replaced, because an operator may have set the registered URL.
     pub fn new_peer_url(&self, record: &str, now: &str) -> Option<String> {
         let has_changed = match self.peer_url() {
-            Some(told) => told != now,
+            Some(recorded) => recorded != now,
             None => MemberUrl::parse(record).is_ok_and(|url| url.is_loopback()),
         };
         (has_changed && record != now).then(|| now.to_owned())
     }
 
     /// Records published values. Returns whether they must be [written](AdvertisedInfo::write).
-    pub fn note(&mut self, told: &AdvertisedInfo) -> bool {
-        let is_new = self.told.as_ref() != Some(told);
+    pub fn note(&mut self, recorded: &AdvertisedInfo) -> bool {
+        let is_new = self.recorded.as_ref() != Some(recorded);
         if is_new {
-            self.told = Some(told.clone());
+            self.recorded = Some(recorded.clone());
         }
         is_new
     }
@@ -101,7 +101,7 @@ impl AdvertisedInfo {
 mod tests {
     use super::*;
 
-    fn told(name: &str) -> AdvertisedInfo {
+    fn info(name: &str) -> AdvertisedInfo {
         AdvertisedInfo {
             name: name.to_owned(),
             client_url: "http://a:1".to_owned(),
@@ -112,16 +112,16 @@ mod tests {
     #[test]
     fn only_changed_settings_are_published() {
         let dir = tempfile::tempdir().unwrap();
-        let name = |advertised: &Advertised, record: &str, now: &str| advertised.news(|told| &told.name, record, now);
+        let name = |advertised: &Advertised, record: &str, now: &str| advertised.news(|recorded| &recorded.name, record, now);
         let mut advertised = Advertised::read(dir.path());
         assert_eq!(name(&advertised, "", "one"), Some("one".to_owned()), "not published yet");
         assert_eq!(name(&advertised, "by hand", "one"), None, "set by an operator");
-        assert!(advertised.note(&told("one")), "it is new");
-        assert!(!advertised.note(&told("one")), "it is known");
-        told("one").write_first(dir.path()).unwrap();
+        assert!(advertised.note(&info("one")), "it is new");
+        assert!(!advertised.note(&info("one")), "it is known");
+        info("one").write_first(dir.path()).unwrap();
 
         // The next start.
-        told("two").write_first(dir.path()).unwrap();
+        info("two").write_first(dir.path()).unwrap();
         let advertised = Advertised::read(dir.path());
         assert_eq!(name(&advertised, "one", "one"), None);
         assert_eq!(name(&advertised, "renamed since", "one"), None);
@@ -142,8 +142,8 @@ mod tests {
         );
         assert_eq!(advertised.new_peer_url(there, here), None, "set manually for a proxy");
         assert_eq!(advertised.new_peer_url("http://proxy:3380", there), None, "the same");
-        assert!(advertised.note(&told("one")), "it is new");
-        told("one").write(dir.path()).unwrap();
+        assert!(advertised.note(&info("one")), "it is new");
+        info("one").write(dir.path()).unwrap();
         let advertised = Advertised::read(dir.path());
         assert_eq!(advertised.new_peer_url(there, "http://a:2"), None, "set manually");
         assert_eq!(advertised.new_peer_url("http://a:2", there), Some(there.to_owned()));
@@ -155,6 +155,6 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join(ADVERTISED_NAME), b"name = 7\xff").unwrap();
         let advertised = Advertised::read(dir.path());
-        assert_eq!(advertised.news(|told| &told.name, "a", "b"), None);
+        assert_eq!(advertised.news(|recorded| &recorded.name, "a", "b"), None);
     }
 }

@@ -180,8 +180,8 @@ impl DataDir {
         }
         disk::create_dir_durably(path).map_err(io_error)?;
         let lock = lock(path)?;
-        replace::settle(path)?;
-        unbound::settle_discard(path)?;
+        replace::complete_or_discard(path)?;
+        unbound::complete_discard(path)?;
         let found = Identity::read(path)?;
         if let Some(identity) = &found {
             check(path, identity, config)?;
@@ -224,7 +224,7 @@ impl DataDir {
             return Err(foreign());
         }
         let lock = lock(path)?;
-        replace::settle(path)?;
+        replace::complete_or_discard(path)?;
         release_reserve_if_full(path).map_err(|source| DataDirError::io(path, source))?;
         let identity = Identity::read(path)?.ok_or_else(foreign)?;
         let starts = identity::read_boot(path)?.unwrap_or(0);

@@ -66,7 +66,7 @@ impl DataDir {
         let names = names.iter().filter(|name| *name != LOCK_NAME && *name != RESTORING_NAME);
         let lines: Vec<&str> = std::iter::once(&kept).chain(names).map(String::as_str).collect();
         write_verified(&self.path().join(MARKER_NAME), &format!("{}\n", lines.join("\n")))?;
-        settle(self.path())?;
+        complete_or_discard(self.path())?;
         Ok(self.path().join(kept))
     }
 }
@@ -87,7 +87,7 @@ pub(super) fn check_restore(path: &Path, is_new: bool, restores: bool) -> Result
 }
 
 /// Completes a committed replacement or discards an uncommitted one. Requires the directory lock.
-pub(super) fn settle(path: &Path) -> Result<(), DataDirError> {
+pub(super) fn complete_or_discard(path: &Path) -> Result<(), DataDirError> {
     let io_error = |source| DataDirError::io(path, source);
     let (marker, next) = (path.join(MARKER_NAME), path.join(NEXT_NAME));
     let text = match fs::read_to_string(&marker) {

@@ -120,7 +120,7 @@ impl DataDir {
     /// The files cannot be written.
     pub fn discard(&self) -> Result<(), DataDirError> {
         self.note_discarded().map_err(|source| DataDirError::io(&self.path, source))?;
-        settle_discard(&self.path)
+        complete_discard(&self.path)
     }
 
     /// Whether a directory has the data of a cluster, also from a restore. It needs no lock, and an unreadable identity counts as data.
@@ -131,7 +131,7 @@ impl DataDir {
 }
 
 /// Completes [`DataDir::note_discarded`]. The identity without a cluster is the commit point.
-pub(super) fn settle_discard(path: &Path) -> Result<(), DataDirError> {
+pub(super) fn complete_discard(path: &Path) -> Result<(), DataDirError> {
     let io_error = |source| DataDirError::io(path, source);
     if !path.join(DISCARDED_NAME).try_exists().map_err(io_error)? {
         return Ok(());

@@ -45,7 +45,7 @@ pub(super) struct ListenerShared {
     pub(super) stats: Arc<ServeStats>,
     pub(super) slots: Arc<Slots>,
     /// Permits for served connections.
-    pub(super) places: Arc<Semaphore>,
+    pub(super) permits: Arc<Semaphore>,
     /// Permits for rejected connections that wait for the client to read the `429`.
     pub(super) lingering: Arc<Semaphore>,
     /// Limits the [`Background`] connections that run concurrently.
@@ -84,7 +84,7 @@ pub(super) struct ConnectionPermit(Option<OwnedSemaphorePermit>, Arc<ServeStats>
 impl ConnectionPermit {
     /// Returns `None` at the connection limit.
     pub(super) fn take(shared: &ListenerShared) -> Option<ConnectionPermit> {
-        let permit = shared.places.clone().try_acquire_owned().ok()?;
+        let permit = shared.permits.clone().try_acquire_owned().ok()?;
         shared.stats.note_opened();
         Some(ConnectionPermit(Some(permit), shared.stats.clone()))
     }

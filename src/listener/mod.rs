@@ -223,7 +223,7 @@ pub async fn serve_all<S: HttpService>(
 fn listener_state(tls: Option<Arc<Acceptor>>, limits: ServeLimits, stats: Arc<ServeStats>) -> Arc<ListenerShared> {
     Arc::new(ListenerShared {
         http: http_builder(&limits, &stats),
-        places: Arc::new(Semaphore::new(limits.max_connections.min(Semaphore::MAX_PERMITS))),
+        permits: Arc::new(Semaphore::new(limits.max_connections.min(Semaphore::MAX_PERMITS))),
         lingering: Arc::new(Semaphore::new(problem::MAX_LINGERING)),
         turns: Semaphore::new(background_turns()),
         draining: Arc::default(),
@@ -330,7 +330,7 @@ fn keepalive() -> TcpKeepalive {
 async fn drain(shared: &ListenerShared) {
     let _ = shared.draining.set(());
     let all = u32::try_from(shared.limits.max_connections).unwrap_or(u32::MAX);
-    let mut gone = pin!(shared.places.acquire_many(all));
+    let mut gone = pin!(shared.permits.acquire_many(all));
     if timeout(shared.limits.shutdown_grace, gone.as_mut()).await.is_err() {
         let left = shared.stats.view().open;
         tracing::warn!(

@@ -15,7 +15,7 @@ const MAX_ADDRESSES: usize = 1024;
 pub(super) struct Turns {
     pause: Duration,
     /// Each address has one permit for the queue, so that it cannot starve other addresses.
-    places: Mutex<HashMap<IpAddr, Arc<Semaphore>>>,
+    permits: Mutex<HashMap<IpAddr, Arc<Semaphore>>>,
     next: sync::Mutex<Instant>,
 }
 
@@ -24,7 +24,7 @@ impl Turns {
     pub(super) fn every(pause: Duration) -> Turns {
         Turns {
             pause,
-            places: Mutex::default(),
+            permits: Mutex::default(),
             next: sync::Mutex::new(Instant::now()),
         }
     }
@@ -45,11 +45,11 @@ impl Turns {
     }
 
     fn place_of(&self, from: IpAddr) -> Arc<Semaphore> {
-        let mut places = self.places.lock();
-        if places.len() >= MAX_ADDRESSES {
-            places.retain(|_, place| Arc::strong_count(place) > 1);
+        let mut permits = self.permits.lock();
+        if permits.len() >= MAX_ADDRESSES {
+            permits.retain(|_, permit| Arc::strong_count(permit) > 1);
         }
-        places.entry(from).or_insert_with(|| Arc::new(Semaphore::new(1))).clone()
+        permits.entry(from).or_insert_with(|| Arc::new(Semaphore::new(1))).clone()
     }
 }
 

@@ -20,7 +20,7 @@ pub fn reconcile<E: From<WalError>>(
     held_bytes: u64,
     apply: &mut dyn FnMut(Vec<Entry>) -> Result<(), E>,
 ) -> Result<LogImage, E> {
-    let recovered = settle(wal, applied, snapshot_index)?;
+    let recovered = reconcile_bounds(wal, applied, snapshot_index)?;
     let last_index = recovered.last_index;
     let mut image = LogImage::default();
     let (mut applied_index, mut next) = (applied.index, recovered.start.index + 1);
@@ -49,7 +49,7 @@ pub fn reconcile<E: From<WalError>>(
 }
 
 /// Determines the bounds of the log without loading its entries. First step of [`reconcile`].
-pub(super) fn settle(wal: &mut dyn Wal, applied: &LogPosition, snapshot_index: Option<u64>) -> Result<Recovered, WalError> {
+pub(super) fn reconcile_bounds(wal: &mut dyn Wal, applied: &LogPosition, snapshot_index: Option<u64>) -> Result<Recovered, WalError> {
     let Recovered {
         mut hard_state,
         mut start,

@@ -160,7 +160,7 @@ pub(super) fn open_offline(config: &Config, data_dir: &DataDir) -> Result<(State
     let store = store::open(config.store.backend, &data_dir.store_dir())?;
     let state = open_state(&store, &snapshot_dir)?;
     let newest = files::newest(&snapshot_dir)?.map(|(index, _)| index);
-    let recovered = log::settle(wal.as_mut(), &state.applied(), newest)?;
+    let recovered = log::reconcile_bounds(wal.as_mut(), &state.applied(), newest)?;
     store.close()?;
     Ok((state, wal, recovered))
 }

@@ -162,7 +162,7 @@ pub async fn run(config: Config, log: LogHandle, stop: impl Future<Output = ()>)
     let mut stop = pin!(stop);
     let settle = async {
         let port = PeerPort::bind(&config).await?;
-        let settled = first_start::settle(&config, &mut data_dir, data_of_etcd, &port, &clients).await?;
+        let settled = first_start::find_identity(&config, &mut data_dir, data_of_etcd, &port, &clients).await?;
         if config.as_etcd.is_some() {
             data_dir.seal(&datadir::etcd::Marker::of(&config))?;
         }
@@ -284,7 +284,7 @@ async fn start(
     data_dir.check_log()?;
     let found = recovery::open(&config, data_dir, None)?;
     if found.state.applied().index == 0 {
-        told(&config, &name).write_first(data_dir.path())?;
+        advertised_info(&config, &name).write_first(data_dir.path())?;
     }
     data_dir.note_log()?;
     let identity = Identity {
@@ -582,7 +582,7 @@ fn serve_limits(config: &Config, member: Arc<AtomicU64>) -> ServeLimits {
 }
 
 /// Returns the name and URLs that this member publishes.
-fn told(config: &Config, name: &str) -> AdvertisedInfo {
+fn advertised_info(config: &Config, name: &str) -> AdvertisedInfo {
     AdvertisedInfo {
         name: name.to_owned(),
         client_url: config.advertise.client_url.clone(),
@@ -611,7 +611,7 @@ fn replica_options(config: &Config, identity: &Identity, name: &str, data_dir: &
             .as_ref()
             .map_or(0, |etcd| etcd.compaction_interval.as_millis() as u64),
         retain_idempotency_ms: config.idempotency.retain.as_millis() as u64,
-        own: told(config, name),
+        own: advertised_info(config, name),
         advertised: Advertised::read(data_dir.path()),
     }
 }

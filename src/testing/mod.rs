@@ -1,4 +1,4 @@
-//! Support for the simulation, the fuzzers and the unit tests. A release build contains none of it.
+//! Support for the simulation, the fuzzers and the unit tests. A release build contains only [`random`].
 
 #[macro_use]
 pub mod mutants;
@@ -7,3 +7,4 @@ pub mod mutants;
 pub(crate) mod child;
 #[cfg(any(feature = "fuzzing", debug_assertions))]
 pub mod fuzzing;
+pub mod random;

@@ -87,7 +87,7 @@ async fn deletes_make_room(cluster: &Cluster, disk: &SmallDisk) {
     let mut seed = crate::harness::Seed(5);
     for n in 0..BULK {
         let put = cluster.http.put(format!("{}/bulk/{n}", cluster.url(1)));
-        let value: Vec<u8> = (0..1 << 17).flat_map(|_| seed.next().to_le_bytes()).collect();
+        let value: Vec<u8> = (0..1 << 17).flat_map(|_| seed.draw().to_le_bytes()).collect();
         assert_eq!(put.body(value).send().await.unwrap().status(), 201);
     }
     eventually("writes to be rejected", SOON, async || {
@@ -193,7 +193,7 @@ async fn takes_writes_again_when_all_is_deleted(wal: &'static str, store: &'stat
     let mut seed = crate::harness::Seed(6);
     let mut written = 0;
     loop {
-        let value: Vec<u8> = (0..25_000).flat_map(|_| seed.next().to_le_bytes()).collect();
+        let value: Vec<u8> = (0..25_000).flat_map(|_| seed.draw().to_le_bytes()).collect();
         let put = cluster.http.put(format!("{}/bulk/{written}", cluster.url(1))).body(value);
         match put.send().await.unwrap().status().as_u16() {
             201 => written += 1,

@@ -21,6 +21,9 @@ use crate::program::{METCD, Running, program, serve_args};
 use crate::proxy::Links;
 use crate::secrets::{self, Secrets};
 
+#[allow(unused_imports, reason = "not every user of the harness needs it")]
+pub use metcd::testing::random::Random as Seed;
+
 /// Default request timeout, long enough for repeated elections on a busy machine. `--set` overrides it.
 const REQUEST_TIMEOUT: (&str, &str) = ("METCD__LIMITS__REQUEST_TIMEOUT", "60s");
 const POLL: Duration = Duration::from_millis(20);
@@ -602,23 +605,6 @@ pub async fn eventually<T>(what: &str, within: Duration, mut look: impl AsyncFnM
         }
         assert!(Instant::now() < deadline, "timed out after {within:?} waiting for {what}");
         tokio::time::sleep(POLL).await;
-    }
-}
-
-/// A seeded random number generator (splitmix64).
-pub struct Seed(pub u64);
-
-impl Seed {
-    pub fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    pub fn below(&mut self, bound: u64) -> u64 {
-        self.next() % bound
     }
 }
 

@@ -319,7 +319,7 @@ async fn rule_27_garbage_and_invalid_senders_have_no_effect() {
         let term = cluster.status(leader).await["term"].clone();
         for &port in &ports {
             for size in [1, 10, 1_000, 100_000] {
-                let mut garbage: Vec<u8> = (0..size).map(|_| seed.next() as u8).collect();
+                let mut garbage: Vec<u8> = (0..size).map(|_| seed.draw() as u8).collect();
                 if size == 1_000 {
                     garbage.splice(0..0, *b"POST /raft HTTP/1.1\r\nhost: x\r\ncontent-length: 1000\r\n\r\n");
                 }

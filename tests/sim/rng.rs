@@ -1,19 +1,15 @@
 //! The only source of randomness: seeded xoshiro256++. It is implemented here so that its output never changes.
 
+use metcd::testing::random::Random;
+
 /// A stream of random numbers.
 pub struct Rng([u64; 4]);
 
 impl Rng {
     /// Creates a generator from a seed.
     pub fn new(seed: u64) -> Rng {
-        let mut state = seed;
-        Rng(std::array::from_fn(|_| {
-            state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-            let mut z = state;
-            z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-            z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-            z ^ (z >> 31)
-        }))
+        let mut state = Random(seed);
+        Rng(std::array::from_fn(|_| state.draw()))
     }
 
     pub fn next(&mut self) -> u64 {

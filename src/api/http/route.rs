@@ -125,7 +125,7 @@ routes! {
     Metrics     "/metrics"                  Private   { GET served_by_front }
     OpenApi     "/openapi.json"             Open      { GET ops::openapi }
     DebugLog    "/debug/log"                Private   { GET ops::log_filter, PUT ops::set_log_filter }
-    /// The JSON gateway of the etcd API. `front` detects it before [`resolve`].
+    /// The JSON gateway of the etcd API. `api::router` detects it before [`resolve`].
     Etcd        "/v3/{call}"                Private   { POST served_by_front }
     Ui          "/ui"                       Open      { GET ui::page }
     UiFile      "/ui/{file}"                Open      { GET ui::page }
@@ -133,7 +133,7 @@ routes! {
     Unknown     "unknown"                   Private   {}
 }
 
-/// Marks a route that involves the etcd API. `front` serves it without calling [`handle`].
+/// Marks a route that involves the etcd API. `api::router` serves it without calling [`handle`].
 async fn served_by_front(call: &mut HttpCall<'_>) -> Reply {
     Err(unknown(&call.argument).into())
 }

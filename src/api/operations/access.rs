@@ -200,7 +200,7 @@ impl AuthorizedNode {
     }
 
     /// Authorizes the request without a read barrier and returns the node. Not for reads of the store.
-    pub(super) fn look(&self, caller: &Caller, request: Request<'_>) -> Result<&Node, FailedRequest> {
+    pub(super) fn authorized_node(&self, caller: &Caller, request: Request<'_>) -> Result<&Node, FailedRequest> {
         self.authorize(caller, request)?;
         Ok(&self.node)
     }
@@ -216,13 +216,13 @@ impl AuthorizedNode {
 
     /// Returns the caller's user name according to the local state.
     pub(super) fn name_of(&self, caller: &Caller) -> Option<String> {
-        let remembered = self.remembered(caller, None);
-        let credentials = remembered.as_ref().unwrap_or(caller).credentials()?;
+        let cached = self.cached_caller(caller, None);
+        let credentials = cached.as_ref().unwrap_or(caller).credentials()?;
         self.node.reader().user_of(Some(credentials)).ok()
     }
 
     /// Waits until all members have published their names and feature levels, at most until [`SETTLES_WITHIN`] after the start.
-    pub(super) async fn settle(&self) {
+    pub(super) async fn wait_for_members(&self) {
         if self.is_settled.load(Ordering::Relaxed) {
             return;
         }
@@ -262,8 +262,8 @@ impl AuthorizedNode {
         if *caller == Caller::Local {
             return Ok(Some(CallerId::local()));
         }
-        let remembered = self.remembered(caller, None);
-        let caller = remembered.as_ref().unwrap_or(caller);
+        let cached = self.cached_caller(caller, None);
+        let caller = cached.as_ref().unwrap_or(caller);
         let judged = reader.authorize(caller.credentials(), |need| permissions::of_request(request, need));
         Ok(Some(judged.map_err(RequestError::from)?))
     }
@@ -274,7 +274,7 @@ impl AuthorizedNode {
             Ok(known) => Ok(known),
             Err(_) => {
                 self.catch_up(context.deadline).await?;
-                self.recognize(context).await?;
+                self.verify_ignored_password(context).await?;
                 self.authorize(&context.caller, request)
             }
         }
@@ -457,7 +457,7 @@ impl AuthorizedNode {
                 () = self.node.shutting_down() => return Err(Unavailable::ShuttingDown.into()),
             }
         }
-        self.recognize(context).await?;
+        self.verify_ignored_password(context).await?;
         let caller = self.authorize(&context.caller, request)?;
         self.activity.note(request, caller, context.address);
         if consistency.serializable {
@@ -510,11 +510,11 @@ impl AuthorizedNode {
 
 impl AuthorizedNode {
     /// Verifies the caller's password, unless it is cached, and returns the verified caller. Other callers are returned unchanged.
-    pub(super) async fn compared(&self, context: &Context<'_>) -> Result<Caller, FailedRequest> {
+    pub(super) async fn verified_caller(&self, context: &Context<'_>) -> Result<Caller, FailedRequest> {
         let Some((user, password)) = context.caller.password() else {
             return Ok(context.caller.clone());
         };
-        if let Some(caller) = self.remembered(&context.caller, context.address) {
+        if let Some(caller) = self.cached_caller(&context.caller, context.address) {
             return Ok(caller);
         }
         if !context.consistency.serializable {
@@ -528,7 +528,7 @@ impl AuthorizedNode {
     }
 
     /// Returns the verified caller if the password is cached.
-    fn remembered(&self, caller: &Caller, address: Option<std::net::IpAddr>) -> Option<Caller> {
+    fn cached_caller(&self, caller: &Caller, address: Option<std::net::IpAddr>) -> Option<Caller> {
         let (user, password) = caller.password()?;
         let known = self.node.reader().password_of(user)?;
         let is_right = self.passwords.is_cached(password, &known, address);
@@ -536,9 +536,9 @@ impl AuthorizedNode {
     }
 
     /// Verifies a password that was ignored on arrival, because authentication was not yet enabled on this member.
-    async fn recognize(&self, context: &Context<'_>) -> Result<(), FailedRequest> {
+    async fn verify_ignored_password(&self, context: &Context<'_>) -> Result<(), FailedRequest> {
         if context.caller.password().is_some() && self.is_auth_enabled() {
-            self.compared(context).await?;
+            self.verified_caller(context).await?;
         }
         Ok(())
     }

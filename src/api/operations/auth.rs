@@ -72,12 +72,12 @@ impl Api {
 
     /// Returns whether the local state authenticates the caller. A password must be cached.
     pub fn knows(&self, caller: &Caller) -> bool {
-        self.0.access.look(caller, Request::Identity).is_ok()
+        self.0.access.authorized_node(caller, Request::Identity).is_ok()
     }
 
     /// Checks the permission to read or change the log filter. A member that is loading its state may lack the current users.
     pub fn authorize_log_filter(&self, caller: &Caller) -> Result<(), FailedRequest> {
-        let node = self.0.access.look(caller, Request::Log)?;
+        let node = self.0.access.authorized_node(caller, Request::Log)?;
         match node.ensure_serving() {
             Err(error @ Unavailable::NotReady(_)) if *caller != Caller::Local && node.reader().applied_index() > 0 => Err(error.into()),
             Ok(()) | Err(_) => Ok(()),
@@ -114,7 +114,7 @@ impl Api {
         if !context.consistency.serializable {
             self.0.access.catch_up(context.deadline).await?;
         }
-        let (enabled, revision) = self.0.access.look(&Caller::Local, Request::Identity)?.reader().auth();
+        let (enabled, revision) = self.0.access.authorized_node(&Caller::Local, Request::Identity)?.reader().auth();
         Ok(AuthStatus { enabled, revision })
     }
 
@@ -250,7 +250,7 @@ impl Api {
         let own = self.oneself(context).await?;
         let has_it = own.is_some_and(|user| user.roles.iter().any(|role| role == name));
         let request = if has_it { Request::Identity } else { Request::Accounts };
-        let role = self.0.access.look(&context.caller, request)?.reader().role(name);
+        let role = self.0.access.authorized_node(&context.caller, request)?.reader().role(name);
         role.ok_or_else(|| CommandError::Auth(AuthError::NoSuchRole(name.to_owned())).into())
     }
 
@@ -300,8 +300,8 @@ impl Api {
     pub async fn tokens(&self, context: &Context<'_>) -> Result<Vec<(TokenInfo, Option<u64>)>, FailedRequest> {
         let own = self.oneself(context).await?;
         let access = &self.0.access;
-        let reader = access.look(&context.caller, Request::Identity)?.reader();
-        let tokens = match (access.look(&context.caller, Request::Accounts), &own) {
+        let reader = access.authorized_node(&context.caller, Request::Identity)?.reader();
+        let tokens = match (access.authorized_node(&context.caller, Request::Accounts), &own) {
             (Ok(_), _) => reader.tokens(None),
             (Err(_), Some(user)) => reader.tokens(Some(&user.name)),
             // Authentication was enabled during this request.

@@ -130,9 +130,9 @@ impl Api {
     pub async fn authenticate_caller(&self, context: &Context<'_>) -> Result<Caller, FailedRequest> {
         let access = &self.0.access;
         let mut context = context.clone();
-        context.caller = access.compared(&context).await?;
+        context.caller = access.verified_caller(&context).await?;
         if context.consistency.serializable {
-            access.look(&context.caller, Request::Identity)?;
+            access.authorized_node(&context.caller, Request::Identity)?;
         } else {
             access.admit(&context, Request::Identity).await?;
         }
@@ -151,7 +151,7 @@ impl Api {
 
     /// Returns whether the local state contains this user. The result must not be revealed to clients.
     pub fn user_exists(&self, name: &str) -> bool {
-        let node = self.0.access.look(&Caller::Local, Request::Identity);
+        let node = self.0.access.authorized_node(&Caller::Local, Request::Identity);
         node.is_ok_and(|node| node.reader().user(name).is_some())
     }
 
@@ -165,7 +165,7 @@ impl Api {
     ) -> Result<NewToken, FailedRequest> {
         let mut context = context.clone();
         context.caller = Caller::Known(Arc::new(Credentials::new(Some(user), password)));
-        context.caller = self.0.access.compared(&context).await?;
+        context.caller = self.0.access.verified_caller(&context).await?;
         self.add_bcrypt_hash(&context, user, password).await;
         let known = context.caller.credentials().and_then(Credentials::password_id);
         let shared = known.filter(|_| lasting == LoginLifetime::WhileUsed);

@@ -48,7 +48,7 @@ impl Backup {
     pub async fn next(&mut self) -> Result<Option<Bytes>, FailedRequest> {
         let Some(mut writer) = self.writer.take() else { return Ok(None) };
         let access = self.permit.access();
-        access.look(&self.caller, Request::Backup)?;
+        access.authorized_node(&self.caller, Request::Backup)?;
         let reading = blocking(move || {
             let chunk = writer.next_chunk();
             Ok((writer, chunk))

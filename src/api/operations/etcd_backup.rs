@@ -73,7 +73,7 @@ impl EtcdBackup {
     pub async fn next(&mut self) -> Result<Option<Chunk>, FailedRequest> {
         let Some(mut export) = self.export.take() else { return Ok(None) };
         let access = self.permit.access();
-        access.look(&self.caller, Request::Backup)?;
+        access.authorized_node(&self.caller, Request::Backup)?;
         let step = async {
             let (export, chunk, took) = blocking(move || {
                 let begun = Instant::now();

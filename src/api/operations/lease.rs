@@ -65,7 +65,7 @@ impl Api {
         let Some(caller) = access.admit(context, Request::Identity).await? else {
             return Ok(());
         };
-        let reader = access.look(&context.caller, Request::Identity)?.reader();
+        let reader = access.authorized_node(&context.caller, Request::Identity)?.reader();
         let check = || {
             // Otherwise any client that reaches the port could write to the log and use up the leases of `anonymous`.
             if context.caller == Caller::Anonymous && !reader.anonymous_can_write() {

@@ -97,7 +97,7 @@ impl Api {
     /// Lists the members. A linearizable read also gets their health from the leader.
     pub async fn members(&self, context: &Context<'_>) -> Result<Members, FailedRequest> {
         let reader = self.0.access.read(context, Request::Members).await?;
-        let node = self.0.access.look(&context.caller, Request::Members)?;
+        let node = self.0.access.authorized_node(&context.caller, Request::Members)?;
         // A serializable read must work without a leader.
         let asked = !context.consistency.serializable;
         let peers = if asked {
@@ -124,14 +124,14 @@ impl Api {
 
     /// Lists the members in the local state, without a request to the leader.
     pub fn known_members(&self, context: &Context<'_>) -> Result<Vec<Member>, FailedRequest> {
-        let reader = self.0.access.look(&context.caller, Request::Members)?.reader();
+        let reader = self.0.access.authorized_node(&context.caller, Request::Members)?.reader();
         let applied = reader.applied();
         Ok(reader.members().into_iter().map(|record| self.describe(record, &applied)).collect())
     }
 
     /// Asks each member for its release. The version of a member that does not respond is `None`.
     pub async fn versions(&self, context: &Context<'_>, members: &Members) -> Result<Vec<Option<String>>, FailedRequest> {
-        let node = self.0.access.look(&context.caller, Request::Members)?;
+        let node = self.0.access.authorized_node(&context.caller, Request::Members)?;
         let timeout = VERSION_WITHIN.min(context.deadline.saturating_duration_since(Instant::now()));
         // A silent peer does not make this member slow.
         context.stages.note(|times| times.waited = true);
@@ -232,7 +232,7 @@ impl Api {
     /// Returns the current leader.
     pub async fn leader(&self, context: &Context<'_>) -> Result<Leader, FailedRequest> {
         self.0.access.read(context, Request::Members).await?;
-        let node = self.0.access.look(&context.caller, Request::Members)?;
+        let node = self.0.access.authorized_node(&context.caller, Request::Members)?;
         let status = node.status();
         let id = status.leader.ok_or(RequestError::Unavailable(Unavailable::NoLeader))?;
         Ok(self.describe_leader(node, id, status.term))
@@ -265,7 +265,7 @@ impl Api {
 
     /// Returns the node without a second permission check: an error would wrongly report the change as not applied.
     fn after_change(&self) -> Result<&Node, FailedRequest> {
-        self.0.access.look(&Caller::Local, Request::Members)
+        self.0.access.authorized_node(&Caller::Local, Request::Members)
     }
 
     fn changed(&self, id: u64, progress: Progress) -> Result<Changed, FailedRequest> {

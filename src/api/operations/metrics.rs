@@ -55,7 +55,7 @@ pub struct MemberMetrics {
 impl Api {
     /// Returns the current metrics.
     pub fn metrics(&self, caller: &Caller) -> Result<MemberMetrics, FailedRequest> {
-        let node = self.0.access.look(caller, Request::Figures)?;
+        let node = self.0.access.authorized_node(caller, Request::Figures)?;
         let shared = node.shared();
         let (wal, metrics) = (&shared.metrics.wal, &shared.metrics);
         let (puts, deletes) = node.reader().applied_changes();
@@ -84,7 +84,7 @@ impl Api {
 
     /// Returns the number of keys in the local state. The count does not scan them.
     pub async fn count_keys(&self, caller: &Caller) -> Result<u64, FailedRequest> {
-        let reader = self.0.access.look(caller, Request::Figures)?.reader().clone();
+        let reader = self.0.access.authorized_node(caller, Request::Figures)?.reader().clone();
         let query = RangeQuery {
             count_only: true,
             ..RangeQuery::of(KeySpan::prefix(b""))

@@ -38,7 +38,7 @@ impl Api {
     pub async fn take_samples(self) {
         loop {
             // Fails only while the member loads the users.
-            if let Ok(node) = self.0.access.look(&Caller::Local, Request::Status) {
+            if let Ok(node) = self.0.access.authorized_node(&Caller::Local, Request::Status) {
                 let status = node.status();
                 let indexes = || status.peers.iter().map(|peer| peer.match_index);
                 let sample = Sample {
@@ -60,7 +60,7 @@ impl Api {
 
     /// Returns the samples of the last five minutes, oldest first.
     pub fn samples(&self, caller: &Caller) -> Result<Vec<Sample>, FailedRequest> {
-        self.0.access.look(caller, Request::Status)?;
+        self.0.access.authorized_node(caller, Request::Status)?;
         Ok(self.0.samples.0.lock().iter().copied().collect())
     }
 }

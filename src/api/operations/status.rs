@@ -68,7 +68,7 @@ impl NodeStatus {
 impl Api {
     /// Returns the local status without contacting a peer.
     pub fn status(&self, caller: &Caller) -> Result<Status, FailedRequest> {
-        let node = self.0.access.look(caller, Request::Status)?;
+        let node = self.0.access.authorized_node(caller, Request::Status)?;
         let reader = node.reader();
         let id = node.id();
         let published = reader.member(id).map(|member| member.name);
@@ -95,7 +95,7 @@ impl Api {
     /// Waits until all members have published their names and feature levels, at most until 5 seconds after the start. etcd clients expect
     /// an initialized cluster.
     pub async fn settle(&self) {
-        self.0.access.settle().await;
+        self.0.access.wait_for_members().await;
     }
 
     /// The definition of readiness for all probes, metrics and notifications: the member works, and it votes if it is to become a voter.
@@ -125,7 +125,7 @@ impl Api {
 
     /// Checks that this member serves serializable reads and is not about to shut down. Requires no leader.
     pub fn ready_for_local_reads(&self) -> Result<(), RequestError> {
-        let node = self.0.access.look(&Caller::Local, Request::Leases);
+        let node = self.0.access.authorized_node(&Caller::Local, Request::Leases);
         let node = node.map_err(|failed| failed.rejection)?;
         let life = &node.shared().life;
         if life.is_running() && life.is_draining() {
@@ -174,7 +174,7 @@ impl Api {
 
     /// Waits until this member has deleted the history that was compacted up to a revision.
     pub async fn wait_collected(&self, context: &Context<'_>, revision: u64) -> Result<(), FailedRequest> {
-        let node = self.0.access.look(&context.caller, Request::Status)?;
+        let node = self.0.access.authorized_node(&context.caller, Request::Status)?;
         tokio::select! {
             () = node.reader().wait_collected(revision) => Ok(()),
             () = sleep_until(context.deadline) => Err(Unavailable::Timeout(TimeoutCause::Here).into()),

@@ -36,7 +36,7 @@ impl Api {
 
     /// Returns a warning if the store is nearly full. It names no keys.
     pub fn store_warning(&self) -> Option<String> {
-        let node = self.0.access.look(&Caller::Local, Request::Status).ok()?;
+        let node = self.0.access.authorized_node(&Caller::Local, Request::Status).ok()?;
         node.shared().quota.warning_for(node.reader().logical_bytes())
     }
 
@@ -44,7 +44,7 @@ impl Api {
     pub async fn quotas(&self, context: &Context<'_>) -> Result<(u64, Vec<QuotaReport>), FailedRequest> {
         let access = &self.0.access;
         let applied_index = access.read(context, Request::Identity).await?.applied_index();
-        let quotas = &access.look(&context.caller, Request::Identity)?.shared().prefix_quotas;
+        let quotas = &access.authorized_node(&context.caller, Request::Identity)?.shared().prefix_quotas;
         let counted = timeout_at(context.deadline, quotas.wait_for(|usage| usage.applied_index() >= applied_index));
         let usage = tokio::select! {
             usage = counted => usage.map_err(|_elapsed| TIMED_OUT)?,

@@ -1,32 +1,6 @@
 //! Fast key generation with a uniform or Zipf distribution.
 
-/// A seeded, non-cryptographic random number generator (SplitMix64).
-#[derive(Debug, Clone)]
-pub(super) struct Random(u64);
-
-impl Random {
-    pub(super) fn new(seed: u64) -> Random {
-        Random(seed)
-    }
-
-    pub(super) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    /// Returns a number in [0, 1).
-    pub(super) fn fraction(&mut self) -> f64 {
-        (self.next() >> 11) as f64 / (1u64 << 53) as f64
-    }
-
-    /// Returns a number in [0, `below`).
-    pub(super) fn below(&mut self, below: u64) -> u64 {
-        ((u128::from(self.next()) * u128::from(below)) >> 64) as u64
-    }
-}
+use crate::testing::random::Random;
 
 #[derive(Debug, Clone)]
 pub(super) enum Distribution {
@@ -75,7 +49,7 @@ impl Zipf {
 impl Distribution {
     pub(super) fn next(&self, random: &mut Random) -> u64 {
         match self {
-            Self::Uniform { keys } => random.below(*keys),
+            Self::Uniform { keys } => random.scaled(*keys),
             // Scatter adjacent ranks, because hot keys are not adjacent in real workloads.
             Self::Zipf(zipf) => spread(zipf.rank(random.fraction())) % zipf.keys,
         }
@@ -83,7 +57,7 @@ impl Distribution {
 }
 
 fn spread(rank: u64) -> u64 {
-    Random::new(rank).next()
+    Random(rank).draw()
 }
 
 /// Appends the prefix and `number`, zero-padded to at least `size` bytes.
@@ -111,7 +85,7 @@ mod tests {
     fn zipf_has_hot_keys_and_a_long_tail() {
         let keys = 1000;
         let distribution = Distribution::Zipf(Zipf::new(keys, 0.99));
-        let mut random = Random::new(7);
+        let mut random = Random(7);
         let mut counts = vec![0u32; keys as usize];
         for _ in 0..100_000 {
             counts[distribution.next(&mut random) as usize] += 1;
@@ -124,7 +98,7 @@ mod tests {
 
     #[test]
     fn uniform_reaches_every_key_and_tiny_key_spaces_work() {
-        let mut random = Random::new(1);
+        let mut random = Random(1);
         let mut counts = [0u32; 16];
         for _ in 0..16_000 {
             counts[Distribution::Uniform { keys: 16 }.next(&mut random) as usize] += 1;

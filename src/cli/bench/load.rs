@@ -17,11 +17,12 @@ use tokio::time::{sleep, sleep_until};
 
 use super::args::LoadArgs;
 use super::conn::Connection;
-use super::keys::{Distribution, Random, push_key};
+use super::keys::{Distribution, push_key};
 use super::report::{Kind, Tally};
 use crate::cli::CliError;
 use crate::cli::io::process::interrupted;
 use crate::socket_url::SocketUrl;
+use crate::testing::random::Random;
 use crate::tls::{Trust, secure};
 
 /// Delay before reconnecting.
@@ -151,8 +152,8 @@ struct Worker {
 impl Worker {
     fn new(plan: Rc<Plan>, live: Arc<Live>, tally: Rc<RefCell<Tally>>, number: u32, start: Instant) -> Worker {
         let base = plan.bases[number as usize % plan.bases.len()].clone();
-        let mut random = Random::new(plan.args.seed.wrapping_add(u64::from(number) << 32));
-        let value = (0..plan.args.value_size).map(|_| b'a' + random.below(26) as u8).collect();
+        let mut random = Random(plan.args.seed.wrapping_add(u64::from(number) << 32));
+        let value = (0..plan.args.value_size).map(|_| b'a' + random.scaled(26) as u8).collect();
         let measure_from = start + plan.args.warm_up;
         Worker {
             end: measure_from + plan.args.duration,
@@ -233,7 +234,7 @@ impl Worker {
     }
 
     fn next_request(&mut self, ordinal: u64) -> Kind {
-        let reads = self.plan.reads > 0 && self.random.below(100) < u64::from(self.plan.reads);
+        let reads = self.plan.reads > 0 && self.random.scaled(100) < u64::from(self.plan.reads);
         let key = if self.plan.fill {
             ordinal
         } else {

@@ -187,7 +187,7 @@ pub(crate) async fn run(session: &Session, args: &ImportArgs) -> Result<(), CliE
         }
     }
     result.map_err(|error| CliError::Failed(format!("{error}; {} keys were imported before", import.imported)))?;
-    if let Some(lost) = import.lost.told() {
+    if let Some(lost) = import.lost.warning() {
         warn(&lost);
     }
     // Fail, so that a script does not mistake a partial restore for a complete one.
@@ -279,7 +279,7 @@ impl Lost {
         parts.into_iter().filter(|(_, count)| *count > 0)
     }
 
-    fn told(&self) -> Option<String> {
+    fn warning(&self) -> Option<String> {
         let parts: Vec<String> = self
             .parts()
             .map(|(what, count)| match what {

@@ -22,7 +22,7 @@ pub(crate) fn step_all(role: u8, messages: Vec<Message>) {
     let role = role % 3;
     if role >= 1 {
         member.step(Input::Campaign);
-        settle(&mut member, &mut next);
+        persist_and_apply(&mut member, &mut next);
     }
     if role == 2 {
         for kind in [MessageType::MsgRequestPreVoteResponse, MessageType::MsgRequestVoteResponse] {
@@ -30,14 +30,14 @@ pub(crate) fn step_all(role: u8, messages: Vec<Message>) {
             let (term, _) = member.leadership();
             let pre_vote = u64::from(kind == MessageType::MsgRequestPreVoteResponse);
             member.step(Input::Message(message(kind, term + pre_vote)));
-            settle(&mut member, &mut next);
+            persist_and_apply(&mut member, &mut next);
         }
         assert!(member.is_leader(), "the votes of a majority make a leader");
     }
     for message in messages {
         member.step(Input::Message(message));
         member.step(Input::Tick);
-        settle(&mut member, &mut next);
+        persist_and_apply(&mut member, &mut next);
     }
 }
 
@@ -93,7 +93,7 @@ fn initial_member() -> Option<Consensus> {
 }
 
 /// Persists and applies all pending entries. `next` is the next index to apply.
-fn settle(member: &mut Consensus, next: &mut u64) {
+fn persist_and_apply(member: &mut Consensus, next: &mut u64) {
     loop {
         let effects = member.drain();
         if effects.persist.is_empty() && effects.apply.is_empty() {

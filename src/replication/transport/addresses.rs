@@ -138,49 +138,49 @@ mod tests {
 
     #[test]
     fn addresses_are_tried_in_order_on_failure() {
-        let places = PeerAddresses::new("http://a:1", Some("http://c:1")).unwrap();
-        places.note_named("no URL");
-        places.note_named("http://b:1");
-        let (first, url) = places.now();
+        let addresses = PeerAddresses::new("http://a:1", Some("http://c:1")).unwrap();
+        addresses.note_named("no URL");
+        addresses.note_named("http://b:1");
+        let (first, url) = addresses.now();
         assert_eq!(url.as_str(), "http://a:1/raft");
-        assert!(places.leave(first), "b is tried next");
-        assert!(!places.leave(first), "the other stream's failure at a does not affect b");
-        assert_eq!(places.base(), "http://b:1");
-        assert!(places.leave(places.now().0));
-        assert_eq!(places.base(), "http://c:1");
-        assert!(!places.leave(places.now().0), "all were tried");
-        assert_eq!(places.base(), "http://a:1");
+        assert!(addresses.leave(first), "b is tried next");
+        assert!(!addresses.leave(first), "the other stream's failure at a does not affect b");
+        assert_eq!(addresses.base(), "http://b:1");
+        assert!(addresses.leave(addresses.now().0));
+        assert_eq!(addresses.base(), "http://c:1");
+        assert!(!addresses.leave(addresses.now().0), "all were tried");
+        assert_eq!(addresses.base(), "http://a:1");
     }
 
     #[test]
     fn single_address_is_retried() {
-        let places = PeerAddresses::new("http://a:1", Some("http://a:1")).unwrap();
-        places.note_named("http://a:1");
-        assert!(places.is_single() && !places.leave(places.now().0));
-        assert_eq!(places.base(), "http://a:1");
+        let addresses = PeerAddresses::new("http://a:1", Some("http://a:1")).unwrap();
+        addresses.note_named("http://a:1");
+        assert!(addresses.is_single() && !addresses.leave(addresses.now().0));
+        assert_eq!(addresses.base(), "http://a:1");
         assert!(PeerAddresses::new("no URL", None).is_none());
     }
 
     #[test]
     fn newly_registered_address_stays_in_use() {
-        let places = PeerAddresses::new("http://a:1", None).unwrap();
-        places.note_named("http://b:1");
-        places.leave(places.now().0);
-        assert!(!places.is_known_as("http://c:1") && places.is_known_as("http://a:1"));
-        assert!(places.is_known_as("http://b:1"));
-        assert_eq!((places.base(), places.is_single()), ("http://b:1".to_owned(), true));
+        let addresses = PeerAddresses::new("http://a:1", None).unwrap();
+        addresses.note_named("http://b:1");
+        addresses.leave(addresses.now().0);
+        assert!(!addresses.is_known_as("http://c:1") && addresses.is_known_as("http://a:1"));
+        assert!(addresses.is_known_as("http://b:1"));
+        assert_eq!((addresses.base(), addresses.is_single()), ("http://b:1".to_owned(), true));
     }
 
     #[test]
     fn previously_advertised_address_is_used_until_it_fails() {
-        let places = PeerAddresses::new("http://a:1", None).unwrap();
-        places.note_named("http://b:1");
-        places.leave(places.now().0);
-        places.note_named("http://c:1");
-        assert_eq!(places.base(), "http://b:1");
-        assert!(!places.leave(places.now().0));
-        assert_eq!(places.base(), "http://a:1");
-        assert!(places.leave(places.now().0));
-        assert_eq!(places.base(), "http://c:1");
+        let addresses = PeerAddresses::new("http://a:1", None).unwrap();
+        addresses.note_named("http://b:1");
+        addresses.leave(addresses.now().0);
+        addresses.note_named("http://c:1");
+        assert_eq!(addresses.base(), "http://b:1");
+        assert!(!addresses.leave(addresses.now().0));
+        assert_eq!(addresses.base(), "http://a:1");
+        assert!(addresses.leave(addresses.now().0));
+        assert_eq!(addresses.base(), "http://c:1");
     }
 }

@@ -170,13 +170,13 @@ impl Transport {
         let Some(handle) = peers.get(&sender.member) else { return };
         handle.link.request.note();
         if let Some(url) = sender.peer_url {
-            handle.destination.places.note_named(url);
+            handle.destination.addresses.note_named(url);
         }
     }
 
     /// Whether the registered or the configured URL of a peer satisfies `predicate`. Returns `None` for an unknown peer.
     pub(super) fn has_address(&self, peer: u64, predicate: impl Fn(&Url) -> bool) -> Option<bool> {
-        Some(self.0.peers.read().get(&peer)?.destination.places.any_trusted(predicate))
+        Some(self.0.peers.read().get(&peer)?.destination.addresses.any_trusted(predicate))
     }
 
     /// Whether the peer sent a request in the last `within`. A response does not prove that the peer can reach this member.
@@ -194,7 +194,7 @@ impl Transport {
 
     /// Returns the URL that the peer last advertised, if any.
     pub fn address_named_by(&self, peer: u64) -> Option<String> {
-        self.0.peers.read().get(&peer)?.destination.places.named()
+        self.0.peers.read().get(&peer)?.destination.addresses.named()
     }
 
     /// Whether `member` responds at `url`.
@@ -208,7 +208,7 @@ impl Transport {
         current.retain(|id, handle| {
             peers
                 .iter()
-                .any(|peer| peer.id == *id && handle.destination.places.is_known_as(&peer.url))
+                .any(|peer| peer.id == *id && handle.destination.addresses.is_known_as(&peer.url))
         });
         for peer in peers {
             if let Some(handle) = current.get(&peer.id) {
@@ -234,8 +234,8 @@ impl Transport {
     fn connect(&self, peer: &Peer) -> Result<PeerHandle, FetchError> {
         let inner = &self.0;
         let listed = inner.listed.read().get(&peer.id).cloned();
-        let places = PeerAddresses::new(&peer.url, listed.as_deref()).ok_or_else(|| FetchError::BadUrl(peer.url.clone()))?;
-        let destination = Destination::new(&inner.identity, peer, places, inner.streams.clone());
+        let addresses = PeerAddresses::new(&peer.url, listed.as_deref()).ok_or_else(|| FetchError::BadUrl(peer.url.clone()))?;
+        let destination = Destination::new(&inner.identity, peer, addresses, inner.streams.clone());
         let link = Arc::new(Link::default());
         let stream = |kind| {
             let queue = Arc::new(Queue::new(kind, &inner.limits));
@@ -366,7 +366,7 @@ impl Transport {
             return Err(LeaderError::NoLeader);
         };
         let (_place, deadline) = self.acquire_call_permit(deadline).await.ok_or(LeaderError::NoLeader)?;
-        let url = url_of(&peer.destination.places.base(), "raft/call").map_err(|_| LeaderError::NoLeader)?;
+        let url = url_of(&peer.destination.addresses.base(), "raft/call").map_err(|_| LeaderError::NoLeader)?;
         let client = &self.0.side_client;
         let request = client
             .request(Method::POST, url)

@@ -99,7 +99,7 @@ pub(super) async fn send(
     source: Box<dyn SnapshotSource>,
     limits: &TransportLimits,
 ) -> Result<(), SendError> {
-    let (_, mut url) = destination.places.now();
+    let (_, mut url) = destination.addresses.now();
     url.set_path(&format!("{}/snapshot", url.path()));
     let mut head = Vec::new();
     encode_into(&mut head, message)?;

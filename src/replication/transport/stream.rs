@@ -40,7 +40,7 @@ const MIN_BYTES_PER_SECOND: f64 = 64.0 * 1024.0;
 #[derive(Clone)]
 pub(super) struct Destination {
     pub(super) peer: u64,
-    pub(super) places: Arc<PeerAddresses>,
+    pub(super) addresses: Arc<PeerAddresses>,
     /// Headers that identify the sender and the receiver.
     addressing: HeaderMap,
     /// Process-wide epoch counter. Streams are recreated when an address changes, and the peer rejects an epoch below its latest.
@@ -51,10 +51,10 @@ pub(super) struct Destination {
 }
 
 impl Destination {
-    pub(super) fn new(identity: &Identity, peer: &Peer, places: PeerAddresses, streams: Arc<AtomicU64>) -> Destination {
+    pub(super) fn new(identity: &Identity, peer: &Peer, addresses: PeerAddresses, streams: Arc<AtomicU64>) -> Destination {
         Destination {
             peer: peer.id,
-            places: Arc::new(places),
+            addresses: Arc::new(addresses),
             addressing: own_headers(identity, peer.id),
             streams,
             known_boot: Arc::new(AtomicU64::new(peer.boot)),
@@ -248,7 +248,7 @@ impl PeerStream {
                         if self.queue.kind == StreamKind::Control && matches!(outcome, SendResult::Queued { .. }) {
                             self.link.round_trips.observe(sent.elapsed());
                         }
-                        self.settle(epoch, turn, outcome);
+                        self.handle_result(epoch, turn, outcome);
                     }
                 }
                 () = self.queue.arrived.notified() => {}
@@ -266,7 +266,7 @@ impl PeerStream {
                         in_flight.clear();
                         started.clear();
                         self.queue.mark_down_since(oldest);
-                        self.settle(self.epoch, turn, SendResult::Failed(format!("no response within {allowed:.1?}")));
+                        self.handle_result(self.epoch, turn, SendResult::Failed(format!("no response within {allowed:.1?}")));
                         watchdog.as_mut().reset(Instant::now() + timeout);
                     } else {
                         let now = Instant::now();
@@ -344,7 +344,7 @@ impl PeerStream {
     fn request(&mut self, body: Bytes) -> (Turn, Request) {
         self.queue.counters.posts.fetch_add(1, Relaxed);
         self.queue.wants_probe.store(false, Relaxed);
-        let (turn, url) = self.destination.places.now();
+        let (turn, url) = self.destination.addresses.now();
         let mut request = Request::new(Method::POST, url);
         let headers = request.headers_mut();
         *headers = self.destination.headers();
@@ -380,7 +380,7 @@ impl PeerStream {
         match checked {
             Ok((sender, messages)) => {
                 if let Some(url) = sender.peer_url {
-                    self.destination.places.note_named(url);
+                    self.destination.addresses.note_named(url);
                 }
                 self.events.answered(&sender, messages);
             }
@@ -395,14 +395,14 @@ impl PeerStream {
             tracing::info!(
                 target: "metcd::transport::stream",
                 peer = self.destination.peer,
-                url = self.destination.places.base(),
+                url = self.destination.addresses.base(),
                 ?was_down,
                 "peer is reachable again"
             );
         }
     }
 
-    fn settle(&mut self, epoch: u64, turn: Turn, outcome: SendResult) {
+    fn handle_result(&mut self, epoch: u64, turn: Turn, outcome: SendResult) {
         let peer = self.destination.peer;
         if let SendResult::Queued { answer, unreached } = outcome {
             self.backoff = FIRST_BACKOFF;
@@ -428,7 +428,7 @@ impl PeerStream {
             SendResult::Queued { .. } => {}
             // A busy peer is reachable.
             SendResult::Busy => self.come_up(),
-            SendResult::Refused { code, detail } if WRONG_SERVER_CODES.contains(&&*code) && !self.destination.places.is_single() => {
+            SendResult::Refused { code, detail } if WRONG_SERVER_CODES.contains(&&*code) && !self.destination.addresses.is_single() => {
                 self.fail(turn, &format!("{code}: {detail}"));
             }
             SendResult::Refused { code, detail } => {
@@ -455,12 +455,12 @@ impl PeerStream {
     /// immediately, and the cycle repeats after a backoff.
     fn fail(&mut self, turn: Turn, reason: &str) {
         let peer = self.destination.peer;
-        let url = self.destination.places.base();
+        let url = self.destination.addresses.base();
         let was_down = self.queue.down.load(Relaxed);
         if !was_down {
             tracing::debug!(target: "metcd::transport::stream", peer, url, reason, stream = ?self.queue.kind, "peer unreachable");
         }
-        if was_down && self.destination.places.leave(turn) {
+        if was_down && self.destination.addresses.leave(turn) {
             self.queue.go_down(Duration::ZERO);
         } else {
             self.queue.go_down(self.backoff);

@@ -23,7 +23,7 @@ use super::clients::Clients;
 use super::contacts::Contacts;
 use super::peer_port::PeerPort;
 use super::probe::{self, Report, Response};
-use super::{ServerError, told};
+use super::{ServerError, advertised_info};
 use crate::api::router::Waiting;
 use crate::config::{Config, default_name};
 use crate::datadir::DataDir;
@@ -86,7 +86,7 @@ impl Listening {
 /// Returns the identity in the directory, or binds the directory to a cluster. Runs until it succeeds, fails or is dropped.
 ///
 /// After a conversion, the listener stays open while the member loads its state. Its peers would otherwise select another member.
-pub async fn settle(
+pub async fn find_identity(
     config: &Config,
     data_dir: &mut DataDir,
     etcd: Option<Directory>,
@@ -250,7 +250,7 @@ impl FirstStart<'_> {
         recovery::create(self.config, self.data_dir, cluster_id, founding)?;
         let path = self.data_dir.path();
         if self.directory.restored.is_none() {
-            told(self.config, &self.config.name().unwrap_or_else(|| default_name(id))).write(path)?;
+            advertised_info(self.config, &self.config.name().unwrap_or_else(|| default_name(id))).write(path)?;
         }
         let join = Some(Vec::new());
         let origin = match self.directory.restored {

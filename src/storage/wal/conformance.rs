@@ -30,6 +30,8 @@ use corruption::{
 };
 use torn::torn_last_write_is_atomic_at_every_byte;
 
+use crate::testing::random::Random;
+
 type Opened = Result<Box<dyn Wal>, WalError>;
 
 /// Small sizes, so that the tests wrap the journal.
@@ -105,26 +107,9 @@ fn open_rocksdb(dir: &Path) -> Opened {
     Ok(Box::new(Checked::open(super::rocksdb::RocksDbBackend::open(dir, false)?)?))
 }
 
-/// A seeded pseudorandom generator (SplitMix64).
-struct Random(u64);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    fn below(&mut self, bound: u64) -> u64 {
-        self.next() % bound
-    }
-}
-
 fn entry(index: u64, term: u64, bytes: usize) -> Entry {
     let mut random = Random(index * 1_000_003 + term);
-    let data: Vec<u8> = std::iter::repeat_with(|| random.next().to_le_bytes())
+    let data: Vec<u8> = std::iter::repeat_with(|| random.draw().to_le_bytes())
         .flatten()
         .take(bytes)
         .collect();

@@ -131,7 +131,7 @@ impl FaultProxy {
         let task = tokio::spawn(async move {
             let mut seed = Seed(1);
             while let Ok((client, _)) = listener.accept().await {
-                tokio::spawn(relay(client, upstream, shared.clone(), Seed(seed.next())));
+                tokio::spawn(relay(client, upstream, shared.clone(), Seed(seed.draw())));
             }
         });
         FaultProxy { port, fault, task }

@@ -106,7 +106,7 @@ async fn restore(store: &Store, moment: &[&str]) -> Result<(u64, String), String
 impl World {
     async fn write(&mut self, count: u64) {
         for _ in 0..count {
-            let key = format!("k{}", self.seed.next());
+            let key = format!("k{}", self.seed.draw());
             let revision = put(&self.cluster, &key, "v").await;
             // A retried put can create two revisions.
             for revision in (self.current.0 + 1).min(revision)..=revision {

@@ -387,7 +387,7 @@ impl Faults {
         let requested = cluster.ids().into_iter().find(|&id| Some(id) != dead).expect("several members");
         self.next_id += 1;
         let id = self.next_id;
-        let mut seed = Seed(self.seed.next());
+        let mut seed = Seed(self.seed.draw());
         self.begin_out_of_reach(cluster, id, requested).await;
         let readyz = format!("{}/readyz", cluster.url(id));
         eventually(&format!("{id} to be ready"), CHURN_WITHIN, async || {

@@ -236,7 +236,7 @@ impl Contender {
 
     /// Retries a request with one `Idempotency-Key` until its result is final.
     async fn send(&mut self, method: Method, path: &str, body: Option<Value>) -> (u16, Value) {
-        let key = format!("lock-{:x}", self.seed.next());
+        let key = format!("lock-{:x}", self.seed.draw());
         loop {
             match self.attempt(method.clone(), path, body.as_ref(), &key).await {
                 Some((status, response)) if status < 500 && status != 429 => return (status, response),

@@ -1,4 +1,4 @@
-//! The replica's event loop. It mirrors `src/runtime`, with simulation events instead of threads.
+//! The replica's event loop. It mirrors `src/replication/raft_loop`, with simulation events instead of threads.
 
 use metcd::replication::consensus::Persist;
 use metcd::replication::replica::{self, ApplyJob, Job, LogJob, Observed, Verdict};

@@ -317,7 +317,7 @@ impl Attempt {
             // The client counts the TTL from this response, not from that of the earlier attempt.
             Tenure::Ttl { .. } => self.lock.renew_lease(entry.lease).await?,
             Tenure::Lease(id) => {
-                let node = self.lock.api.0.access.look(&self.lock.caller, Request::Identity)?;
+                let node = self.lock.api.0.access.authorized_node(&self.lock.caller, Request::Identity)?;
                 node.reader().lease(id).map(|lease| lease.ttl_ms)
             }
         };

@@ -70,7 +70,7 @@ impl Api {
     }
 
     fn local_reader(&self) -> Result<&StateReader, FailedRequest> {
-        Ok(self.0.access.look(&Caller::Local, Request::Identity)?.reader())
+        Ok(self.0.access.authorized_node(&Caller::Local, Request::Identity)?.reader())
     }
 }
 

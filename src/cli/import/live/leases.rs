@@ -119,7 +119,7 @@ impl Leases {
     }
 
     /// Sets each lease to its remaining TTL in the source, at the end of the import.
-    pub(super) async fn settle(&self, source: &mut Source, target: &Target) {
+    pub(super) async fn copy_remaining_ttls(&self, source: &mut Source, target: &Target) {
         self.take_over(source, target).await;
         // etcd rounds down to seconds, and a lease must not expire early.
         let left = |time: Option<LeaseTime>, held: Held| {

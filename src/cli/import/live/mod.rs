@@ -97,7 +97,7 @@ pub(super) async fn run(session: &Session, args: &LiveArgs, urls: &str) -> Resul
         caught_up = catch_up(&mut mirror, &report, args.once, stop) => caught_up,
     };
     let result = match caught_up {
-        Ok(last) => unless_interrupted(settle(&mut mirror, last)).await,
+        Ok(last) => unless_interrupted(complete(&mut mirror, last)).await,
         Err(error) => Err(error),
     };
     report.end();
@@ -212,9 +212,9 @@ struct End {
 }
 
 /// Copies the remaining TTLs and moves the revision of the target past that of the source.
-async fn settle(mirror: &mut Mirror, last: Last) -> Result<End, CliError> {
+async fn complete(mirror: &mut Mirror, last: Last) -> Result<End, CliError> {
     loop {
-        mirror.leases.clone().settle(&mut mirror.source, &mirror.target).await;
+        mirror.leases.clone().copy_remaining_ttls(&mut mirror.source, &mirror.target).await;
         if !mirror.look_for_lost_keys() {
             break;
         }

@@ -90,6 +90,7 @@ fn wrong_usage_is_exit_code_2() {
     assert!(!fails_with(2, &["zzzzz"]).contains("mean"));
     for (typed, meant) in [
         (&["set", "a", "b"][..], "did you mean 'put'?"),
+        (&["etcd", "chek"], "did you mean check?"),
         (&["rm", "a"], "did you mean 'del'?"),
         (&["members"], "did you mean 'member list'?"),
         (&["restore", "x"], "did you mean 'snapshot restore'?"),

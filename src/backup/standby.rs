@@ -61,14 +61,15 @@ impl Standby<'_> {
         let (member, destination) = (self.member, &self.member.destination);
         match owner::read(destination, reported.generation) {
             Ok(record) if record.process == reported.process => {}
-            Err(error) if error.object().is_none() || matches!(error, BackupError::WrongKey { .. }) => return Err(error),
-            Ok(_) | Err(_) => {
+            // Only a missing or altered record shows that this is another destination.
+            Ok(_) | Err(BackupError::Corrupted { .. }) => {
                 return Err(BackupError::Foreign(format!(
                     "{} on this member lacks the backup that member {uploader} writes: set backup.url to the same bucket or shared \
                      directory on all members",
                     destination.url()
                 )));
             }
+            Err(error) => return Err(error),
         }
         *member.shared.owner.lock() = Some(reported);
         if self

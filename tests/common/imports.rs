@@ -163,6 +163,7 @@ impl Crate {
                     let mut files = [stem.join("mod.rs"), stem.with_extension("rs")].into_iter();
                     let file = files.find(|file| source.join(file).exists());
                     self.read_file(source, child, file.expect(name).to_str().unwrap());
+                    length = 2;
                 }
                 ["mod", name, "{", ..] => {
                     let end = at + 2 + group_length(&code[at + 2..]);

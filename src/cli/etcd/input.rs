@@ -189,7 +189,7 @@ fn suggestion(name: &str, prefix: &str) -> String {
 }
 
 /// Returns the name that `name` resembles, if any.
-fn misspelled<'a>(name: &str, names: &[&'a str]) -> Option<&'a str> {
+pub(super) fn misspelled<'a>(name: &str, names: &[&'a str]) -> Option<&'a str> {
     let letters = |text: &str| text.to_lowercase().replace(['-', '_'], "");
     let is_meant = |other: &&str| name.len() < 64 && strsim::damerau_levenshtein(&letters(other), &letters(name)) <= 2;
     names.iter().copied().find(is_meant)

@@ -19,7 +19,7 @@ mod tls;
 mod translate;
 mod yaml;
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
 use super::{CliError, print, serve};
@@ -37,12 +37,20 @@ pub(super) fn arguments(args: &[OsString]) -> Option<&[OsString]> {
     }
 }
 
+fn is_misspelled_check(word: &OsStr) -> bool {
+    word.to_str().is_some_and(|word| !word.starts_with('-') && input::misspelled(word, &["check"]).is_some())
+}
+
 /// Runs a member with etcd's flags.
 pub(super) fn run(args: &[OsString]) -> Result<(), CliError> {
     let env: Vec<(OsString, OsString)> = std::env::vars_os().collect();
     match args {
         [command, args @ ..] if command == "check" => return check::run(args, env),
         [command, args @ ..] if command == "revert" => return revert::run(args),
+        // `revert` changes data, so it is never suggested.
+        [command, ..] if is_misspelled_check(command) => {
+            return Err(CliError::Usage(format!("{:?} is not a command or a flag: did you mean check?", command.to_string_lossy())));
+        }
         _ => {}
     }
     match input::read(args, &env)? {

@@ -67,6 +67,11 @@ async fn an_idle_cluster_lists_once_per_check_and_reports_read_only_credentials(
         (store.bucket().count("list") <= 3).then_some(())
     })
     .await;
+
+    // An archived owner record is no sign of another destination.
+    let owners = store.bucket().names("owner/");
+    store.bucket().archived.extend(owners);
+    reports(&cluster, cluster.leader().await % 3 + 1, "error", "is unreadable").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -9,7 +9,6 @@ use super::catalog::{Catalog, Plan, Target};
 use super::destination::Destination;
 use super::names::{ChangesName, FullName, Object, Point};
 use super::records::{ChangesRecord, Manifest, decode, decode_hash};
-use super::verify::DIFFERS_FROM_CLUSTER;
 use super::{BackupError, Pace, history};
 use crate::recovery::replay;
 use crate::replication::raft_loop::Link;
@@ -21,6 +20,9 @@ use crate::storage::store::{KvStore as _, Scratch};
 
 /// Records per step of the garbage collection in the scratch store.
 const GARBAGE_STEP: usize = 1000;
+
+/// The start of a stored defect that only the live cluster can reveal.
+pub(super) const DIFFERS_FROM_CLUSTER: &str = "the backup has the hash";
 
 /// A state from a backup. Its files are deleted on drop.
 pub struct Rebuilt {

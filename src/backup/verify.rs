@@ -5,12 +5,9 @@ use std::path::Path;
 use super::catalog::{Catalog, Plan, Target};
 use super::destination::Destination;
 use super::names::{CheckName, FullName, Point};
-use super::rebuild::execute;
+use super::rebuild::{DIFFERS_FROM_CLUSTER, execute};
 use super::{BackupError, Pace};
 use crate::replication::raft_loop::now_ms;
-
-/// The start of a stored defect that only the live cluster can reveal.
-pub(super) const DIFFERS_FROM_CLUSTER: &str = "the backup has the hash";
 
 /// The result of a restore into a scratch directory.
 #[derive(Debug)]

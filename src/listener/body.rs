@@ -1,27 +1,18 @@
 //! Body wrappers: an idle timeout for requests and completion tracking for responses.
 
-use std::{
-    error::Error as StdError,
-    future::Future,
-    pin::Pin,
-    sync::Arc,
-    task::{Context, Poll},
-    time::Duration,
-};
+use std::error::Error as StdError;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
 
 use axum::body::HttpBody;
 use bytes::Bytes;
 use hyper::body::{Frame, Incoming, SizeHint};
-use tokio::{
-    sync::SetOnce,
-    time::{Instant, Sleep, sleep},
-};
 
-use super::{
-    activity::Activity,
-    stream,
-    timeouts::{DRAIN_TIMEOUT, NO_TIMEOUT},
-};
+use super::activity::Activity;
+use super::stream;
+use super::timeouts::{NO_TIMEOUT, StallTimer};
 
 /// A request body with an idle timeout, which is shortened at shutdown. With HTTP/1, the timeout ends when the response starts, because the
 /// exchange is then a bidirectional stream.
@@ -43,44 +34,6 @@ impl RequestBody {
             activity,
             waiting: None,
         }
-    }
-}
-
-/// Timeout for a stalled transfer.
-pub(super) struct StallTimer {
-    timeout: Duration,
-    timer: Pin<Box<Sleep>>,
-    /// `None` after the shutdown has started.
-    drained: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
-}
-
-impl StallTimer {
-    pub(super) fn new(timeout: Duration, draining: &Arc<SetOnce<()>>) -> StallTimer {
-        let (timeout, draining) = (timeout.min(NO_TIMEOUT), draining.clone());
-        StallTimer {
-            timeout,
-            timer: Box::pin(sleep(timeout)),
-            drained: Some(Box::pin(async move {
-                draining.wait().await;
-            })),
-        }
-    }
-
-    /// Restarts the timeout after progress.
-    pub(super) fn restart(&mut self) {
-        self.timer.as_mut().reset(Instant::now() + self.timeout);
-    }
-
-    /// Resolves with the timeout when it expires.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Duration> {
-        if let Some(drained) = &mut self.drained
-            && drained.as_mut().poll(cx).is_ready()
-        {
-            self.drained = None;
-            self.timeout = self.timeout.min(DRAIN_TIMEOUT);
-            self.restart();
-        }
-        self.timer.as_mut().poll(cx).map(|()| self.timeout)
     }
 }
 

@@ -1,5 +1,6 @@
 //! Drives one connection from the handshake until it closes.
 
+use std::convert::Infallible;
 use std::{
     future::{Future, poll_fn},
     net::SocketAddr,
@@ -13,47 +14,25 @@ use axum::http::{
     Method, Request, Response, Version,
     header::{AUTHORIZATION, CONTENT_TYPE},
 };
+use bytes::Bytes;
 use hyper::body::Incoming;
-use hyper_util::{rt::TokioIo, server::conn::auto};
-use tokio::{
-    net::TcpStream,
-    sync::{OwnedSemaphorePermit, Semaphore, SetOnce, watch},
-    task::JoinSet,
-    time::{sleep, timeout},
-};
+use hyper_util::rt::TokioIo;
+use tokio::net::TcpStream;
+use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
 use tokio_util::either::Either;
 use tower::util::Oneshot;
 
-use super::{
-    HttpService, Remote, ServeLimits, ServeStats,
-    activity::{Activity, Phase},
-    body::{InFlight, RequestBody, ResponseBody},
-    io::Watched,
-    others::Others,
-    problem,
-    slots::Slots,
-    stream::{self, Streams},
-    timeouts::{DRAIN_TIMEOUT, NO_TIMEOUT, Timeouts},
-    tls::{Accepted, Acceptor, Socket, TLS_HANDSHAKE},
-};
+use super::activity::{Activity, Phase};
+use super::body::{InFlight, RequestBody, ResponseBody};
+use super::io::Watched;
+use super::others::Others;
+use super::shared::ListenerShared;
+use super::timeouts::{DRAIN_TIMEOUT, NO_TIMEOUT, Timeouts};
+use super::tls::{Accepted, Acceptor, Socket, TLS_HANDSHAKE};
+use super::{Remote, ServeStats, problem, stream};
 use crate::state::auth::Credentials;
-
-/// State shared by the connections of a listener.
-pub(super) struct ListenerShared {
-    pub(super) http: auto::Builder<Streams>,
-    pub(super) limits: ServeLimits,
-    pub(super) stats: Arc<ServeStats>,
-    pub(super) slots: Arc<Slots>,
-    /// Permits for served connections.
-    pub(super) permits: Arc<Semaphore>,
-    /// Permits for rejected connections that wait for the client to read the `429`.
-    pub(super) lingering: Arc<Semaphore>,
-    /// Limits the [`Background`] connections that run concurrently.
-    pub(super) turns: Semaphore,
-    /// Set when the listener shuts down.
-    pub(super) draining: Arc<SetOnce<()>>,
-    pub(super) tls: Option<Arc<Acceptor>>,
-}
 
 /// Response extension for long-lived, low-priority responses such as watches. At most [`background_turns`] such connections run
 /// concurrently, so that 10,000 watches woken by one change do not delay other requests. Ignored for HTTP/2, where requests share the
@@ -72,11 +51,6 @@ pub struct OverTls;
 
 /// Delay before an idle connection is shut down, so that a request that was already sent is still served.
 const IDLE_CLOSE_DELAY: Duration = Duration::from_millis(5);
-
-/// Returns half the number of worker threads, and at least one.
-pub(super) fn background_turns() -> usize {
-    (tokio::runtime::Handle::current().metrics().num_workers() / 2).max(1)
-}
 
 /// A connection permit, released on drop.
 pub(super) struct ConnectionPermit(Option<OwnedSemaphorePermit>, Arc<ServeStats>);
@@ -398,4 +372,20 @@ where
         };
         Poll::Ready(Ok(response.map(|body| ResponseBody::new(body, in_flight))))
     }
+}
+
+/// A service that a listener can serve, for example an axum `Router`.
+pub trait HttpService:
+    tower::Service<Request<RequestBody>, Response = Response<Self::Body>, Error = Infallible, Future: Send + 'static> + Clone + Send + 'static
+{
+    /// Type of the response body.
+    type Body: axum::body::HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Send + 'static;
+}
+
+impl<S, B> HttpService for S
+where
+    S: tower::Service<Request<RequestBody>, Response = Response<B>, Error = Infallible, Future: Send + 'static> + Clone + Send + 'static,
+    B: axum::body::HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Send + 'static,
+{
+    type Body = B;
 }

@@ -1,5 +1,6 @@
 //! The socket wrapper below hyper. It reports progress to [`Activity`] and adds problem documents to hyper's HTTP/1 errors.
 
+use std::os::fd::AsRawFd as _;
 use std::{
     io::{self, IoSlice},
     pin::Pin,
@@ -9,25 +10,35 @@ use std::{
 };
 
 use futures_util::FutureExt as _;
+use http_body_util::BodyExt as _;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
-use super::{
-    ServeLimits, TCP_USER_TIMEOUT,
-    activity::Activity,
-    frames::FrameFilter,
-    pacing::ResetLimit,
-    problem,
-    request_line::RequestLine,
-    set_user_timeout,
-    timeouts::NO_TIMEOUT,
-    tls::{Socket, tcp},
-};
+use super::activity::Activity;
+use super::frames::FrameFilter;
+use super::pacing::ResetLimit;
+use super::request_line::RequestLine;
+use super::timeouts::NO_TIMEOUT;
+use super::tls::{Socket, tcp};
+use super::{ServeLimits, problem};
 
 /// Size at which a batch of HTTP/2 writes is sent.
 const GATHERED_BYTES: usize = 64 << 10;
 /// Writes of this size do not benefit from batching.
 const LARGE_BYTES: usize = 16 << 10;
+
+/// Time after which unacknowledged data closes a connection. Keepalive probes are not sent while data is in flight, such as the
+/// progress notifications of a watch, and the kernel's default is about 15 minutes. Linux also applies it to a full receive window.
+pub(super) const TCP_USER_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Sets `TCP_USER_TIMEOUT`, which only Linux has.
+#[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
+pub(super) fn set_user_timeout(stream: &TcpStream, timeout: Duration) {
+    #[cfg(target_os = "linux")]
+    let _ = SockRef::from(stream).set_tcp_user_timeout(Some(timeout));
+}
 
 /// A socket that reports its activity.
 pub(super) struct Watched {

@@ -31,12 +31,14 @@ mod date;
 mod frames;
 pub(crate) mod fuzzing;
 mod io;
+mod limits;
 mod listening;
 mod others;
 mod pacing;
 mod problem;
 mod remote;
 mod request_line;
+mod shared;
 mod slots;
 mod stats;
 mod stream;
@@ -44,13 +46,13 @@ mod timeouts;
 mod tls;
 mod turns;
 
-use std::{
-    convert::Infallible, future::Future, net::SocketAddr, os::fd::AsRawFd as _, pin::pin, sync::Arc, sync::atomic::AtomicU64,
-    time::Duration,
-};
+use std::future::Future;
+use std::net::SocketAddr;
+use std::os::fd::AsRawFd as _;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
 
-use axum::http::{Request, Response};
-use bytes::Bytes;
 use futures_util::future::join_all;
 use http_body_util::BodyExt as _;
 use hyper_util::{rt::TokioTimer, server::conn::auto};
@@ -62,108 +64,21 @@ use tokio::{
 };
 
 pub use body::{BodyError, RequestBody, is_body_timeout};
+pub use connection::HttpService;
 pub use connection::{Background, OverTls, WriteTimeout};
-use connection::{ConnectionPermit, ListenerShared, Protocol, background_turns, run_connection};
+use connection::{ConnectionPermit, Protocol, run_connection};
+use io::{TCP_USER_TIMEOUT, set_user_timeout};
+use limits::background_turns;
+pub use limits::{OpenFiles, ServeLimits};
 pub use listening::{Listening, LocalListener, SocketFile, bind_dual_stack};
 pub use remote::Remote;
 pub(crate) use remote::{cancel_at_half_close, client_address};
+use shared::ListenerShared;
 pub use slots::Slot;
 use slots::Slots;
 pub use stats::{ServeStats, ServeStatsView};
 use stream::Streams;
 pub use tls::Acceptor;
-
-/// Limits of one listener.
-#[derive(Debug, Clone)]
-pub struct ServeLimits {
-    /// Maximum number of concurrent connections.
-    pub max_connections: usize,
-    /// Open-file thresholds for new connections.
-    pub open_files: OpenFiles,
-    /// Time limit for the first request headers or the HTTP/2 preface after accept, and for later HTTP/1 headers after their first byte.
-    pub header_timeout: Duration,
-    /// Lifetime of an idle HTTP/1 connection, or of an HTTP/2 connection that ignores pings. It should exceed the idle timeout of clients,
-    /// so that they close first.
-    pub idle_timeout: Duration,
-    /// Maximum pause in a non-streaming request body.
-    pub body_timeout: Duration,
-    /// Maximum time for which a client may stop reading a response.
-    pub write_timeout: Duration,
-    /// Lifetime of a half-closed connection with a request in flight and no writes. Only a write shows whether the client still exists. The
-    /// request keeps its resources during this time.
-    pub half_closed_timeout: Duration,
-    /// Time after which a shutdown aborts the requests in flight.
-    pub shutdown_grace: Duration,
-    /// Size limit of the request headers. hyper buffers four times this size before it returns `431`, so that the service can return a more
-    /// specific error, such as `414`.
-    pub max_header_bytes: usize,
-    /// Concurrent requests of one HTTP/2 connection.
-    pub max_streams: u32,
-    /// Adds [`Remote`] to all requests instead of only those with credentials. The access log needs it. Costs one allocation.
-    pub expose_remote_addr: bool,
-    /// Counts TLS handshakes on a plaintext port as mismatches. Costs one system call per connection.
-    pub detects_tls: bool,
-    /// Adds [`LocalListener::Loopback`] to the requests of loopback listeners. Costs one allocation.
-    pub marks_loopback: bool,
-    /// Member ID for the `Metcd-Member` header of this module's responses. While it is 0 (before joining), the header is omitted.
-    pub member: Arc<AtomicU64>,
-}
-
-impl Default for ServeLimits {
-    fn default() -> Self {
-        ServeLimits {
-            max_connections: 10_000,
-            open_files: OpenFiles::default(),
-            header_timeout: Duration::from_secs(10),
-            idle_timeout: Duration::from_secs(120),
-            body_timeout: Duration::from_secs(30),
-            write_timeout: Duration::from_secs(60),
-            half_closed_timeout: Duration::from_secs(5),
-            shutdown_grace: Duration::from_secs(8),
-            max_header_bytes: 64 * 1024,
-            max_streams: 10_000,
-            expose_remote_addr: false,
-            detects_tls: false,
-            marks_loopback: false,
-            member: Arc::default(),
-        }
-    }
-}
-
-/// Thresholds that reserve file descriptors for the rest of the process. The kernel assigns the lowest free descriptor, so the descriptor
-/// of a new connection indicates the number of open files.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct OpenFiles {
-    /// From this number on, new connections get `429`.
-    pub serving: u64,
-    /// From this number on, new connections are closed without waiting for the client to read the `429`.
-    pub answering: u64,
-}
-
-impl Default for OpenFiles {
-    fn default() -> Self {
-        OpenFiles {
-            serving: u64::MAX,
-            answering: u64::MAX,
-        }
-    }
-}
-
-/// A service that a listener can serve, for example an axum `Router`.
-pub trait HttpService:
-    tower::Service<Request<RequestBody>, Response = Response<Self::Body>, Error = Infallible, Future: Send + 'static> + Clone + Send + 'static
-{
-    /// Type of the response body.
-    type Body: axum::body::HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Send + 'static;
-}
-
-impl<S, B> HttpService for S
-where
-    S: tower::Service<Request<RequestBody>, Response = Response<B>, Error = Infallible, Future: Send + 'static> + Clone + Send + 'static,
-    B: axum::body::HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Send + 'static,
-{
-    type Body = B;
-}
 
 /// Like [`serve_with`], without TLS and statistics.
 pub async fn serve<S: HttpService>(listener: TcpListener, service: S, limits: ServeLimits, shutdown: impl Future<Output = ()>) {
@@ -305,17 +220,6 @@ async fn start_connection<S: HttpService>(
             shared.clone(),
         )
     });
-}
-
-/// Time after which unacknowledged data closes a connection. Keepalive probes are not sent while data is in flight, such as the
-/// progress notifications of a watch, and the kernel's default is about 15 minutes. Linux also applies it to a full receive window.
-const TCP_USER_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// Sets `TCP_USER_TIMEOUT`, which only Linux has.
-#[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
-fn set_user_timeout(stream: &TcpStream, timeout: Duration) {
-    #[cfg(target_os = "linux")]
-    let _ = SockRef::from(stream).set_tcp_user_timeout(Some(timeout));
 }
 
 /// Detects the dead peer of an idle connection after two minutes.

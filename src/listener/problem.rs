@@ -18,11 +18,9 @@ use tokio::{
     time::timeout,
 };
 
-use super::{
-    connection::ListenerShared,
-    date,
-    tls::{Acceptor, TLS_HANDSHAKE},
-};
+use super::date;
+use super::shared::ListenerShared;
+use super::tls::{Acceptor, TLS_HANDSHAKE};
 
 /// Maximum number of rejected connections that linger. Additional connections are closed immediately.
 pub(super) const MAX_LINGERING: usize = 64;

@@ -12,7 +12,9 @@ use std::{
     time::Duration,
 };
 
-use super::{ServeStats, activity::Activity, body::StallTimer};
+use super::ServeStats;
+use super::activity::Activity;
+use super::timeouts::StallTimer;
 
 /// Progress that a response reports to the [`Stream`] that polls it.
 #[derive(Default)]

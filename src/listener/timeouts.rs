@@ -3,13 +3,16 @@
 //! hyper's `header_read_timeout` also runs on idle connections, does not cover version detection, and allocates for each request. This
 //! timer costs one clock read per request and is reset only after it fires or for an earlier deadline. HTTP/2 relies on hyper's pings.
 
+use std::future::Future;
+use std::sync::Arc;
 use std::{
     pin::Pin,
     task::{Context, Poll, ready},
     time::Duration,
 };
 
-use tokio::time::{Instant, Sleep};
+use tokio::sync::SetOnce;
+use tokio::time::{Instant, Sleep, sleep};
 
 use super::{
     ServeLimits,
@@ -90,5 +93,43 @@ impl<'a> Timeouts<'a> {
             Phase::Write(_) => self.activity.write_timeout(),
         };
         if is_draining { timeout.min(DRAIN_TIMEOUT) } else { timeout }
+    }
+}
+
+/// Timeout for a stalled transfer.
+pub(super) struct StallTimer {
+    timeout: Duration,
+    timer: Pin<Box<Sleep>>,
+    /// `None` after the shutdown has started.
+    drained: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+}
+
+impl StallTimer {
+    pub(super) fn new(timeout: Duration, draining: &Arc<SetOnce<()>>) -> StallTimer {
+        let (timeout, draining) = (timeout.min(NO_TIMEOUT), draining.clone());
+        StallTimer {
+            timeout,
+            timer: Box::pin(sleep(timeout)),
+            drained: Some(Box::pin(async move {
+                draining.wait().await;
+            })),
+        }
+    }
+
+    /// Restarts the timeout after progress.
+    pub(super) fn restart(&mut self) {
+        self.timer.as_mut().reset(Instant::now() + self.timeout);
+    }
+
+    /// Resolves with the timeout when it expires.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Duration> {
+        if let Some(drained) = &mut self.drained
+            && drained.as_mut().poll(cx).is_ready()
+        {
+            self.drained = None;
+            self.timeout = self.timeout.min(DRAIN_TIMEOUT);
+            self.restart();
+        }
+        self.timer.as_mut().poll(cx).map(|()| self.timeout)
     }
 }

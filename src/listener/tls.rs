@@ -29,7 +29,8 @@ use tokio_rustls::{
 };
 use tokio_util::either::Either;
 
-use super::{connection::background_turns, turns::Turns};
+use super::limits::background_turns;
+use super::turns::Turns;
 use crate::tls::{ClientCertificate, time::seconds_until};
 
 /// A plaintext or TLS connection.

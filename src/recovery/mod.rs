@@ -18,6 +18,7 @@ mod offline;
 mod replay;
 mod revert;
 mod start;
+mod survivor;
 
 use std::io;
 use std::path::PathBuf;
@@ -26,10 +27,11 @@ pub use conversion::{convert, digest_of_restored, find_data_of_etcd, has_log_of_
 pub use forced::keep_only_member;
 pub use from_etcd::restore_from_etcd;
 pub use log::reconcile;
-pub use new_cluster::{REVISION_JUMP, Restored, create, force_new_cluster, prepare_restore, random_cluster_id, restore};
+pub use new_cluster::{REVISION_JUMP, Restored, create, prepare_restore, random_cluster_id, restore};
 pub use replay::replay;
 pub use revert::{RevertOptions, RevertedCluster, revert, revert_unbound};
 pub use start::{RecoveredMember, check_formats, open};
+pub use survivor::force_new_cluster;
 
 use crate::datadir::{DataDirError, WAY_OUT};
 use crate::snapshot::SnapshotError;

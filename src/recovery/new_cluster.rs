@@ -17,10 +17,9 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::RecoveryError;
-use super::offline::latest_state;
 use crate::config::Config;
 use crate::datadir::DataDir;
-use crate::datadir::origin::{self, EtcdPast, Founding, Origin};
+use crate::datadir::origin::{self, EtcdPast, Founding};
 use crate::datadir::unbound::{self, RestoredState, Unbound};
 use crate::snapshot::{self, RecordSource, SnapshotError, SnapshotReader, files};
 use crate::state::command::MemberRecord;
@@ -137,7 +136,7 @@ pub fn restore(file: &Path, config: &Config, drops_tokens: bool) -> Result<Resto
 }
 
 /// Compares the hash that a state has maintained with the hash that was computed from its keys.
-fn wrong_hash(state: &State, computed: Result<u128, ReadError>) -> Option<String> {
+pub(super) fn wrong_hash(state: &State, computed: Result<u128, ReadError>) -> Option<String> {
     match state.reader().hash(None).and_then(|(_, recorded)| Ok((recorded, computed?))) {
         Ok((recorded, computed)) if recorded == computed => None,
         Ok((recorded, computed)) => Some(format!(
@@ -259,7 +258,13 @@ pub fn random_cluster_id() -> u64 {
 }
 
 /// `more` supplies the keys if `state` has only the small tables.
-fn begin(mut state: State, more: Option<Kept>, data_dir: DataDir, cluster_id: u64, config: &Config) -> Result<Restored, RecoveryError> {
+pub(super) fn begin(
+    mut state: State,
+    more: Option<Kept>,
+    data_dir: DataDir,
+    cluster_id: u64,
+    config: &Config,
+) -> Result<Restored, RecoveryError> {
     let (revision, is_single) = (state.reader().revision(), config.cluster.members.len() == 1);
     let now_ms = SystemTime::now()
         .duration_since(UNIX_EPOCH)
@@ -324,49 +329,6 @@ pub(super) fn write_member(
         is_auth_enabled: state.reader().is_auth_enabled(),
         kept: None,
         warnings: Vec::new(),
-    })
-}
-
-/// Makes the member in `config.node.data_dir` the only member of a new cluster after permanent quorum loss. Writes that did not reach this
-/// member are lost. The old content is kept in a subdirectory. `peer_url` defaults to the previous peer URL.
-///
-/// # Errors
-/// See [`RecoveryError`].
-pub fn force_new_cluster(config: &Config, peer_url: Option<&str>) -> Result<Restored, RecoveryError> {
-    let data_dir = DataDir::open_offline(&config.node.data_dir)?;
-    let mut begun = config.clone();
-    begun.node.data_dir = data_dir.begin_next()?;
-    let restored = recover_into(config, &data_dir, begun, peer_url).inspect_err(|_| data_dir.give_up_next())?;
-    Ok(Restored {
-        kept: Some(data_dir.finish_next()?),
-        ..restored
-    })
-}
-
-/// Creates the cluster that `begun` describes from the content of `data_dir`.
-fn recover_into(config: &Config, data_dir: &DataDir, mut begun: Config, peer_url: Option<&str>) -> Result<Restored, RecoveryError> {
-    let new_dir = new_directory(&begun)?;
-    // Use the target file system for the temporary copy.
-    let state = latest_state(config, data_dir, &new_dir.path().join("scratch"))?;
-    Origin::after_recovery(data_dir.path()).write(new_dir.path())?;
-    if origin::is_restored_open(data_dir.path()) {
-        origin::mark_restored_open(new_dir.path())?;
-    }
-    let members = state.reader().members();
-    for founder in &mut begun.cluster.members {
-        let known = members
-            .iter()
-            .find(|member| member.id == founder.id)
-            .map(|member| member.peer_url.as_str());
-        if let Some(peer_url) = peer_url.or(known) {
-            peer_url.clone_into(&mut founder.peer_url);
-        }
-    }
-    // This member can have the only copy, so a defect does not prevent the recovery.
-    let problem = wrong_hash(&state, state.reader().recompute_hash(state.reader().revision()));
-    Ok(Restored {
-        warnings: Vec::from_iter(problem.map(|problem| format!("{problem}: prefer another member or a backup"))),
-        ..begin(state, None, new_dir, random_cluster_id(), &begun)?
     })
 }
 

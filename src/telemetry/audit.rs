@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::AUDIT_TARGET;
-
 /// The budgets apply to this time from the first rejection.
 const WINDOW: Duration = Duration::from_secs(60);
 const LINES_PER_SOURCE: u64 = 60;
 /// Applies separately to requests with and without a user. Also bounds the number of tracked sources.
 const LINES_IN_TOTAL: u64 = 300;
+
+/// Target of audit events: rejected requests, administrative requests, and changes of users, roles and tokens.
+pub const AUDIT_TARGET: &str = "metcd::audit";
 
 /// Global, like the subscriber that it protects. `None` between windows.
 static CURRENT: Mutex<Option<Window>> = Mutex::new(None);

@@ -26,6 +26,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, reload};
 
 use crate::config::{LogConfig, LogFormat, parse_filter};
+pub use audit::AUDIT_TARGET;
 pub use audit::admit_rejection;
 use files::RotatingFile;
 pub use files::reopen_files;
@@ -34,9 +35,6 @@ pub use histogram::{Histogram, HistogramView};
 
 /// Target of access log events.
 pub const ACCESS_TARGET: &str = "access";
-
-/// Target of audit events: rejected requests, administrative requests, and changes of users, roles and tokens.
-pub const AUDIT_TARGET: &str = "metcd::audit";
 
 /// The entry of `log.outputs` for standard error.
 const STDERR: &str = "stderr";

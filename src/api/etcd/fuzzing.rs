@@ -10,7 +10,7 @@ use prost_reflect::MessageDescriptor;
 use super::json::scanner::Scanner;
 use super::json::{codec, descriptions};
 use super::message::{FRAME_HEAD, decode};
-use super::{kv, range, txn, watch};
+use super::{range, txn, watch, write};
 
 static MESSAGES: LazyLock<Vec<MessageDescriptor>> = LazyLock::new(|| {
     let descriptions = descriptions();
@@ -48,8 +48,8 @@ fn scan(data: &[u8]) {
 /// Runs all request conversions. They must not panic.
 fn parse(message: &Bytes) {
     let _ = decode(message.clone()).map(range::query);
-    let _ = decode(message.clone()).map(kv::put);
-    let _ = decode(message.clone()).map(kv::delete);
+    let _ = decode(message.clone()).map(write::put);
+    let _ = decode(message.clone()).map(write::delete);
     let _ = decode(message.clone()).map(|request| txn::txn(request, 128));
     let _ = decode(message.clone()).map(watch::filter);
 }

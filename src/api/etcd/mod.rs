@@ -36,6 +36,7 @@ mod services;
 mod status;
 mod txn;
 mod watch;
+mod write;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,11 +1,11 @@
 //! Converts transactions, including nested transactions.
 
 use super::status::Status;
+use super::write::put;
 use bytes::Bytes;
 
 use super::changes::changes_each_key_once;
 use super::header::{pair, signed};
-use super::kv::put;
 use super::proto::etcdserverpb::compare::{CompareResult, CompareTarget as Target, TargetUnion};
 use super::proto::etcdserverpb::request_op::Request as Op;
 use super::proto::etcdserverpb::response_op::Response as ResponseFrames;
@@ -47,7 +47,7 @@ fn operation(op: RequestOp, left: usize) -> Result<TxnOp, Status> {
     let body = match op.request {
         Some(Op::RequestRange(request)) => TxnOpBody::Get(get(request)?),
         Some(Op::RequestPut(request)) => TxnOpBody::Put(put(request)?),
-        Some(Op::RequestDeleteRange(request)) => TxnOpBody::Delete(super::kv::delete(request)?),
+        Some(Op::RequestDeleteRange(request)) => TxnOpBody::Delete(super::write::delete(request)?),
         Some(Op::RequestTxn(request)) => TxnOpBody::Txn(parse(request, left)?),
         None => return Err(error::invalid("key not found")),
     };

@@ -38,7 +38,8 @@ pub(super) fn arguments(args: &[OsString]) -> Option<&[OsString]> {
 }
 
 fn is_misspelled_check(word: &OsStr) -> bool {
-    word.to_str().is_some_and(|word| !word.starts_with('-') && input::misspelled(word, &["check"]).is_some())
+    word.to_str()
+        .is_some_and(|word| !word.starts_with('-') && input::misspelled(word, &["check"]).is_some())
 }
 
 /// Runs a member with etcd's flags.
@@ -49,7 +50,10 @@ pub(super) fn run(args: &[OsString]) -> Result<(), CliError> {
         [command, args @ ..] if command == "revert" => return revert::run(args),
         // `revert` changes data, so it is never suggested.
         [command, ..] if is_misspelled_check(command) => {
-            return Err(CliError::Usage(format!("{:?} is not a command or a flag: did you mean check?", command.to_string_lossy())));
+            return Err(CliError::Usage(format!(
+                "{:?} is not a command or a flag: did you mean check?",
+                command.to_string_lossy()
+            )));
         }
         _ => {}
     }

@@ -5,7 +5,7 @@
 use parking_lot::Mutex;
 use reqwest::Url;
 
-use super::outbound::url_of;
+use super::error::url_of;
 
 /// Error codes that indicate a different server at the peer's address.
 pub(super) const WRONG_SERVER_CODES: [&str; 2] = ["wrong_receiver", "cluster_mismatch"];

@@ -10,11 +10,10 @@ use axum::http::{Request, StatusCode};
 
 use super::SenderIdentity;
 use super::inbound::{PeerResponse, Problem, certificate_with_names, is_valid_for_sender, json_response};
-use super::wire::Addressing;
+use super::wire::{Addressing, FIRST_START_PATH};
 
 /// Error code of a member that belongs to no cluster yet. All releases treat its status, 503, like an unreachable peer.
 pub const NO_CLUSTER: &str = "no_cluster";
-pub(super) const FIRST_START_PATH: &str = "raft/first-start";
 
 /// Interface from the listener to the first start.
 pub trait FirstStartService: Send + Sync + 'static {

@@ -16,6 +16,7 @@
 //! - The result of each snapshot transfer is reported exactly once (rule 28).
 
 mod addresses;
+mod error;
 mod first_start;
 pub(crate) mod fuzzing;
 mod http;
@@ -45,9 +46,11 @@ use raft::eraftpb::Message;
 
 use crate::replication::replica::{LeaderError, LeaderReply, LeaderRequest};
 
+pub use error::FetchError;
+pub use error::with_sources;
 pub use first_start::{FirstStartServer, FirstStartService, NO_CLUSTER};
 pub use inbound::PeerServer;
-pub use outbound::{FetchError, PeerMetrics, Transport, with_sources};
+pub use outbound::{PeerMetrics, Transport};
 pub use queue::StreamMetrics;
 pub use wire::WireError;
 

@@ -1,14 +1,9 @@
 //! [`Transport`], the sending side of peer traffic.
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    error::Error as StdError,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
-};
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use axum::http::StatusCode;
 use parking_lot::{Mutex, RwLock};
@@ -20,17 +15,15 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{
-    Identity, Peer, PeerEvents, SenderIdentity, SnapshotSource, TransportLimits,
-    addresses::PeerAddresses,
-    first_start::FIRST_START_PATH,
-    http::{self, Client},
-    queue::{Pushed, Queue, StreamKind, StreamMetrics},
-    resolve::Resolver,
-    snapshot_out::{self, Report},
-    stream::{Destination, Link, PeerStream, RejectionLog, read_problem},
-    wire,
-};
+use super::addresses::PeerAddresses;
+use super::error::{FetchError, url_of, with_sources};
+use super::http::{self, Client};
+use super::queue::{Pushed, Queue, StreamKind, StreamMetrics};
+use super::resolve::Resolver;
+use super::snapshot_out::{self, Report};
+use super::stream::{Destination, Link, PeerStream, RejectionLog, read_problem};
+use super::wire::FIRST_START_PATH;
+use super::{Identity, Peer, PeerEvents, SenderIdentity, SnapshotSource, TransportLimits, wire};
 use crate::replication::consensus::is_response;
 use crate::replication::replica::{LeaderError, LeaderReply, LeaderRequest};
 use crate::telemetry::HistogramView;
@@ -106,30 +99,6 @@ pub struct PeerMetrics {
     pub received_bytes: u64,
     /// Durations of requests on the control stream.
     pub round_trips: HistogramView,
-}
-
-/// Failure to fetch a peer's member table.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum FetchError {
-    /// The URL is invalid.
-    #[error("{0} is not a peer URL")]
-    BadUrl(String),
-    /// No valid response arrived in time.
-    #[error("{0}")]
-    Unreachable(String),
-    /// A server responded, but the TLS settings of both sides do not match.
-    #[error("{0}")]
-    Untrusted(String),
-    /// The peer returned an error.
-    #[error("{status} {code}: {detail}")]
-    Refused {
-        /// HTTP status.
-        status: u16,
-        /// Problem code, for example `cluster_mismatch`.
-        code: String,
-        /// Error message.
-        detail: String,
-    },
 }
 
 impl Transport {
@@ -506,11 +475,6 @@ impl Transport {
     }
 }
 
-/// Appends `path` to a peer URL.
-pub(super) fn url_of(base: &str, path: &str) -> Result<Url, FetchError> {
-    Url::parse(&format!("{}/{path}", base.trim_end_matches('/'))).map_err(|_| FetchError::BadUrl(base.to_owned()))
-}
-
 async fn read_answer(mut response: reqwest::Response) -> Result<Vec<u8>, String> {
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(|err| with_sources(&err))? {
@@ -520,16 +484,4 @@ async fn read_answer(mut response: reqwest::Response) -> Result<Vec<u8>, String>
         }
     }
     Ok(body)
-}
-
-/// Formats an error with its causes. The message of reqwest is only "error sending request".
-pub fn with_sources(error: &dyn StdError) -> String {
-    let mut text = error.to_string();
-    let mut next = error.source();
-    while let Some(source) = next {
-        text.push_str(": ");
-        text.push_str(&source.to_string());
-        next = source.source();
-    }
-    text
 }

@@ -19,13 +19,11 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use super::{
-    PeerEvents, SnapshotSource, TransportLimits,
-    http::{self, Client},
-    outbound::with_sources,
-    stream::{Destination, read_problem},
-    wire::{WireError, encode_into},
-};
+use super::error::with_sources;
+use super::http::{self, Client};
+use super::stream::{Destination, read_problem};
+use super::wire::{WireError, encode_into};
+use super::{PeerEvents, SnapshotSource, TransportLimits};
 
 /// Chunks read ahead of the network.
 const READ_AHEAD: usize = 4;

@@ -494,8 +494,8 @@ async fn post(id: u64, epoch: u64, client: Client, request: Request, max_respons
             let (code, detail) = read_problem(response).await;
             SendResult::Failed(format!("{status} {code}: {detail}"))
         }
-        Err(err) if err.is_connection_refused() => SendResult::PortClosed(super::outbound::with_sources(&err)),
-        Err(err) => SendResult::Failed(super::outbound::with_sources(&err)),
+        Err(err) if err.is_connection_refused() => SendResult::PortClosed(super::error::with_sources(&err)),
+        Err(err) => SendResult::Failed(super::error::with_sources(&err)),
     };
     (id, epoch, outcome)
 }

@@ -35,6 +35,8 @@ const MAX_MESSAGES: usize = 1 << 16;
 /// Maximum number of unknown fields per body. Newer releases can add fields.
 const MAX_UNKNOWN_FIELDS: usize = 1 << 16;
 
+pub(super) const FIRST_START_PATH: &str = "raft/first-start";
+
 /// Sender and intended receiver of a request. Receiver 0 matches any member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Addressing<'a> {

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::export::NoAdministrator;
 use super::schema::{PermissionRecord, RoleRecord, UserOptions, UserRecord};
 use crate::state::auth::command::{Permission, PermissionType};
 use crate::state::auth::needs::BuiltIn;
@@ -190,3 +189,12 @@ fn list<'a>(mut names: impl Iterator<Item = &'a String>) -> Option<String> {
         more => Some(format!("{} and {more} more", listed.join(", "))),
     }
 }
+
+/// Authentication is enabled, and no administrator could authenticate in the restored etcd.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "restored users would need new passwords, and no administrator could log in to set them: etcd verifies only bcrypt hashes, and no \
+     user with the role root has one. Set auth.store_bcrypt = true on all members, then set the password of root or log in with it, or use `metcd \
+     snapshot save`"
+)]
+pub struct NoAdministrator;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use ring::digest::{Context, SHA256};
 
-use super::accounts::{self, EtcdAccounts};
+use super::accounts::{self, EtcdAccounts, NoAdministrator};
 use super::bbolt::{Layout, PAGE_BYTES, Writer};
 use super::schema::{self, LeaseRecord};
 use super::{Bootstrap, CHECKSUM_BYTES, STORAGE_VERSION};
@@ -18,15 +18,6 @@ use crate::state::{HistoryEntry, SnapshotView, StateError, StateExport};
 const STEP_BYTES: usize = 256 << 10;
 /// Number of leases that one step reads.
 const STEP_LEASES: usize = 4096;
-
-/// Authentication is enabled, and no administrator could authenticate in the restored etcd.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "restored users would need new passwords, and no administrator could log in to set them: etcd verifies only bcrypt hashes, and no \
-     user with the role root has one. Set auth.store_bcrypt = true on all members, then set the password of root or log in with it, or use `metcd \
-     snapshot save`"
-)]
-pub struct NoAdministrator;
 
 /// Produces the file in chunks. It reads the store, so use it on a blocking thread.
 pub struct Export {

@@ -29,9 +29,10 @@ mod survey;
 use std::io;
 use std::path::PathBuf;
 
+pub use self::accounts::NoAdministrator;
 pub use self::bootstrap::Bootstrap;
 pub use self::directory::Directory;
-pub use self::export::{Chunk, Export, NoAdministrator};
+pub use self::export::{Chunk, Export};
 pub use self::file::{EtcdFile, is_etcd_file};
 pub use self::import::{Import, KeyRecords, Summary};
 pub use self::log::{Position, files as log_files};

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use super::credentials::Proof;
-use super::{ANONYMOUS, Auth, AuthMeta, Credentials, User};
+use super::credentials::{Authenticated, Proof};
+use super::{ANONYMOUS, Auth, Credentials, User};
 use crate::state::log::auth_command::CallerId;
 use crate::state::log::auth_outcome::{AuthError, Needed};
 use crate::state::log::command::Body;
@@ -18,19 +18,6 @@ pub(super) enum Principal<'a> {
     Member,
     /// A user.
     User(&'a Arc<User>),
-}
-
-/// The result of an authentication. Valid until users, roles or tokens change.
-#[derive(Clone)]
-pub(super) struct Authenticated {
-    /// The state for which the result is valid.
-    meta: AuthMeta,
-    /// Expiry of the token, or 0 for none.
-    ends_ms: u64,
-    /// Use renews the TTL.
-    pub(super) is_renewed: bool,
-    pub(super) caller: CallerId,
-    pub(super) user: Arc<User>,
 }
 
 impl Auth {

@@ -1,8 +1,11 @@
 //! Credentials of a request. Tokens have the format `mct_<id>_<64 hexadecimal digits>`.
 
+use std::sync::Arc;
+
 use parking_lot::Mutex;
 
-use super::authorize::Authenticated;
+use super::{AuthMeta, User};
+use crate::state::log::auth_command::CallerId;
 
 /// Makes leaked tokens recognizable in logs and repositories.
 const PREFIX: &str = "mct_";
@@ -183,6 +186,19 @@ pub fn first_token(random: [u8; 32]) -> (String, String) {
     let secret = new_secret(random);
     let hash = blake3::Hash::from_bytes(hash_of(&secret));
     (token_text(FIRST_ID, &secret), format!("{HASHED}{hash}"))
+}
+
+/// The result of an authentication. Valid until users, roles or tokens change.
+#[derive(Clone)]
+pub(super) struct Authenticated {
+    /// The state for which the result is valid.
+    pub(super) meta: AuthMeta,
+    /// Expiry of the token, or 0 for none.
+    pub(super) ends_ms: u64,
+    /// Use renews the TTL.
+    pub(super) is_renewed: bool,
+    pub(super) caller: CallerId,
+    pub(super) user: Arc<User>,
 }
 
 #[cfg(test)]

@@ -1,0 +1,46 @@
+//! Failures of requests to a peer.
+
+use std::error::Error as StdError;
+
+use reqwest::Url;
+
+/// Failure to fetch a peer's member table.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum FetchError {
+    /// The URL is invalid.
+    #[error("{0} is not a peer URL")]
+    BadUrl(String),
+    /// No valid response arrived in time.
+    #[error("{0}")]
+    Unreachable(String),
+    /// A server responded, but the TLS settings of both sides do not match.
+    #[error("{0}")]
+    Untrusted(String),
+    /// The peer returned an error.
+    #[error("{status} {code}: {detail}")]
+    Refused {
+        /// HTTP status.
+        status: u16,
+        /// Problem code, for example `cluster_mismatch`.
+        code: String,
+        /// Error message.
+        detail: String,
+    },
+}
+
+/// Appends `path` to a peer URL.
+pub(super) fn url_of(base: &str, path: &str) -> Result<Url, FetchError> {
+    Url::parse(&format!("{}/{path}", base.trim_end_matches('/'))).map_err(|_| FetchError::BadUrl(base.to_owned()))
+}
+
+/// Formats an error with its causes. The message of reqwest is only "error sending request".
+pub fn with_sources(error: &dyn StdError) -> String {
+    let mut text = error.to_string();
+    let mut next = error.source();
+    while let Some(source) = next {
+        text.push_str(": ");
+        text.push_str(&source.to_string());
+        next = source.source();
+    }
+    text
+}

@@ -11,12 +11,12 @@ use clap::Args;
 use indicatif::ProgressBar;
 use serde_json::json;
 
+use super::CliError;
 use super::client::Session;
 use super::client::args::{PrefixFlag, warn_of_unmatched_wildcard};
 use super::io::atomic_file::AtomicFile;
 use super::io::output::{json_text, progress_bar};
 use super::io::process::unless_interrupted;
-use crate::cli::CliError;
 use crate::client::ListOptions;
 use crate::config::expand_home;
 

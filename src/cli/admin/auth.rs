@@ -10,11 +10,10 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::password;
-use crate::cli::CliError;
 use crate::cli::client::Session;
 use crate::cli::client::args::{Keys, PrefixFlag, bytes, duration, prefix_flag, warn_of_wildcard};
 use crate::cli::io::output::{self, Format, argument, hint, warn};
-use crate::cli::print;
+use crate::cli::{CliError, print};
 use crate::client::{Client, ClientError, NewToken, Role, Token, User};
 use crate::v1::{self, set_bytes};
 

@@ -2,10 +2,9 @@
 
 use clap::{Args, Subcommand};
 
-use crate::cli::CliError;
 use crate::cli::client::Session;
 use crate::cli::io::output::{self, Format, Table};
-use crate::cli::print;
+use crate::cli::{CliError, print};
 use crate::client::{ClientError, Leader, Member, NewMember, peer_spelled_out, spelled_out};
 use crate::v1::{AddedMember, ListedMember, MemberList, UpdateMember};
 

@@ -9,11 +9,10 @@ use futures_util::future::join_all;
 
 use super::du::Grouping;
 use super::ops;
-use crate::cli::CliError;
 use crate::cli::client::Session;
 use crate::cli::client::args::duration;
 use crate::cli::io::output::{self, Format, Table, size, visible};
-use crate::cli::print;
+use crate::cli::{CliError, print};
 use crate::client::ClientError;
 use crate::state::usage::UsageQuery;
 use crate::v1::usage::{Load, Name, Top, TopEntry};

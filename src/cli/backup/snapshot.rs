@@ -6,9 +6,8 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use indicatif::ProgressBar;
 
+use super::offline::{self, SnapshotInput};
 use crate::cli::CliError;
-use crate::cli::backup::offline;
-use crate::cli::backup::offline::SnapshotInput;
 use crate::cli::client::Session;
 use crate::cli::export::{Unit, progress};
 use crate::cli::io::atomic_file::AtomicFile;

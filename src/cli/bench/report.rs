@@ -7,9 +7,8 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 
-use crate::cli::CliError;
 use crate::cli::io::output::Table;
-use crate::cli::print;
+use crate::cli::{CliError, print};
 use crate::text::escape::visible;
 
 /// The measured operation.

@@ -10,8 +10,8 @@ use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_p
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::signals::{is_ignored, is_in_foreground};
 use crate::cli::CliError;
-use crate::cli::io::signals::{is_ignored, is_in_foreground};
 
 /// Interval for polling a process group, and the exit status if SIGCHLD is blocked.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

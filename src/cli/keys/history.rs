@@ -7,11 +7,10 @@ use clap::Args;
 use similar::TextDiff;
 
 use super::kv::{shortened, similar_key_hint};
-use crate::cli::CliError;
 use crate::cli::client::Session;
 use crate::cli::client::args::{Keys, PrefixFlag, bytes, key, prefix};
 use crate::cli::io::output::{self, Format, Table, visible};
-use crate::cli::print;
+use crate::cli::{CliError, print};
 use crate::client::{Changes, Condition, GetOptions, HistoryOptions, KeyValue, PastChange, PutOptions};
 
 /// The search for the shortest diff is quadratic. After this time, the remaining lines are shown as replaced.

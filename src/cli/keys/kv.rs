@@ -11,13 +11,12 @@ use rustix::fs::FileType;
 
 use super::list::{list, print_all};
 use super::{delete_batches, undo};
-use crate::cli::CliError;
 use crate::cli::client::Session;
 use crate::cli::client::args::{
     Keys, PrefixFlag, bytes, duration, key, lease_id, prefix, read_input, warn_of_unmatched_wildcard, wildcard_hint,
 };
 use crate::cli::io::output::{self, Format, Table, size, visible};
-use crate::cli::print;
+use crate::cli::{CliError, print};
 use crate::client::{Condition, GetOptions, KeyValue, ListOptions, PutOptions, Range, Waited};
 use crate::config::MAX_VALUE_BYTES;
 use crate::config::units::format_duration;

@@ -6,11 +6,10 @@ use clap::Args;
 use serde_json::json;
 
 use super::kv::table;
-use crate::cli::CliError;
 use crate::cli::client::Session;
 use crate::cli::client::args::{PrefixFlag, bytes, warn_of_unmatched_wildcard};
 use crate::cli::io::output::{self, Format, push_key, visible};
-use crate::cli::print_bytes;
+use crate::cli::{CliError, print_bytes};
 use crate::client::{KeyValue, ListOptions, Range};
 
 /// Keys per request.

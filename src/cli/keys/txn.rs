@@ -7,11 +7,10 @@ use clap::Args;
 use serde_json::Value;
 
 use super::undo;
-use crate::cli::CliError;
 use crate::cli::client::Session;
 use crate::cli::client::args::{bytes, read_input};
 use crate::cli::io::output::{self, Format, Table};
-use crate::cli::print;
+use crate::cli::{CliError, print};
 use crate::client::Range;
 use crate::config::MAX_REQUEST_BYTES;
 use crate::text::to_utf8;

@@ -9,12 +9,11 @@ use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use serde_json::{Value, json};
 
 use super::kv::shortened;
-use crate::cli::CliError;
 use crate::cli::client::Session;
 use crate::cli::client::args::{Keys, PrefixFlag, bytes, key, prefix, warn_of_wildcard};
 use crate::cli::io::output::{self, Format, visible};
 use crate::cli::io::process::spawn;
-use crate::cli::print;
+use crate::cli::{CliError, print};
 use crate::client::watch::{Event, EventKind, Message, WatchOptions};
 
 /// `metcd watch`

@@ -27,7 +27,7 @@ use super::client::{CLIENT_OPTIONS, ClientArgs, Session, runtime};
 use super::io::output::Format;
 use super::io::process::{ctrl_c, interrupted};
 use super::keys::{kv, lease, list, txn, watch};
-use crate::cli::{CliError, print, usage};
+use super::{CliError, print, usage};
 use crate::text::Utf8Reader;
 
 const PROMPT: &str = "metcd> ";

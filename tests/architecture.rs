@@ -98,14 +98,10 @@ fn the_tree_shows_all_of_at_most_18_entries() {
 }
 
 /// The modules of `src`, lowest layer first. A module can import only earlier modules, so there are no cycles and each module can be read
-/// without its users. `text`, `member_url`, `socket_url`, `v1` and `client` are re-exports of the client crate.
+/// without its users. The client crate is below all of them.
 const MODULES: &[&str] = &[
     "testing/mutants",
     "testing/random",
-    "text",
-    "member_url",
-    "socket_url",
-    "v1",
     "tls",
     "storage/disk",
     "config",
@@ -132,7 +128,6 @@ const MODULES: &[&str] = &[
     "api/etcd",
     "api/http",
     "api/router",
-    "client",
     "server",
     "cli",
     "testing/fuzzing",

@@ -1,6 +1,5 @@
 //! The socket wrapper below hyper. It reports progress to [`Activity`] and adds problem documents to hyper's HTTP/1 errors.
 
-use std::os::fd::AsRawFd as _;
 use std::{
     io::{self, IoSlice},
     pin::Pin,
@@ -10,11 +9,9 @@ use std::{
 };
 
 use futures_util::FutureExt as _;
-use http_body_util::BodyExt as _;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
 
 use super::activity::Activity;
 use super::frames::FrameFilter;

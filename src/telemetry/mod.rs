@@ -26,8 +26,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, reload};
 
 use crate::config::{LogConfig, LogFormat, parse_filter};
-pub use audit::AUDIT_TARGET;
-pub use audit::admit_rejection;
+pub use audit::{AUDIT_TARGET, admit_rejection};
 use files::RotatingFile;
 pub use files::reopen_files;
 use format::{NodeLines, NodeName, ZapLines};

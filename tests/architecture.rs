@@ -200,8 +200,12 @@ fn modules_import_only_lower_layers() {
 /// A circle is a group of files in which each uses an item of each other, directly or indirectly. Lower the limit when you remove one.
 #[test]
 fn few_groups_of_files_import_each_other() {
-    let circles = circles(&METCD.imports(false));
-    assert!(circles.len() <= 30, "{} circles: {circles:#?}", circles.len());
+    let client = Crate::read(&source().join("../clients/rust/src"));
+    let circles: Vec<_> = [&*METCD, &client]
+        .into_iter()
+        .flat_map(|code| circles(&code.imports(false)))
+        .collect();
+    assert!(circles.len() <= 23, "{} circles: {circles:#?}", circles.len());
 }
 
 /// The names of the crate root that exist only for the users of 0.2.0.

@@ -1,9 +1,10 @@
+use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::{
     Router,
     body::{Body, Bytes},
-    http::StatusCode,
+    http::{Request, StatusCode},
     routing::{get, post},
 };
 use tokio::{

@@ -1,4 +1,4 @@
-//! Writes the first state of a new cluster: empty, from a backup, or from a surviving member.
+//! Writes the first state of a new cluster, empty or from a backup. `survivor.rs` uses the same steps.
 //!
 //! Invariants:
 //! - A file is verified completely before any write.
@@ -176,7 +176,7 @@ fn read_small(file: &Path) -> Result<(State, LiveVersions), RecoveryError> {
 }
 
 /// Streams the retained records in a second pass over the file.
-struct Kept {
+pub(super) struct Kept {
     reader: SnapshotReader<BufReader<File>>,
     live: LiveVersions,
 }

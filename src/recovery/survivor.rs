@@ -6,7 +6,6 @@ use super::offline::latest_state;
 use crate::config::Config;
 use crate::datadir::origin::Origin;
 use crate::datadir::{DataDir, origin};
-use crate::storage::store::KvStore as _;
 
 /// Makes the member in `config.node.data_dir` the only member of a new cluster after permanent quorum loss. Writes that did not reach this
 /// member are lost. The old content is kept in a subdirectory. `peer_url` defaults to the previous peer URL.

@@ -89,7 +89,6 @@ impl Destination {
         Destination { announce_wait, ..self }
     }
 
-    /// Returns the URL.
     pub fn url(&self) -> &BackupUrl {
         &self.url
     }

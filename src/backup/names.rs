@@ -57,7 +57,6 @@ impl FullName {
         FullName { sequence, point }
     }
 
-    /// Returns the name of the manifest.
     pub fn manifest(&self) -> String {
         format!("{FULL}/{}", self.stem())
     }

@@ -26,7 +26,6 @@ pub(super) const DIFFERS_FROM_CLUSTER: &str = "the backup has the hash";
 
 /// A state from a backup. Its files are deleted on drop.
 pub struct Rebuilt {
-    /// The state.
     pub state: State,
     /// The moment of the state.
     pub point: Point,

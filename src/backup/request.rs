@@ -43,7 +43,6 @@ pub(super) enum Cause {
     NoResponse,
 }
 
-/// A failed request.
 #[derive(Debug)]
 pub(super) struct Failure {
     pub(super) cause: Cause,

@@ -14,7 +14,6 @@ const FORMATS: &str = "write s3://bucket/prefix, gs://bucket/prefix, az://contai
 #[serde(try_from = "String", into = "String")]
 pub struct BackupUrl {
     text: String,
-    /// The parsed URL.
     pub location: BackupLocation,
 }
 
@@ -47,9 +46,7 @@ pub struct Bucket {
 pub enum Provider {
     /// Amazon S3 and compatible stores.
     S3,
-    /// Google Cloud Storage.
     Google,
-    /// Azure Blob Storage.
     Azure,
 }
 

@@ -16,7 +16,6 @@ use super::units::{format_duration, format_size, parse_duration, parse_size};
 pub(super) enum Kind {
     /// `true` or `false`.
     Bool,
-    /// An integer.
     Integer(u64, u64),
     /// A number of bytes, or a string with a unit.
     Size(u64, u64),

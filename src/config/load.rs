@@ -27,7 +27,6 @@ pub struct Sources {
 /// A validated configuration with its warnings and origins.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Loaded {
-    /// The configuration.
     pub config: Config,
     /// Warnings about valid but risky settings, logged at startup.
     pub warnings: Vec<String>,

@@ -17,9 +17,7 @@ pub(super) const ADVERTISED_NAME: &str = "advertised.toml";
 /// The configured name and URLs of a member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdvertisedInfo {
-    /// The member name.
     pub name: String,
-    /// The client URL.
     pub client_url: String,
     /// The peer URL. Missing in files of earlier releases.
     #[serde(default)]

@@ -47,7 +47,6 @@ pub struct Identity {
     pub incarnation: u64,
     /// Engine of the log.
     pub wal_engine: String,
-    /// Backend of the store.
     pub store_backend: String,
     /// Whether the log was created. If so, a missing log means that acknowledged entries are lost.
     #[serde(default)]

@@ -29,7 +29,6 @@ pub struct RestoredState {
     /// Equal on all members that were restored from one backup with one member list.
     #[serde(with = "hex_always")]
     pub fingerprint: u64,
-    /// The members in the state.
     pub members: Vec<InitialMember>,
     /// The first start raises the revision, so that two restores of one backup have different revisions.
     #[serde(default)]
@@ -63,7 +62,6 @@ pub struct Ballot {
 /// The proposed identity of a new cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Proposal {
-    /// The ballot of this proposal.
     pub ballot: Ballot,
     /// A random number.
     #[serde(with = "hex_always")]

@@ -66,7 +66,6 @@ pub(super) enum Phase {
     Head(u32),
     /// The next request.
     Idle(u32),
-    /// The service.
     Service,
     /// The service, on a half-closed connection. Each write restarts the timeout.
     HalfClosed(u32),

@@ -26,11 +26,9 @@ pub enum LocalListener {
 
 /// A listening socket of any kind.
 pub enum Listening {
-    /// A TCP port.
     Tcp(TcpListener),
     /// A TCP port that serves both TLS and plaintext.
     Mixed(TcpListener),
-    /// A Unix socket.
     Unix(SocketFile),
 }
 

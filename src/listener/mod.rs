@@ -103,7 +103,6 @@ pub async fn serve_with<S: HttpService>(
 
 /// A listening socket.
 pub struct Listener<S = TcpListener> {
-    /// The socket.
     pub socket: S,
     /// The socket serves plaintext even if the other sockets use TLS.
     pub is_plaintext: bool,

@@ -35,7 +35,6 @@ pub(crate) fn cancel_at_half_close() {
 /// Request extension that describes the client of the connection.
 #[derive(Debug, Clone)]
 pub struct Remote {
-    /// Client address.
     pub addr: SocketAddr,
     /// Most recent token on this connection.
     pub token: Arc<LastToken>,

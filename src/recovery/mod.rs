@@ -43,13 +43,10 @@ use crate::storage::wal::WalError;
 /// The reason why stored data cannot be used. Each message includes the remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
-    /// The data directory.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-    /// The log.
     #[error("{}", of_the_log(.0))]
     Wal(#[from] WalError),
-    /// The store.
     #[error(transparent)]
     Store(#[from] StoreError),
     /// The state in the store.

@@ -53,7 +53,6 @@ pub struct Restored {
     pub cluster_id: u64,
     /// Whether the cluster has one member.
     pub is_single: bool,
-    /// The member ID.
     pub id: u64,
     /// The new revision. Several members raise it at their first start, unless the file is from etcd.
     pub revision: u64,

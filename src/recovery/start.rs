@@ -29,11 +29,8 @@ const HELD_BYTES: u64 = 16 << 20;
 
 /// The recovered data of a member.
 pub struct RecoveredMember {
-    /// The store.
     pub store: Arc<dyn KvStore>,
-    /// The state machine.
     pub state: State,
-    /// The log.
     pub wal: Box<dyn Wal>,
     /// The log content for the consensus module.
     pub image: LogImage,

@@ -14,7 +14,6 @@ pub struct PeerThread {
 }
 
 impl PeerThread {
-    /// Starts the thread.
     pub fn start() -> std::io::Result<PeerThread> {
         let runtime = Builder::new_current_thread().enable_all().thread_name("metcd-peer-io").build()?;
         let handle = runtime.handle().clone();

@@ -37,7 +37,6 @@ pub struct Report {
     /// The cluster that it would create. `None` for a joining member.
     pub fingerprint: Option<u64>,
     pub is_restored: bool,
-    /// Its feature level.
     pub level: u32,
     /// The peer URLs in its configuration.
     pub expects: Vec<String>,

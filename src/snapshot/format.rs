@@ -59,7 +59,6 @@ pub(super) struct TrailerRecord {
 /// Snapshot metadata. `records`, `bytes` and `digest` are valid only after the entire snapshot has been read.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct SnapshotMeta {
-    /// Cluster ID.
     pub cluster_id: u64,
     /// Index, term and configuration.
     pub applied: crate::state::LogPosition,

@@ -40,7 +40,6 @@ pub enum StateError {
     },
 }
 
-/// Error of a read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// The revision is below the compacted one (410).

@@ -14,7 +14,6 @@ use crate::replication::replica::{LeaderError, LeaderReply, LeaderRequest};
 /// Name and function of a target. The name is also its directory under `fuzz/corpus/`.
 pub type Target = (&'static str, fn(&[u8]));
 
-/// All targets.
 pub const TARGETS: &[Target] = &[
     ("peer_messages", peer_messages),
     ("wal_records", crate::storage::wal::fuzzing::wal_records),

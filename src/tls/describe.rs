@@ -21,9 +21,7 @@ const NO_NAMES: &str = "it has no host name or address (subjectAltName), so clie
 /// Summary of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Description {
-    /// Subject name.
     pub subject: String,
-    /// Issuer name.
     pub issuer: String,
     /// Host names and addresses that it is valid for.
     pub names: Vec<String>,

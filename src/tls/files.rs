@@ -40,7 +40,6 @@ pub enum CertError {
     /// A file is missing or unreadable.
     #[error("cannot read {}: {error}", path.display())]
     Read {
-        /// The file.
         path: PathBuf,
         /// The I/O error.
         error: std::io::Error,
@@ -62,7 +61,6 @@ pub enum CertError {
     Key {
         /// The key file.
         path: PathBuf,
-        /// The cause.
         error: KeyError,
     },
     /// The certificate and key do not match or have an unsupported type.
@@ -72,7 +70,6 @@ pub enum CertError {
         cert: PathBuf,
         /// The file with the key.
         key: PathBuf,
-        /// The reason.
         error: rustls::Error,
     },
 }

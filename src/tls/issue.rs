@@ -39,9 +39,7 @@ pub enum IssueError {
 
 /// A certificate and its key, both as PEM.
 pub struct Issued {
-    /// The certificate.
     pub cert: String,
-    /// The private key.
     pub key: String,
 }
 

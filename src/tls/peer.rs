@@ -45,19 +45,13 @@ pub enum PeerKeyError {
     /// The file cannot be read.
     #[error("cannot read {}: {error}", path.display())]
     Read {
-        /// The file.
         path: PathBuf,
         /// The I/O error.
         error: std::io::Error,
     },
     /// The file has invalid contents.
     #[error("{}: {error}", path.display())]
-    Secret {
-        /// The file.
-        path: PathBuf,
-        /// The parse error.
-        error: SecretError,
-    },
+    Secret { path: PathBuf, error: SecretError },
     /// Key derivation failed.
     #[error("cannot derive a key from the secret: {0}")]
     Key(String),

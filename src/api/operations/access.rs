@@ -150,7 +150,6 @@ impl Api {
         self.0.access.node.shared().metrics.wal.share_of(from, to)
     }
 
-    /// Returns the cluster ID.
     pub fn cluster_id(&self) -> u64 {
         self.0.access.node.reader().cluster_id()
     }

@@ -31,7 +31,6 @@ pub struct AuthStatus {
 /// A new token. Its secret cannot be retrieved later.
 #[derive(Clone, PartialEq, Eq)]
 pub struct NewToken {
-    /// The token ID.
     pub id: u64,
     /// The user that owns the token.
     pub user: String,
@@ -176,12 +175,10 @@ impl Api {
         Ok(reader.user(&name))
     }
 
-    /// Lists all users.
     pub async fn users(&self, context: &Context<'_>) -> Result<Vec<UserInfo>, FailedRequest> {
         self.0.access.find(context, Request::Accounts, StateReader::users).await
     }
 
-    /// Returns one user.
     pub async fn user(&self, context: &Context<'_>, name: &str) -> Result<UserInfo, FailedRequest> {
         let find = |reader: &StateReader| reader.user(name);
         let user = self.0.access.find(context, Request::Account(name), find).await?;

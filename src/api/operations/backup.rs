@@ -19,7 +19,6 @@ pub struct Backup {
 }
 
 impl Api {
-    /// Starts a backup.
     pub async fn backup(&self, context: &Context<'_>) -> Result<Backup, FailedRequest> {
         let permit = self.backup_permit(&context.caller)?;
         let view = self.0.access.backup(context).await?;

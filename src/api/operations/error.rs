@@ -120,7 +120,6 @@ impl RequestError {
 /// A request error with its response metadata.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FailedRequest {
-    /// The cause.
     pub rejection: RequestError,
     /// The revision at which the request failed, if any.
     pub revision: Option<u64>,

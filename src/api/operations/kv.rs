@@ -9,10 +9,8 @@ use crate::state::command::{Body, Delete, Put};
 use crate::state::outcome::{DeleteResult, KeyValue, PutResult, Success};
 use crate::state::reader::StateReader;
 
-/// Maximum key length.
 pub const MAX_KEY_BYTES: usize = 4096;
 
-/// The result of a get.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GetResult {
     /// The revision of the read.
@@ -38,13 +36,11 @@ pub fn check_key_size(key: &[u8]) -> Result<(), RequestError> {
 }
 
 impl Api {
-    /// Sets a key.
     pub async fn put(&self, context: &Context<'_>, put: Put, idempotency: Option<IdempotencyKey>) -> Written<PutResult> {
         check_put(&put, &self.0.config.limits)?;
         self.write(context, Body::Put(put), idempotency, Success::into_put).await
     }
 
-    /// Deletes a key.
     pub async fn delete(&self, context: &Context<'_>, delete: Delete, idempotency: Option<IdempotencyKey>) -> Written<DeleteResult> {
         check_key(&delete.key)?;
         self.write(context, Body::Delete(delete), idempotency, Success::into_delete).await

@@ -113,7 +113,6 @@ impl Api {
         Ok(self.ask_about_lease(context, request).await?.0)
     }
 
-    /// Lists all leases.
     pub async fn leases(&self, context: &Context<'_>) -> Result<Leases, FailedRequest> {
         let find = |reader: &StateReader| Leases {
             revision: reader.revision(),

@@ -22,7 +22,6 @@ const VERSION_WITHIN: Duration = Duration::from_secs(1);
 /// The member list according to this member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Members {
-    /// The cluster ID.
     pub cluster_id: u64,
     /// The leader, if known.
     pub leader: Option<u64>,
@@ -30,14 +29,11 @@ pub struct Members {
     pub members: Vec<(Member, Health)>,
 }
 
-/// A member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// The member ID.
     pub id: u64,
     /// The name. Empty until the member publishes it.
     pub name: String,
-    /// The URL for peers.
     pub peer_url: String,
     /// The URL for clients. Empty until the member publishes it.
     pub client_url: String,
@@ -63,7 +59,6 @@ pub struct Health {
 /// The result of a membership change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Changed {
-    /// The member ID.
     pub id: u64,
     /// The state of the change.
     pub progress: Progress,
@@ -82,10 +77,8 @@ pub enum Progress {
     Underway,
 }
 
-/// The current leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leader {
-    /// The member ID.
     pub id: u64,
     /// The leader's term.
     pub term: u64,

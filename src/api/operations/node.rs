@@ -32,17 +32,12 @@ pub(super) const UNPUBLISHED: &str = "this member's client URL has not been publ
 pub struct NodeStatus {
     /// ID of this member.
     pub id: u64,
-    /// Role.
     pub role: Role,
-    /// Current term.
     pub term: u64,
     /// Known leader.
     pub leader: Option<u64>,
-    /// Commit index.
     pub commit_index: u64,
-    /// Applied index.
     pub applied_index: u64,
-    /// WAL engine.
     pub wal_engine: &'static str,
     /// Bytes of the WAL on disk.
     pub wal_bytes: u64,

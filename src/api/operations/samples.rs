@@ -22,7 +22,6 @@ pub struct Sample {
     pub at: Instant,
     /// The revision of the local state.
     pub revision: u64,
-    /// The Raft term.
     pub term: u64,
     /// The leader, if known.
     pub leader: Option<u64>,

@@ -22,7 +22,6 @@ const READY_WITHIN: Duration = Duration::from_millis(500);
 pub struct Status {
     /// The member name, by default derived from the ID.
     pub name: String,
-    /// The cluster ID.
     pub cluster_id: u64,
     /// Raft role and log positions.
     pub node: NodeStatus,

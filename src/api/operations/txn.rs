@@ -31,7 +31,6 @@ const FEW_KEYS: usize = 16;
 /// The lists of a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TxnList {
-    /// The comparisons.
     Compare,
     /// The operations that run if all comparisons are true.
     Then,

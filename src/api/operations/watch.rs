@@ -80,7 +80,6 @@ impl NewWatch {
         Ok(())
     }
 
-    /// Starts the watch.
     pub fn open(self) -> Result<Watch, FailedRequest> {
         let span = self.filter.span.clone();
         let reader = self.permit.access().read_on(&self.caller, Request::Range(&span))?;

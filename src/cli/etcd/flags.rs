@@ -139,7 +139,6 @@ const GROUPS: &[Group] = &[
     (Rejected("connect the clients to the members, which all serve every request"), &[("proxy", Text)]),
 ];
 
-/// Returns all flags.
 pub(super) fn all() -> impl Iterator<Item = Definition> {
     GROUPS
         .iter()

@@ -74,7 +74,6 @@ pub(crate) fn quoted(word: &[u8], always: bool) -> String {
 
 #[derive(Default)]
 struct Cut {
-    /// Completed words.
     words: Vec<Vec<u8>>,
     /// The last word, which may be incomplete.
     open: Option<Open>,

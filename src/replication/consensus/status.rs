@@ -27,7 +27,6 @@ pub enum Role {
 /// The leader's view of a member.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct PeerProgress {
-    /// Member ID.
     pub id: u64,
     /// Highest index known to be in its log.
     pub match_index: u64,
@@ -49,15 +48,12 @@ pub struct PeerProgress {
 /// The consensus state at one point in time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct View {
-    /// Role.
     pub role: Role,
-    /// Current term.
     pub term: u64,
     /// Known leader.
     pub leader: Option<u64>,
     /// This member is the leader or heard from the leader within the last election timeout.
     pub is_led: bool,
-    /// Commit index.
     pub commit_index: u64,
     /// Last durable index of the local log.
     pub persisted_index: u64,

@@ -30,7 +30,6 @@ pub(crate) struct OwnerId {
     pub process: u64,
 }
 
-/// The backup of a peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum PeerBackup {
     /// It has no `backup.url`.

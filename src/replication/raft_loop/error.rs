@@ -41,7 +41,6 @@ pub enum TimeoutCause {
     Scan,
 }
 
-/// A failed proposal.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// The member cannot serve the command.

@@ -20,7 +20,6 @@ pub struct Reply(pub(crate) oneshot::Sender<ProposalResult>);
 
 /// An input of the replica task other than a timer.
 pub enum Event {
-    /// Proposes a command.
     Propose {
         /// The command.
         proposal: Proposal,
@@ -31,7 +30,6 @@ pub enum Event {
     ReadWanted,
     /// Admitted messages of one peer, in order.
     Messages {
-        /// The messages.
         messages: Vec<Message>,
         /// Counts the messages as queued until it is dropped.
         queued: Queued,
@@ -40,14 +38,12 @@ pub enum Event {
     PeersFound(Vec<Peer>),
     /// The state machine has reached a configuration change and waits for Raft to apply it (rule 22).
     ConfChange {
-        /// The change.
         change: ConfChangeV2,
         /// Channel for the resulting Raft configuration.
         reply: SyncSender<raft::Result<ConfState>>,
     },
     /// A request that the leader must execute.
     Request {
-        /// The request.
         request: LeaderRequest,
         /// Deadline of the request.
         deadline: Instant,

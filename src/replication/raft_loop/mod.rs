@@ -98,7 +98,6 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct Options {
     /// Length of a tick.
     pub tick: Duration,
-    /// Election timeout.
     pub election_timeout: Duration,
     /// Data directory, in which the advertised name and URLs are recorded.
     pub data_dir: PathBuf,

@@ -141,7 +141,6 @@ pub struct SharedParts {
     pub boot: u64,
     /// Read access to the state machine.
     pub reader: StateReader,
-    /// The store.
     pub store: Arc<dyn KvStore>,
     /// Channel to the replica task.
     pub events: UnboundedSender<Event>,

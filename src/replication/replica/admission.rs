@@ -41,7 +41,6 @@ const LEAVING: &str = "member_leaving";
 /// Identity of the sender, from the request headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SenderIdentity<'a> {
-    /// Cluster ID of the sender.
     pub cluster_id: u64,
     /// Member ID of the sender, or 0 if it has none yet.
     pub member: u64,
@@ -54,7 +53,6 @@ pub struct SenderIdentity<'a> {
 /// A destination for peer messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
-    /// Member ID.
     pub id: u64,
     /// Peer URL, for example `http://127.0.0.1:3380`.
     pub url: String,
@@ -80,7 +78,6 @@ pub struct MemberTable {
     /// Applied index at which the table was read.
     #[serde(default)]
     pub applied_index: u64,
-    /// Current members.
     pub members: Vec<MemberRecord>,
     /// IDs of removed members.
     #[serde(default)]

@@ -32,7 +32,6 @@ pub enum Job<F> {
     ConfirmRead {
         /// Token from [`Event::Read`](super::Event::Read).
         token: u64,
-        /// The read index.
         index: u64,
     },
     /// Reports the sequence numbers of expired local proposals.
@@ -45,7 +44,6 @@ pub enum Job<F> {
         attempt: u32,
         /// ID of the peer.
         to: u64,
-        /// The request.
         request: LeaderRequest,
         /// Timeout of the request.
         within_ms: u64,
@@ -56,12 +54,10 @@ pub enum Job<F> {
     Answer {
         /// ID of the request.
         ticket: u64,
-        /// The result.
         result: Result<LeaderReply, LeaderError>,
     },
     /// Records on disk the name and URLs that this member has advertised.
     NoteAdvertised(AdvertisedInfo),
-    /// Stops this member.
     Stop(Fatal),
 }
 

@@ -107,7 +107,6 @@ pub enum Event<F> {
     Fetched(FetchRequest, Vec<Entry>),
     /// A requested view of the state.
     View {
-        /// The view.
         view: Box<SnapshotView>,
         /// Whether the view is for a checkpoint instead of a snapshot offer.
         for_checkpoint: bool,
@@ -116,12 +115,10 @@ pub enum Event<F> {
     SnapshotReceived {
         /// Raft's message, without data.
         message: Message,
-        /// The file.
         file: F,
     },
     /// A snapshot transfer finished.
     SnapshotSent {
-        /// Receiver.
         to: u64,
         /// Whether the transfer succeeded.
         ok: bool,
@@ -142,7 +139,6 @@ pub enum Event<F> {
     Request {
         /// Request ID, returned in [`Job::Answer`].
         ticket: u64,
-        /// The request.
         request: LeaderRequest,
         /// Timeout of the request.
         within_ms: u64,

@@ -10,7 +10,6 @@ use crate::state::outcome::ConflictCode;
 pub struct NewMember {
     /// Requested ID. If `None`, the cluster assigns an ID.
     pub id: Option<u64>,
-    /// Peer URL.
     pub peer_url: String,
     /// Client URL, if known.
     pub client_url: Option<String>,

@@ -19,7 +19,6 @@ pub enum FetchError {
     /// The peer returned an error.
     #[error("{status} {code}: {detail}")]
     Refused {
-        /// HTTP status.
         status: u16,
         /// Problem code, for example `cluster_mismatch`.
         code: String,

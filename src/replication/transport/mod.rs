@@ -59,7 +59,6 @@ pub use crate::replication::replica::admission::{MEMBER_REMOVED, Peer, PeerRejec
 /// Identity that this member presents to its peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// Cluster ID.
     pub cluster_id: u64,
     /// Member ID. It is 0 until an ID is assigned, and only [`Transport::fetch_members`] works until then.
     pub member: u64,

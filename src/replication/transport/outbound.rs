@@ -91,9 +91,7 @@ impl Drop for PeerHandle {
 pub struct PeerMetrics {
     /// ID of the peer.
     pub peer: u64,
-    /// Control stream.
     pub control: StreamMetrics,
-    /// Append stream.
     pub append: StreamMetrics,
     /// Bytes of Raft messages received from the peer.
     pub received_bytes: u64,

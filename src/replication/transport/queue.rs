@@ -62,7 +62,6 @@ pub(super) struct Counters {
     pub(super) failures: AtomicU64,
 }
 
-/// Metrics of a stream.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct StreamMetrics {
     /// Requests sent.

@@ -18,15 +18,12 @@ const V2_KEYS: &str =
 
 /// A data directory of etcd. It holds a shared lock, so etcd cannot start on it.
 pub struct Directory {
-    /// The ID of the member.
     pub member_id: u64,
-    /// The ID of its cluster.
     pub cluster_id: u64,
     /// The index of the last entry in the database.
     pub applied: u64,
     /// Entries up to this index are known to be committed.
     pub commit: u64,
-    /// The last entry.
     pub last: Position,
     file: EtcdFile,
     log: Log,

@@ -18,10 +18,8 @@ pub(super) const REMOVE: i32 = 1;
 const UPDATE: i32 = 2;
 const ADD_LEARNER: i32 = 3;
 
-/// A member of etcd.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EtcdMember {
-    /// The member ID.
     pub id: u64,
     /// Empty if the member has never started.
     pub name: String,

@@ -24,7 +24,6 @@ const MAX_ATTEMPTS: usize = 1000;
 /// What a conversion of a data directory would find.
 #[derive(Debug, Default)]
 pub struct Survey {
-    /// The ID of the member.
     pub member_id: u64,
     /// The members of its cluster.
     pub members: Vec<EtcdMember>,

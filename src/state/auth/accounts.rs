@@ -22,13 +22,11 @@ pub struct Accounts {
 /// A user. Does not implement `Debug`, so that its hash cannot be logged.
 #[derive(Clone, PartialEq)]
 pub struct Account {
-    /// Name.
     pub name: String,
     /// Role names.
     pub roles: Vec<String>,
     /// Whether client certificates with this name authenticate the user.
     pub certificate: bool,
-    /// The password.
     pub password: Password,
 }
 

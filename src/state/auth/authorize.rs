@@ -16,7 +16,6 @@ use crate::state::tables::lease::Leases;
 pub(super) enum Principal<'a> {
     /// A member, or the holder of its `admin-token`.
     Member,
-    /// A user.
     User(&'a Arc<User>),
 }
 

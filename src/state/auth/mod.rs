@@ -153,7 +153,6 @@ struct Role {
     set: Arc<PermissionSet>,
 }
 
-/// A user.
 #[derive(Debug)]
 struct User {
     record: UserRecord,

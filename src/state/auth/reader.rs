@@ -18,7 +18,6 @@ use crate::storage::store::Table;
 /// A user, without its password hash.
 #[derive(Debug, Clone, PartialEq)]
 pub struct UserInfo {
-    /// Name.
     pub name: String,
     /// Role names, sorted.
     pub roles: Vec<String>,
@@ -28,12 +27,9 @@ pub struct UserInfo {
     pub revision: u64,
 }
 
-/// A role.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RoleInfo {
-    /// Name.
     pub name: String,
-    /// The granted permissions.
     pub permissions: Vec<Permission>,
     /// The auth revision of the last change, or 0 for a built-in role.
     pub revision: u64,
@@ -42,7 +38,6 @@ pub struct RoleInfo {
 /// A token, without its secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TokenInfo {
-    /// The token ID.
     pub id: u64,
     /// The owner.
     pub user: String,
@@ -154,7 +149,6 @@ impl StateReader {
         auth.users.iter().map(|(name, user)| describe(name, user)).collect()
     }
 
-    /// Returns one user.
     pub fn user(&self, name: &str) -> Option<UserInfo> {
         self.shared
             .with(|published| published.auth.users.get(name).map(|user| describe(name, user)))
@@ -168,7 +162,6 @@ impl StateReader {
         BuiltIn::ALL.into_iter().map(built_in).chain(made).collect()
     }
 
-    /// Returns one role.
     pub fn role(&self, name: &str) -> Option<RoleInfo> {
         if let Some(role) = BuiltIn::named(name) {
             return Some(built_in(role));

@@ -26,7 +26,6 @@ pub enum ImportError {
     /// A version after the compacted revision does not continue the previous version of its key.
     #[error("the version of the key `{}` at revision {revision} does not follow its previous version", key.escape_ascii())]
     Gap {
-        /// The key.
         key: Vec<u8>,
         /// The revision of the later version.
         revision: u64,

@@ -31,11 +31,9 @@ const STEP: usize = 1000;
 /// A snapshot record, passed to [`KvStore::write`](crate::storage::store::KvStore::write) on installation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
-    /// Table.
     pub table: Table,
     /// Key within it.
     pub key: Vec<u8>,
-    /// Value.
     pub value: Arc<[u8]>,
 }
 
@@ -61,11 +59,9 @@ impl From<Vec<Record>> for WriteBatch {
 pub struct SnapshotView {
     /// The applied log position.
     pub applied: LogPosition,
-    /// The revision of the view.
     pub revision: u64,
     /// The view contains no history below this revision.
     pub compacted_revision: u64,
-    /// Cluster ID.
     pub cluster_id: u64,
     /// The feature level that its records need.
     pub feature_level: u32,

@@ -21,7 +21,6 @@ pub const STEP_KEYS: usize = 10_000;
 /// A lease as seen by readers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaseInfo {
-    /// Lease ID.
     pub id: u64,
     /// Granted TTL in milliseconds, or 0 if the lease has expired or was revoked and its keys are being deleted in steps.
     pub ttl_ms: u64,
@@ -34,16 +33,12 @@ pub struct LeaseInfo {
 pub enum LeaseChange {
     /// A lease was granted. A TTL of 0 means that a step of its deletion has left keys, so the lease is due again.
     Granted {
-        /// The lease ID.
         id: u64,
         /// The TTL in milliseconds.
         ttl_ms: u64,
     },
     /// A lease was revoked or expired, or the key that owned it was overwritten, detached or deleted.
-    Removed {
-        /// The lease ID.
-        id: u64,
-    },
+    Removed { id: u64 },
 }
 
 /// A granted lease.

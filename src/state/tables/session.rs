@@ -162,10 +162,7 @@ pub(in crate::state) enum SequenceStatus {
     /// Applied, with the rebuilt result.
     Applied(CommandResult),
     /// Applied as a transaction without changes, whose result can be recomputed at this revision.
-    Read {
-        /// The revision.
-        revision: u64,
-    },
+    Read { revision: u64 },
     /// Below the low-water mark. It must not be applied, and no caller is waiting.
     Dropped,
 }

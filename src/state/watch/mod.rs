@@ -29,7 +29,6 @@ const FEW_REVISIONS: u64 = 16;
 /// Selects the events of a watch.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct WatchFilter {
-    /// The key range.
     pub span: KeySpan,
     /// Deliver puts.
     pub puts: bool,
@@ -63,7 +62,6 @@ pub enum EventKind {
 /// One key's change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
-    /// The event type.
     pub kind: EventKind,
     /// The state after the event.
     pub kv: KeyValue,
@@ -74,7 +72,6 @@ pub struct Event {
 /// All events of one revision that pass the filter; never empty.
 #[derive(Debug, Clone)]
 pub struct RevisionEvents {
-    /// The revision.
     pub revision: u64,
     /// Its events, in the order of the command.
     pub events: Arc<[Event]>,

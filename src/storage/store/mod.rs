@@ -127,7 +127,6 @@ pub struct WriteBatch {
 }
 
 impl WriteBatch {
-    /// Appends a put.
     pub fn put(&mut self, table: Table, key: impl Into<Vec<u8>>, value: impl Into<Arc<[u8]>>) {
         self.ops.push(Op::Put {
             table,
@@ -136,7 +135,6 @@ impl WriteBatch {
         });
     }
 
-    /// Appends a delete.
     pub fn delete(&mut self, table: Table, key: impl Into<Vec<u8>>) {
         self.ops.push(Op::Delete { table, key: key.into() });
     }

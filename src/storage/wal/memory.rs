@@ -46,7 +46,6 @@ struct DiskState {
 }
 
 impl Disk {
-    /// An empty disk.
     #[must_use]
     pub fn new() -> Self {
         Self::default()

@@ -54,7 +54,6 @@ pub struct WalBatch {
 pub struct LogStart {
     /// Index of the last entry that is no longer in the log. The first entry has `index + 1`.
     pub index: u64,
-    /// Its term.
     pub term: u64,
 }
 

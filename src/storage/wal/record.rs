@@ -21,7 +21,6 @@ const META_VERSION: u32 = 1;
 
 /// A verified entry record.
 pub(crate) struct Decoded {
-    /// The entry.
     pub entry: Entry,
     /// Its protobuf size in bytes.
     pub size: u64,
@@ -90,7 +89,6 @@ pub(crate) fn decode_entry(index: u64, record: &[u8]) -> Result<Decoded, WalErro
 pub(crate) struct Meta {
     /// Number of the unit; 0 is the empty log of a new directory.
     pub seq: u64,
-    /// The hard state.
     pub hard_state: HardState,
     /// The position before the first entry.
     pub start: LogStart,
@@ -180,13 +178,16 @@ fn genesis(start: LogStart) -> u64 {
 /// Entries that a unit removes before its records are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Remove {
-    /// Nothing.
     Nothing,
     /// Entries `from..=to`, the old end of the log.
-    Suffix { from: u64, to: u64 },
+    Suffix {
+        from: u64,
+        to: u64,
+    },
     /// Entries up to and including `to`. An engine may do this later and in steps: the meta record has the new start already.
-    Prefix { to: u64 },
-    /// All entries.
+    Prefix {
+        to: u64,
+    },
     All,
 }
 
@@ -197,7 +198,6 @@ pub(crate) struct Unit {
     pub seq: u64,
     /// The encoded meta record.
     pub meta: Vec<u8>,
-    /// Entries to remove.
     pub remove: Remove,
     /// Indexes and records to append, in ascending order.
     pub records: Vec<(u64, Bytes)>,

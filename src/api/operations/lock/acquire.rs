@@ -44,7 +44,6 @@ pub enum Tenure {
     Lease(u64),
     /// A TTL that starts at the acquisition.
     Ttl {
-        /// The TTL.
         ttl_ms: u64,
         /// Chosen by the client. Without it, each attempt is a new contender.
         retry_key: Option<String>,

@@ -106,7 +106,6 @@ impl Queue {
     }
 }
 
-/// An acquired lock.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Acquired {
     /// A revision at which the lock was held.

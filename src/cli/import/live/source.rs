@@ -390,7 +390,6 @@ fn is_transient(trouble: &Trouble) -> bool {
     }
 }
 
-/// A message of a watch.
 pub(super) enum WatchMessage {
     /// Events in revision order.
     Changes {

@@ -29,7 +29,6 @@ struct Group {
     pages: Vec<(Separator, Page)>,
 }
 
-/// Position of a page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct PagePosition(usize, usize);
 

@@ -46,7 +46,6 @@ pub struct MemoryStore {
 }
 
 impl MemoryStore {
-    /// An empty store.
     pub fn new() -> MemoryStore {
         let capacity = |table| match table {
             Table::Revision => LARGE_PAGE,

@@ -21,6 +21,8 @@ const HEADER_BYTES: usize = 40;
 const SECTOR_BYTES: usize = 512;
 const EIO: i32 = 5;
 const ENOSYS: i32 = 38;
+/// Disables the page cache of the FUSE file, which would return the data of failed writes to the loop device.
+const FOPEN_DIRECT_IO: u64 = 1;
 /// Offset of file data. [`format`] places the metadata and the journal before it, except for rarely written directory blocks. Metadata
 /// writes must succeed, or the file system would become read-only and hide how the program handles a failed sync.
 const FILES_FROM: usize = 32 * 1024 * 1024;
@@ -40,7 +42,8 @@ struct State {
     flushes: u64,
     /// Whether writes of file data fail.
     failing: Failing,
-    refused: u64,
+    /// Offset and data of the failed writes.
+    refused: Vec<(usize, Vec<u8>)>,
     /// End offset of the last write. A flush resets it.
     write_end: Option<usize>,
 }
@@ -63,16 +66,29 @@ impl Disk {
             pending: Vec::new(),
             flushes: 0,
             failing: Failing::No,
-            refused: 0,
+            refused: Vec::new(),
             write_end: None,
         }))
     }
 
     /// Enables or disables write failures. Returns the number of failed writes so far.
-    pub fn fail(&self, fails: bool) -> u64 {
+    pub fn fail(&self, fails: bool) -> usize {
         let mut state = self.0.lock().unwrap();
         state.failing = if fails { Failing::Soon } else { Failing::No };
-        state.refused
+        state.refused.len()
+    }
+
+    /// Checks the device itself. A disk that returns data which it never stored would defeat any log.
+    pub fn assert_failed_writes_are_unreadable(&self, mounted: &Mounted) -> io::Result<()> {
+        let Some(path) = &mounted.fuse else { return Ok(()) };
+        let (file, refused) = (File::open(path)?, self.0.lock().unwrap().refused.clone());
+        for (offset, data) in refused {
+            let mut read = vec![0; data.len()];
+            file.read_exact_at(&mut read, offset as u64)?;
+            let is_stored = self.0.lock().unwrap().current[offset..offset + data.len()] == data;
+            assert!(read != data || is_stored, "the device returns the failed write at {offset}");
+        }
+        Ok(())
     }
 
     /// Returns the disk image after a power failure, and the number of unflushed writes.
@@ -242,8 +258,9 @@ impl Disk {
         match opcode {
             // GETATTR, SETATTR: one regular file.
             3 | 4 => Ok(attributes(state.current.len())),
-            // OPEN; RELEASE, FLUSH, ACCESS, DESTROY: nothing to do.
-            14 => Ok(vec![0; 16]),
+            // OPEN: the handle and the flags.
+            14 => Ok([0, FOPEN_DIRECT_IO].map(u64::to_le_bytes).concat()),
+            // RELEASE, FLUSH, ACCESS, DESTROY: nothing to do.
             18 | 25 | 34 | 38 => Ok(Vec::new()),
             15 => {
                 let (offset, bytes) = (u64_at(body, 8) as usize, u32_at(body, 16) as usize);
@@ -256,11 +273,11 @@ impl Disk {
                 if state.failing == Failing::Soon && !continues {
                     state.failing = Failing::Yes;
                 }
+                let data = body[40..40 + bytes].to_vec();
                 if state.failing == Failing::Yes && offset >= FILES_FROM {
-                    state.refused += 1;
+                    state.refused.push((offset, data));
                     return Err(EIO);
                 }
-                let data = body[40..40 + bytes].to_vec();
                 state.current[offset..offset + bytes].copy_from_slice(&data);
                 state.pending.push((offset, data));
                 Ok(((bytes as u64).to_le_bytes()).to_vec())

@@ -100,6 +100,7 @@ fn round(
     let refused = disk.fail(false);
     assert!(ended, "the process did not exit after a write error");
     assert!(refused > 0, "no write failed");
+    disk.assert_failed_writes_are_unreadable(&mounted)?;
     let before = appender.end_and_count();
     let mut pinned = pins.then(|| Pinned::new(&log)).transpose()?;
     let mut verdict = verify(task, &log, before, tally);

@@ -119,7 +119,9 @@ impl Api {
             return Ok(());
         }
         let caught_up = self.0.access.catch_up(Instant::now() + READY_WITHIN).await;
-        caught_up.map_err(|_| RequestError::not_ready("not caught up with the commit index of the leader yet"))
+        caught_up.map_err(|_| RequestError::not_ready("not caught up with the commit index of the leader yet"))?;
+        // The entries before the barrier can contain a fault, such as the removal of this member.
+        self.status(&Caller::Local).map_err(|failed| failed.rejection)?.node.check_faults()
     }
 
     /// Checks that this member serves serializable reads and is not about to shut down. Requires no leader.

@@ -5,9 +5,9 @@
 //!
 //! | Step | File | In raftexample |
 //! |---|---|---|
-//! | 1. A handler sends a proposal into a channel | `api/http/kv.rs`, `api/operations/node.rs` | `httpapi`, `proposeC`, `confChangeC` |
+//! | 1. A handler sends a proposal into a channel | `api/http/kv.rs`, `api/operations/node.rs` | `httpKVAPI`, `proposeC`, `confChangeC` |
 //! | 2. The Raft loop persists the entry in the log | `replication/raft_loop/mod.rs`, `storage/wal/mod.rs` | `raftNode` |
-//! | 3. Peers exchange messages as HTTP POSTs | `replication/transport/outbound.rs` | `rafthttp` |
+//! | 3. Peers exchange messages as HTTP POSTs | `replication/transport/stream.rs`, `replication/transport/inbound.rs` | `rafthttp` |
 //! | 4. The committed entry is applied to a `KvStore` | `state/apply/mod.rs`, `storage/store/mod.rs` | `commitC`, `kvstore` |
 //!
 //! `ARCHITECTURE.md` describes the threads and the invariants.

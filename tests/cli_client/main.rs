@@ -14,6 +14,7 @@ mod foreign_certificates;
 mod from_etcd;
 mod import;
 mod keys;
+mod library;
 mod load;
 mod logs;
 #[path = "../common/ports.rs"]

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::encode::Target;
 use super::request::ClientRequest;
-use super::{ByteStream, Client, ClientError, json};
+use super::{ByteStream, Client, ClientError, Health, Status, json};
 use crate::v1::{AddMember, Compact, Leader, Member, MemberList, Members, NewMember, ReplaceMember, Transfer};
 
 impl Client {
@@ -105,7 +105,23 @@ impl Client {
             .await
     }
 
-    /// Returns the status of the responding member.
+    /// Returns the status of the responding member, also without a leader. [`only`](Client::only) selects the member.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn member_status(&self) -> Result<Status, ClientError> {
+        self.fetch(&ClientRequest::read(Target::new("/status")).untimed()).await
+    }
+
+    /// Checks that the responding member is ready, and returns its warnings. Waits for a leader.
+    ///
+    /// # Errors
+    /// See [`ClientError`]. An unhealthy member is an error with the status 503.
+    pub async fn member_health(&self) -> Result<Health, ClientError> {
+        self.fetch(&ClientRequest::read(Target::new("/health"))).await
+    }
+
+    /// Like [`member_status`](Client::member_status), with all fields as JSON.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -113,7 +129,7 @@ impl Client {
         self.fetch(&ClientRequest::read(Target::new("/status")).untimed()).await
     }
 
-    /// Checks that the responding member is ready. Waits for a leader.
+    /// Like [`member_health`](Client::member_health), with all fields as JSON.
     ///
     /// # Errors
     /// See [`ClientError`].

@@ -1,4 +1,7 @@
 //! Connection pool and single request attempts.
+//!
+//! The client uses hyper directly, because reqwest's URL type normalizes the path segments `.` and `..` even if they are percent-encoded.
+//! Both are valid keys.
 
 use std::time::Duration;
 

@@ -269,7 +269,7 @@ impl Client {
         self.reading(target)
     }
 
-    /// Executes a transaction atomically. The request and response use the JSON format of the HTTP API.
+    /// Like [`transact`](Client::transact), with the JSON format of the HTTP API.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -284,7 +284,7 @@ impl Client {
     }
 
     /// Builds a write of keys with this client's fence.
-    fn writing(&self, method: Method, mut target: Target, body: impl Into<Bytes>) -> ClientRequest {
+    pub(super) fn writing(&self, method: Method, mut target: Target, body: impl Into<Bytes>) -> ClientRequest {
         if let Some((name, token)) = &self.fence {
             target.set("lock", name);
             target.set_number("fencing_token", Some(*token));

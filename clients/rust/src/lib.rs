@@ -1,29 +1,67 @@
-//! The Rust client, used by the command line, the shell and applications.
+//! The asynchronous client of metcd, a key-value server that is replicated by Raft. It runs on Tokio.
+//!
+#![doc = concat!("```no_run\n", include_str!("../examples/tour.rs"), "```")]
+//!
+//! # Tasks
+//!
+//! | Task | Methods of [`Client`] |
+//! |---|---|
+//! | Read and write keys | [`get`](Client::get), [`put`](Client::put), [`delete`](Client::delete), [`delete_range`](Client::delete_range) |
+//! | Compare-and-swap, keys with a TTL | [`put_with`](Client::put_with) with [`PutOptions`] |
+//! | List keys | [`list`](Client::list) for one page, [`scan`](Client::scan) for any number of keys |
+//! | Change several keys atomically | [`transact`](Client::transact) with a [`Txn`] |
+//! | Follow changes | [`watch`](Client::watch) for events, [`local_copy`](Client::local_copy) for the current values |
+//! | Leases | [`grant_lease`](Client::grant_lease), [`keep_lease_alive`](Client::keep_lease_alive), [`revoke_lease`](Client::revoke_lease) |
+//! | Locks and elections | [`lock`](Client::lock), [`try_lock`](Client::try_lock), [`campaign`](Client::campaign), [`observe`](Client::observe) |
+//! | Monitor and manage a cluster | [`member_status`](Client::member_status), [`member_health`](Client::member_health), [`members`](Client::members), [`snapshot`](Client::snapshot) |
+//!
+//! Keys and values are bytes. Reads are linearizable, unless [`with_serializable_reads`](Client::with_serializable_reads) is set.
+//!
+//! # Connections, TLS and authentication
+//!
+//! Create one client and clone it for each task. Clones share a pool of HTTP/1.1 connections. An endpoint is an `http://`, `https://` or
+//! `unix://` URL. The client uses no proxy and follows no redirect.
 //!
 //! ```no_run
-//! # async fn example() -> Result<(), metcd_client::ClientError> {
-//! use metcd_client::Client;
-//!
-//! let client = Client::new(["http://127.0.0.1:3379", "http://127.0.0.1:4379"])?;
-//! client.put(b"greeting", "hello").await?;
-//! let found = client.get(b"greeting").await?;
-//! assert_eq!(found.map(|kv| kv.value), Some(b"hello".to_vec()));
+//! # fn example() -> Result<(), Box<dyn std::error::Error>> {
+//! let client = metcd_client::Client::new(["https://m1:3379", "https://m2:3379", "https://m3:3379"])?
+//!     .with_ca(std::fs::read("ca.pem")?)?
+//!     .with_token(&std::env::var("METCD_TOKEN")?)?
+//!     .with_timeout(std::time::Duration::from_secs(10));
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! Invariants:
+//! # Errors and retries
+//!
+//! [`ClientError::code`] returns the stable code of a server error, such as `precondition_failed`. [`ClientError::outcome`] reports
+//! whether a failed write can have been applied.
+//!
+//! ```no_run
+//! # async fn example(client: metcd_client::Client) {
+//! use metcd_client::{Condition, Outcome, PutOptions};
+//!
+//! let create = PutOptions { condition: Condition::Absent, ..PutOptions::default() };
+//! match client.put_with(b"orders/17", "paid", &create).await {
+//!     Ok(put) => println!("created at revision {}", put.revision),
+//!     Err(error) if error.code() == Some("precondition_failed") => println!("the order exists"),
+//!     Err(error) if error.outcome() == Outcome::Unknown => println!("read the key before a retry: {error}"),
+//!     Err(error) => println!("not applied: {error}"),
+//! }
+//! # }
+//! ```
+//!
+//! - Each request has one deadline for all attempts ([`Client::with_timeout`]).
 //! - A request fails over to the next endpoint if the attempt cannot have had an effect: the connection failed, or the response was 429 or
 //!   503 with `not_applied`.
 //! - A write without a response may have been applied. It is retried only with an `Idempotency-Key`, which the client sends on all routes
 //!   that support it. Otherwise, and at the deadline, the error reports [`Outcome::Unknown`]. An error never reports
 //!   [`Outcome::NotApplied`] if an earlier attempt may have been applied.
-//! - Each request has one deadline for all attempts ([`Client::with_timeout`]).
 //! - An interrupted [`Watch`](watch::Watch) resumes after the last received revision on any available endpoint.
-//! - The client does not use proxies, follow redirects or retry in other cases.
 //!
-//! Connections use HTTP/1.1 with keep-alive. The client uses hyper directly, because reqwest's URL type normalizes the path segments `.`
-//! and `..` even if they are percent-encoded. Both are valid keys.
+//! # Features
+//!
+//! `p521` adds certificates with the curve P-521, or with ECDSA and SHA-512. It is disabled by default, because it lengthens the build.
 
 // Set here instead of in Cargo.toml, so that tests can use `unwrap` and `expect`.
 #![cfg_attr(not(test), warn(clippy::expect_used, clippy::unwrap_used))]
@@ -44,9 +82,11 @@ mod lock;
 mod request;
 mod scan;
 mod socket;
+mod status;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod txn;
 mod usage;
 pub mod watch;
 
@@ -74,8 +114,10 @@ pub use kv::{Condition, GetOptions, ListOptions, Put, PutOptions, Range, Waited,
 pub use local_copy::LocalCopy;
 pub use lock::{Lock, LockError, Observer};
 pub use scan::Scan;
+pub use status::{Health, RaftRole, Status, StoreStatus};
 pub use stream::ByteStream;
 pub use tls::trust::{Trust, TrustError};
+pub use txn::{Compare, CompareOp, Keys, Op, OpResponse, Txn, TxnResponse};
 
 pub use crate::v1::{
     Changes, Deleted, KeyValue, Leader, Lease, LeaseDetail, Member, Members, NewMember, NewToken, Page, PastChange, Role, Token, User,

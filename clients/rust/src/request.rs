@@ -27,6 +27,7 @@ const TRAVEL: Duration = Duration::from_millis(250);
 const FIRST_PAUSE: Duration = Duration::from_millis(25);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
+const INVALID_REQUEST: &str = "invalid_request";
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
 /// Retry policy after an attempt with an unknown outcome.
@@ -181,8 +182,6 @@ struct Attempts {
     pause: Duration,
     /// An attempt was made whose outcome is not known.
     in_doubt: bool,
-    /// The last attempt may have included `?timeout=`.
-    named_timeout: bool,
     /// Connection errors by endpoint since the last successful connection.
     refused: BTreeMap<usize, String>,
     /// The last server error or, if there was none, the first error on an established connection.
@@ -244,14 +243,23 @@ impl Client {
             tried: 0,
             pause: FIRST_PAUSE,
             in_doubt: false,
-            named_timeout: true,
             refused: BTreeMap::new(),
             best_error: None,
         };
         loop {
             let until = self.share(call, attempts.deadline);
-            attempts.named_timeout = self.endpoints.takes_timeout(attempts.endpoint);
-            let attempt_error = match attempt(self, call, attempts.endpoint, until).await {
+            let endpoint = attempts.endpoint;
+            let has_timeout = call.timed && self.endpoints.takes_timeout(endpoint);
+            let mut result = attempt(self, call, endpoint, until).await;
+            // A timeout above the server's `limits.max_timeout` has the same code as other invalid input. An attempt without it shows
+            // which was rejected.
+            if has_timeout && rejection(&result) == Some(INVALID_REQUEST) {
+                result = attempt(self, &call.clone().untimed(), endpoint, until).await;
+                if result.is_ok() || rejection(&result).is_some_and(|code| code != INVALID_REQUEST) {
+                    self.endpoints.leave_timeout_to_server(endpoint);
+                }
+            }
+            let attempt_error = match result {
                 Ok(done) => return Ok(done),
                 Err(attempt_error) => attempt_error,
             };
@@ -261,10 +269,6 @@ impl Client {
 
     /// Prepares the next attempt, or returns the final error of the request.
     async fn prepare_retry(&self, call: &ClientRequest, attempts: &mut Attempts, attempt_error: AttemptError) -> Result<(), ClientError> {
-        if is_timeout_refused(&attempt_error.error) && attempts.named_timeout {
-            self.endpoints.leave_timeout_to_server(attempts.endpoint);
-            return Ok(());
-        }
         let allowed = attempt_error.harmless || call.repeat != Repeat::Never;
         attempts.in_doubt |= !attempt_error.harmless && call.is_mutation();
         if attempt_error.not_connected {
@@ -362,10 +366,9 @@ impl Attempts {
     }
 }
 
-/// Whether the timeout exceeds the server's `limits.max_timeout`. The client then uses the server's default.
-fn is_timeout_refused(error: &ClientError) -> bool {
-    let rejected = |problem: &Problem| problem.status == 400 && problem.detail.starts_with("`timeout` must be at most");
-    error.problem().is_some_and(rejected)
+/// Returns the code with which the server rejected an attempt.
+fn rejection<T>(result: &Result<T, AttemptError>) -> Option<&str> {
+    result.as_ref().err().filter(|failed| failed.harmless)?.error.code()
 }
 
 impl AttemptError {

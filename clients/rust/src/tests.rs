@@ -396,3 +396,20 @@ async fn watch_resumes_after_interruption_and_fails_on_compaction() {
         .collect();
     assert_eq!(resumed, [None, Some("5".to_owned()), Some("5".to_owned()), Some("6".to_owned())]);
 }
+
+#[tokio::test]
+async fn rejected_timeout_is_recognized_without_its_message() {
+    const INVALID: Step = Step::Answer(
+        400,
+        "",
+        r#"{"status":400,"code":"invalid_request","detail":"d","outcome":"not_applied"}"#,
+    );
+    let server = Scripted::new(&[INVALID, INVALID, INVALID, CREATED]).await;
+    let client = client(&[&server.url]);
+    assert_eq!(client.put(b"invalid", "").await.unwrap_err().code(), Some("invalid_request"));
+    for key in [b"a", b"b"] {
+        client.put(key, "").await.unwrap();
+    }
+    let with_timeout: Vec<bool> = server.requests().iter().map(|request| request.contains("?timeout=")).collect();
+    assert_eq!(with_timeout, [true, false, true, false, false]);
+}

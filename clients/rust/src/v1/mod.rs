@@ -5,8 +5,8 @@
 //! - Requests reject unknown fields. Responses accept them, so that a client works with a newer server.
 //! - The types that the crate root exports are the released API. A new field would break struct literals and patterns in applications.
 //!
-//! The server writes keys, values and events directly into a buffer for speed (`api/http/json.rs`). Transactions and permissions are untyped
-//! JSON in the client, so their types are in `http`.
+//! The server writes keys, values and events directly into a buffer for speed (`api/http/json.rs`). The server also has its own types for
+//! transactions, permissions and the status.
 
 mod auth;
 mod kv;

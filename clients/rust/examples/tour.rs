@@ -1,0 +1,33 @@
+use std::time::Duration;
+
+use metcd_client::{Client, Compare, CompareOp, Op, Range, Txn};
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    // With the URL of each member, a failover delays requests instead of failing them.
+    tour(Client::new(["http://127.0.0.1:3379", "http://127.0.0.1:4379"])?).await
+}
+
+pub(crate) async fn tour(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    let put = client.put(b"app/color", "red").await?;
+    assert_eq!(client.get(b"app/color").await?.map(|kv| kv.value), Some("red".into()));
+
+    // A watch keeps this copy current, also across failovers.
+    let mut config = client.local_copy(Range::Prefix("app/".into())).await?;
+
+    // Both keys change together, unless another client has changed the color.
+    let txn = Txn::new()
+        .when(Compare::mod_revision("app/color", CompareOp::Equal, put.revision))
+        .then(Op::put("app/color", "green"))
+        .then(Op::put("app/size", "12"));
+    assert!(client.transact(&txn).await?.succeeded);
+
+    config.changed().await?;
+    assert_eq!(config.get(b"app/size").map(|kv| kv.value), Some("12".into()));
+
+    // A fenced write fails if the lock was lost. After a crash, the lock is free within 30 s.
+    let lock = client.lock(b"jobs/nightly", Duration::from_secs(30)).await?;
+    lock.fenced().put(b"jobs/report", "done").await?;
+    lock.release().await?;
+    Ok(())
+}

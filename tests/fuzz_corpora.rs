@@ -17,6 +17,7 @@ use metcd::state::command::{
     Body, Command, Compare, Delete, DeleteRange, EntryPayload, FEATURE_LEVEL, Idempotency, KeySpan, LeaseGrant, LeaseRevoke, MemberRecord,
     MembershipChange, Put, RevisionFilter, SortBy, Txn, TxnGet, TxnOp, TxnOpBody,
 };
+use metcd::state::compression::compress;
 use metcd::storage::store::MemoryStore;
 use metcd::testing::random::Random;
 use prost::Message as _;
@@ -352,6 +353,7 @@ fn bodies() -> Vec<Body> {
             ..Put::default()
         }),
         Body::Txn(nested()),
+        compress(&command(1, put("large", &"text ".repeat(500)))).into_owned().body.unwrap(),
     ]
 }
 

@@ -20,6 +20,8 @@ mod gradual_snapshots;
 mod killed_recovery;
 #[path = "syscall_trace/killed_start.rs"]
 mod killed_start;
+#[path = "common/noise.rs"]
+mod noise;
 #[path = "common/ports.rs"]
 mod ports;
 #[path = "common/program.rs"]

@@ -46,7 +46,7 @@ pub use self::error::StateError;
 use self::log::command::{FEATURE_LEVEL, HashReport, MemberRecord, MembershipChange};
 use self::log::outcome::{CommandError, CommandResult, ConflictCode, Success};
 pub use self::log::run::run_length;
-pub use self::log::{LogPosition, ProposalId, command, facts, level, outcome};
+pub use self::log::{LogPosition, ProposalId, command, compression, facts, level, outcome};
 use self::mvcc::counts::Counts;
 use self::mvcc::gc::Cursor;
 pub use self::read::reader::{Pin, StateReader};

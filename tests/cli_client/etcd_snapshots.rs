@@ -12,6 +12,7 @@ use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 
 use self::etcd::{Etcd, etcdctl, has_etcd, ok};
+use crate::noise::noise;
 use crate::program::program;
 use crate::support::{Done, Server, free_port, metcd, run};
 
@@ -325,7 +326,7 @@ fn restored_members_form_a_cluster_and_serve_a_snapshot_without_a_quorum() {
 fn offline_commands_verify_a_file_and_change_nothing_after_an_error() {
     let dir = tempfile::tempdir().unwrap();
     let (server, [file, data_dir]) = (Server::start(), ["file", "data"].map(|name| path(dir.path(), name)));
-    server.metcd_with(&["put", "a", "-"], &vec![7; 300_000]);
+    server.metcd_with(&["put", "a", "-"], noise(300_000).as_bytes());
     let intact = download(&server.url, "").unwrap();
     let status = run(metcd().args(["snapshot", "status", "-"]), &intact);
     let hash = server.json(&["hash"]).to_string();

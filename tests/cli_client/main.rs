@@ -17,6 +17,8 @@ mod keys;
 mod library;
 mod load;
 mod logs;
+#[path = "../common/noise.rs"]
+mod noise;
 #[path = "../common/ports.rs"]
 mod ports;
 #[path = "../common/program.rs"]

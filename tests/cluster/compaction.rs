@@ -5,6 +5,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use crate::harness::{Cluster, SOON, Setup, eventually};
+use crate::noise::noise;
 
 /// Writes one key once per value, rotating through the members.
 async fn write(cluster: &Cluster, ids: &[u64], values: std::ops::Range<usize>) {
@@ -67,7 +68,7 @@ async fn delete_and_compaction_free_disk_space() {
     const KEYS: usize = 30;
     let mut cluster = Cluster::start(Setup::of(1).set("raft.snapshot_entries=25")).await;
     let dir = cluster.node(1).data_dir.clone();
-    let value = "x".repeat(1_000_000);
+    let value = noise(1_000_000);
     for key in 0..KEYS {
         assert!(cluster.put(1, &format!("k{key}"), &value).await.unwrap().is_success());
     }

@@ -75,8 +75,11 @@ pub fn restore(cluster: &mut Cluster, id: u64, file: &Path, list: &[u64]) {
         &node.peer_url,
     ]);
     args.extend(flags.iter().map(String::as_str));
-    let settings = node.values_of("--set");
-    args.extend(settings.iter().flat_map(|setting| ["--set", setting]));
+    let kept = ["--set", "--store", "--wal"].map(|flag| (flag, node.values_of(flag)));
+    args.extend(
+        kept.iter()
+            .flat_map(|(flag, values)| values.iter().flat_map(|value| [*flag, value])),
+    );
     metcd(&args);
 }
 

@@ -12,6 +12,8 @@ mod gateway;
 mod harness;
 mod identity;
 mod load;
+#[path = "../common/noise.rs"]
+mod noise;
 #[path = "../common/ports.rs"]
 mod ports;
 #[path = "../common/program.rs"]
@@ -29,6 +31,7 @@ mod backup;
 mod behind_proxies;
 mod chaos;
 mod compaction;
+mod compression;
 mod connections;
 mod directories;
 mod failover;

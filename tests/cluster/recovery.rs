@@ -6,12 +6,13 @@ use serde_json::json;
 
 use crate::harness::{Cluster, SOON, Seed, Setup, eventually, free_port};
 use crate::load::{Writers, check};
+use crate::noise::noise;
 
 const WALS: [&str; 3] = ["sled", "raft-engine", "rocksdb"];
-const STORES: [&str; 3] = ["memory", "sled", "rocksdb"];
+pub const STORES: [&str; 3] = ["memory", "sled", "rocksdb"];
 
 /// Returns the engines of this build.
-fn built(engines: &'static [&'static str]) -> impl Iterator<Item = &'static str> {
+pub fn built(engines: &'static [&'static str]) -> impl Iterator<Item = &'static str> {
     engines
         .iter()
         .copied()
@@ -213,7 +214,7 @@ async fn join_a_full_member(setup: Setup, keys: u64, value_bytes: usize) -> Catc
         let (http, url) = (crate::harness::client(), url.clone());
         tasks.spawn(async move {
             for batch in 0..keys.div_ceil(WRITERS * BATCH) {
-                let put = |n: u64| json!({ "put": { "key": format!("k{writer}-{batch}-{n}"), "value": "v".repeat(value_bytes) } });
+                let put = |n: u64| json!({ "put": { "key": format!("k{writer}-{batch}-{n}"), "value": noise(value_bytes) } });
                 let txn = json!({ "compare": [], "then": (0..BATCH).map(put).collect::<Vec<_>>(), "else": [] });
                 let response = http.post(format!("{url}/v1/txn?timeout=60s")).json(&txn).send().await.unwrap();
                 assert!(response.status().is_success(), "{}", response.text().await.unwrap());
@@ -363,7 +364,7 @@ async fn changed_client_url_and_name_are_published_at_startup() {
 async fn long_log_is_replayed_completely() {
     for store in built(&STORES) {
         let mut cluster = Cluster::start(Setup::of(1).engines("sled", store)).await;
-        let value = |round: u32| format!("{round}-{}", "v".repeat(1 << 20));
+        let value = |round: u32| format!("{round}-{}", noise(1 << 20));
         for round in 0..26 {
             assert!(
                 cluster

@@ -6,6 +6,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::harness::{Cluster, SOON, Setup, eventually};
+use crate::noise::noise;
 
 const LARGE: &[&str] = &[
     "limits.max_request_bytes=64MiB",
@@ -84,7 +85,7 @@ async fn write_that_an_older_member_could_reject_waits_for_the_upgrade() {
 async fn large_write_passes_a_slow_link() {
     let cluster = start(Setup::of(2).proxied(), &[&[], &[]]).await;
     cluster.links.slow_down(2, Duration::from_millis(150));
-    assert!(cluster.put(1, "large", &"x".repeat(2 << 20)).await.unwrap().is_success());
+    assert!(cluster.put(1, "large", &noise(2 << 20)).await.unwrap().is_success());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -135,7 +135,7 @@ fn empty_entry(index: u64) -> Entry {
     entry
 }
 
-/// Enlarges some values, so that the engines split them into chunks or store them separately.
+/// Enlarges some values, so that they are compressed, and the engines split them into chunks or store them separately.
 fn with_long_values(mut steps: Vec<Step>) -> Vec<Step> {
     let lengthen = |put: &mut Put| {
         let times = match put.value.last() {
@@ -200,7 +200,7 @@ proptest! {
 
     #[test]
     fn rule_12_every_engine_returns_the_same_results(
-        level in 1..=FEATURE_LEVEL, steps in steps().prop_map(with_long_values),
+        level in prop_oneof![1..=FEATURE_LEVEL, Just(FEATURE_LEVEL)], steps in steps().prop_map(with_long_values),
         copy_before in 0usize..12, from in 0usize..3, to in 0usize..3,
     ) {
         let mut model = Model::new(level);

@@ -3,6 +3,7 @@
 mod backends;
 mod batches;
 mod browsing;
+mod compression;
 #[cfg(debug_assertions)]
 mod costs;
 mod counts;

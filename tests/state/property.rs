@@ -7,6 +7,7 @@ use metcd::state::command::{
     Body, Command, Compact, Compare, Conditions, Delete, DeleteRange, Evict, FEATURE_LEVEL, Idempotency, KeySpan, LeaseExpire, LeaseGrant,
     LeaseRevoke, Put, RevisionFilter, RevisionJump, Txn, TxnGet, TxnOp, TxnOpBody,
 };
+use metcd::state::compression::compress;
 use metcd::state::outcome::{CommandError, CommandResult, DeleteRangeResult, DeleteResult, PutResult, Success, TxnResponse, TxnResult};
 use metcd::state::reader::{RangeQuery, ReadError};
 use metcd::state::watch::{Event, EventKind, RevisionEvents, WatchFilter};
@@ -71,6 +72,7 @@ fn put() -> impl Strategy<Value = Put> {
                 want_prev,
                 keep_value,
                 keep_lease,
+                compressed: false,
             }
         },
     )
@@ -259,6 +261,10 @@ pub fn log_of(steps: &[Step], first_index: u64, model: &mut Model) -> Vec<(Entry
             expected.push(Expected::Fresh(outcome.clone()));
             proposed.push((new.clone(), outcome));
             commands.push(new);
+        }
+        // Each member decides whether it compresses.
+        if model.level >= 4 && n % 3 != 2 {
+            commands = commands.iter().map(|command| compress(command).into_owned()).collect();
         }
         let low_water = (proposed.len() as u64).saturating_sub(8);
         log.push((

@@ -6,6 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use super::traced::{Call, Place, Traced, calls, wait_for};
+use crate::noise::noise;
 
 const SYNCS: [&str; 4] = ["fsync", "fdatasync", "sync_file_range", "msync"];
 
@@ -167,7 +168,7 @@ fn rule_5_failed_sync_of_a_sled_checkpoint_is_fatal() {
         files: files(&["wal/sled/db"]),
         from: 3,
     };
-    check_failed_background_sync("sled", &fault, &"x".repeat(60_000), "cannot write entries to sled");
+    check_failed_background_sync("sled", &fault, &noise(60_000), "cannot write entries to sled");
 }
 
 #[test]
@@ -177,7 +178,7 @@ fn rule_5_failed_sync_of_a_segment_is_fatal() {
         files: files(&["wal/segments/0000000000000001"]),
         from: 1,
     };
-    check_failed_background_sync("sled", &fault, &"x".repeat(60_000), "cannot write entries to sled");
+    check_failed_background_sync("sled", &fault, &noise(60_000), "cannot write entries to sled");
 }
 
 fn fdatasyncs_of(place: &Place, name: &str) -> usize {

@@ -1,5 +1,6 @@
 //! Snapshots are flushed and deleted in small steps, so that appends to the log never wait for a large disk operation.
 
+use crate::noise::noise;
 use crate::traced::{Place, calls, wait_for};
 
 #[test]
@@ -7,7 +8,7 @@ fn a_snapshot_is_flushed_and_released_in_steps() {
     let place = Place::new();
     let strace = ["--seccomp-bpf", "-e", "trace=write,fdatasync,fsync,ftruncate"].map(str::to_owned);
     let traced = place.start(&["--set", "raft.snapshot_entries=20"], &strace);
-    let value = "v".repeat(500_000);
+    let value = noise(500_000);
     for number in 0..20 {
         let response = traced.request(&format!("PUT /large-{number}?timeout=60s"), &value).unwrap();
         assert!(response.starts_with("HTTP/1.1 201"), "{response}");

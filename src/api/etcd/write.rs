@@ -37,5 +37,6 @@ pub(super) fn put(request: PutRequest) -> Result<Put, Status> {
         want_prev: request.prev_kv,
         keep_value: request.ignore_value,
         keep_lease: request.ignore_lease,
+        compressed: false,
     })
 }

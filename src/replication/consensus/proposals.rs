@@ -6,6 +6,7 @@
 //! - A command whose gate was cancelled while it was queued is never proposed. The outcome `not_applied` relies on this.
 //! - No command needs a higher feature level than the cluster has. [`Proposal::new`], the only constructor, checks this.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
@@ -14,8 +15,8 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::state::command::Command;
-use crate::state::facts;
 use crate::state::level::{self, NotYet};
+use crate::state::{compression, facts};
 
 /// Ticks after which an in-flight entry no longer delays the next batch.
 const MAX_BATCHING_TICKS: u64 = 3;
@@ -97,13 +98,17 @@ pub struct Proposal {
 
 impl Proposal {
     /// Encodes a command for a cluster at `cluster_level`. The level never decreases, so the check stays valid while the proposal is
-    /// queued. The proposal expires `ttl_ticks` after its arrival.
+    /// queued. Large values are compressed if the level permits it. The proposal expires `ttl_ticks` after its arrival.
     ///
     /// # Errors
     /// The command needs a higher feature level.
     pub fn new(command: &Command, cluster_level: u32, gate: Arc<Gate>, ttl_ticks: u64) -> Result<Proposal, NotYet> {
+        let command = match cluster_level >= level::FOURTH {
+            true => compression::compress(command),
+            false => Cow::Borrowed(command),
+        };
         Ok(Proposal {
-            level: level::admit(facts::level(command), cluster_level)?,
+            level: level::admit(facts::level(&command), cluster_level)?,
             body: command.encode_to_vec().into(),
             gate,
             ttl_ticks,

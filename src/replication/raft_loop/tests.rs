@@ -589,9 +589,10 @@ async fn entries_queued_during_a_sync_share_the_next_sync() {
     let member = begin();
     member.settled().await;
     let held = hold(member.log_gate.clone());
+    let incompressible: bytes::Bytes = rand::random_iter().take(LONG_VALUE_BYTES).collect();
     let mut puts = Vec::new();
     for _ in 0..PUTS_AT_ONCE {
-        puts.push(member.begin_put(vec![0; LONG_VALUE_BYTES].into()).await);
+        puts.push(member.begin_put(incompressible.clone()).await);
     }
     let syncs = member.disk.syncs();
     drop(held);

@@ -124,8 +124,13 @@ impl CheckpointSchedule {
         // Only a checkpoint frees the disk space of the log and of data deleted from an in-memory store.
         let deleted = self.last_state_bytes.saturating_sub(since.state_bytes);
         let gain = deleted.saturating_add(since.log_bytes);
-        let held = self.last_state_bytes.min(self.last_bytes);
-        let has_shrunk = held >= MIN_SHRUNK_BYTES && since.state_bytes < held / 3 * 2;
+        // A snapshot with compressed values is smaller than its state, so only the sizes of the states are compared.
+        let held = if self.last_state_bytes == u64::MAX {
+            self.last_bytes
+        } else {
+            self.last_state_bytes
+        };
+        let has_shrunk = held.min(self.last_bytes) >= MIN_SHRUNK_BYTES && since.state_bytes < held / 3 * 2;
         let shortens_start = is_quiet && since.log_bytes >= MIN_BYTES_WHEN_QUIET.max(self.last_bytes / 8);
         let is_worth_it = has_shrunk || shortens_start || (is_disk_full && gain >= MIN_GAIN.max(self.last_bytes / 4));
         let has_rested = self.ended_ms.is_none_or(|ended_ms| now_ms.saturating_sub(ended_ms) >= self.rest_ms);
@@ -258,6 +263,9 @@ mod tests {
             !schedule.is_due(since(1, 0, 0), false, at(60)),
             "the snapshot is below the minimum size"
         );
+        schedule.begin(120 * MIB, at(60));
+        schedule.end(Some(30 * MIB), at(61));
+        assert!(schedule.is_due(since(1, 0, 79 * MIB), false, at(99)), "the values are compressed");
         let mut synced = CheckpointSchedule::new(100, 0);
         assert!(
             !synced.is_due(since(1, 0, 0), false, start),

@@ -19,6 +19,7 @@ use super::core::Core;
 use super::error::StateError;
 use super::log::auth_command::CallerId;
 use super::log::command::{Body, Command, Conditions, Delete, DeleteRange, EntryPayload, Idempotency, LeaseGrant, Put, Stamp, hold_at};
+use super::log::compression::Stored;
 use super::log::level::{FOURTH, THIRD};
 use super::log::needs::Need;
 use super::log::outcome::{CommandError, CommandResult, DeleteRangeResult, DeleteResult, KeyValue, LeaseGrantResult, PutResult, Success};
@@ -308,8 +309,8 @@ impl<'a> Batch<'a> {
 
     // ---- changing keys
 
-    fn write_key(&mut self, key: &Bytes, value: &[u8], old: Option<&Version>, lease: u64) {
-        let version = Version::next(old, self.core.meta.revision + 1, self.position, value, lease);
+    fn write_key(&mut self, key: &Bytes, value: Stored<'_>, old: Option<&Version>, lease: u64) -> Result<(), StateError> {
+        let version = Version::next(old, self.core.meta.revision + 1, self.position, &value.original()?, lease);
         self.count_hash(key, old, Some(&version));
         if let Some(old) = old
             && old.lease != 0
@@ -321,6 +322,7 @@ impl<'a> Batch<'a> {
             self.core.leases.attach(lease, key);
         }
         self.push_version(key, value, old, version);
+        Ok(())
     }
 
     fn delete_key(&mut self, key: &Bytes, old: &Version) {
@@ -330,7 +332,7 @@ impl<'a> Batch<'a> {
             self.core.leases.detach(old.lease, key);
         }
         let tombstone = Version::tombstone(self.core.meta.revision + 1, self.position);
-        self.push_version(key, &[], Some(old), tombstone);
+        self.push_version(key, Stored::default(), Some(old), tombstone);
     }
 
     fn count_hash(&mut self, key: &[u8], old: Option<&Version>, new: Option<&Version>) {
@@ -344,7 +346,7 @@ impl<'a> Batch<'a> {
         self.core.meta.set_hash(hash);
     }
 
-    fn push_version(&mut self, key: &Bytes, value: &[u8], old: Option<&Version>, version: Version) {
+    fn push_version(&mut self, key: &Bytes, value: Stored<'_>, old: Option<&Version>, version: Version) {
         let meta = &mut self.core.meta;
         let size = version.logical_size(key);
         meta.written_bytes += size;
@@ -431,8 +433,8 @@ impl<'a> Batch<'a> {
             put.lease
         };
         let kept = self.load_if(put.keep_value, current)?;
-        let value = kept.as_ref().map_or(&put.value, |kept| &kept.value);
-        self.write_key(&put.key, value, old, lease);
+        let value = kept.as_ref().map_or(Stored::of(put), |kept| Stored::plain(&kept.value));
+        self.write_key(&put.key, value, old, lease)?;
         Ok(lease)
     }
 

@@ -194,6 +194,9 @@ pub struct Put {
     /// Keep the current lease. Fails with `NotFound` if the key does not exist. `lease` and `ttl_ms` must be 0.
     #[prost(bool, tag = "8")]
     pub keep_lease: bool,
+    /// `value` is [compressed](super::compression). Only a proposal sets this field.
+    #[prost(bool, tag = "9")]
+    pub compressed: bool,
 }
 
 /// `DELETE /{key}`.

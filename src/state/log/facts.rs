@@ -174,8 +174,10 @@ fn of_put<'a, E>(put: &'a Put, report: &mut impl FnMut(Fact<'a>) -> Result<(), E
         want_prev,
         keep_value,
         keep_lease,
+        compressed,
     } = put;
     report(Fact::Grows)?;
+    report(Fact::Level(if *compressed { FOURTH } else { FIRST }))?;
     // These need no read permission. They reveal only that the key exists, as every put does.
     report(Fact::Level(second_if(*keep_value || *keep_lease)))?;
     report(write(Span::key(key)))?;

@@ -18,8 +18,8 @@ pub const SECOND: u32 = 2;
 /// blocks.
 pub const THIRD: u32 = 3;
 
-/// The level of release 0.3.0. A new cluster starts at the level of its initial members. Large leases are deleted in steps, and
-/// transactions have further limits.
+/// The level of release 0.3.0. A new cluster starts at the level of its initial members. Large leases are deleted in steps, large
+/// values are compressed, and transactions have further limits.
 pub const FOURTH: u32 = 4;
 
 /// A command needs a higher level than the cluster has. It was not proposed.

@@ -3,6 +3,7 @@
 pub mod auth_command;
 pub(super) mod auth_outcome;
 pub mod command;
+pub mod compression;
 pub mod facts;
 pub mod level;
 pub mod needs;

@@ -218,7 +218,7 @@ impl<'a> Keyspace<'a> {
         // Decoding errors are reported later, when the response is built.
         let value = |current: &Current| {
             let row = current.row.as_deref().and_then(|row| Row::decode(current.version.revision, row));
-            row.map_or(&[][..], |row| row.value).to_vec()
+            row.and_then(|row| row.value.original().ok()).unwrap_or_default().into_owned()
         };
         if is_descending {
             keys.sort_by_cached_key(|(_, current)| Reverse(value(current)));

@@ -3,6 +3,7 @@
 //! An index record holds the metadata of a version. A row of the revision table also holds the value. To save space, both omit fields that
 //! are zero or can be derived from the record's key.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -10,6 +11,7 @@ use prost::encoding::{decode_varint, encode_varint};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use crate::state::error::StateError;
+use crate::state::log::compression::Stored;
 use crate::state::log::outcome::KeyValue;
 
 const TOMBSTONE: u8 = 1;
@@ -21,7 +23,9 @@ const HAS_LEASE: u8 = 8;
 const HAS_TIME: u8 = 16;
 /// The user name is stored. Rows only, since feature level 2.
 const HAS_USER: u8 = 32;
-const KNOWN_FLAGS: u8 = TOMBSTONE | HAS_POSITION | REWRITTEN | HAS_LEASE | HAS_TIME | HAS_USER;
+/// The value is compressed. Rows only, since feature level 4.
+const COMPRESSED: u8 = 64;
+const KNOWN_FLAGS: u8 = TOMBSTONE | HAS_POSITION | REWRITTEN | HAS_LEASE | HAS_TIME | HAS_USER | COMPRESSED;
 
 /// Approximate storage overhead of a version's two records.
 const VERSION_OVERHEAD: u64 = 64;
@@ -104,7 +108,7 @@ impl Version {
     }
 
     /// Replaces the contents of `out` with the row. See [`Row::dead_bytes`] for `dead_bytes`.
-    pub(in crate::state) fn encode_row(&self, key: &[u8], value: &[u8], dead_bytes: u64, origin: Origin<'_>, out: &mut Vec<u8>) {
+    pub(in crate::state) fn encode_row(&self, key: &[u8], value: Stored<'_>, dead_bytes: u64, origin: Origin<'_>, out: &mut Vec<u8>) {
         out.clear();
         let mut flags = self.flags() & !HAS_POSITION;
         if origin.time_ms.is_some() {
@@ -112,6 +116,9 @@ impl Version {
         }
         if origin.user.is_some() {
             flags |= HAS_USER;
+        }
+        if value.is_compressed {
+            flags |= COMPRESSED;
         }
         out.push(flags);
         self.encode_history(out);
@@ -125,7 +132,7 @@ impl Version {
         encode_varint(dead_bytes, out);
         encode_varint(key.len() as u64, out);
         out.extend_from_slice(key);
-        out.extend_from_slice(value);
+        out.extend_from_slice(value.bytes);
     }
 
     fn encode_history(&self, out: &mut Vec<u8>) {
@@ -212,7 +219,7 @@ fn decode_history(flags: u8, revision: u64, rest: &mut &[u8]) -> Option<(u64, u6
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::state) struct Row<'a> {
     pub(in crate::state) key: &'a [u8],
-    pub(in crate::state) value: &'a [u8],
+    pub(in crate::state) value: Stored<'a>,
     pub(in crate::state) create_revision: u64,
     pub(in crate::state) version: u64,
     pub(in crate::state) lease: u64,
@@ -243,10 +250,11 @@ impl<'a> Row<'a> {
         };
         let dead_bytes = decode_varint(&mut rest).ok()?;
         let key_len = usize::try_from(decode_varint(&mut rest).ok()?).ok()?;
-        let (key, value) = rest.split_at_checked(key_len)?;
+        let (key, bytes) = rest.split_at_checked(key_len)?;
+        let is_compressed = flags & COMPRESSED != 0;
         Some(Row {
             key,
-            value,
+            value: Stored { bytes, is_compressed },
             create_revision,
             version,
             lease,
@@ -271,10 +279,23 @@ impl<'a> Row<'a> {
     }
 }
 
-/// The key-value of a row, sharing its memory. A tombstone has its key and revision only.
+/// Returns the size of a row with its original value. Limits on the memory of decoded rows count this size.
+pub(in crate::state) fn original_size(record: &[u8]) -> usize {
+    let compressed = record.first().filter(|flags| *flags & COMPRESSED != 0);
+    match compressed.and_then(|_| Row::decode(0, record)) {
+        Some(row) => record.len() - row.value.bytes.len() + row.value.original_len(),
+        None => record.len(),
+    }
+}
+
+/// The key-value of a row, which shares its memory unless the value is compressed. A tombstone has its key and revision only.
 pub(in crate::state) fn key_value(revision: u64, record: &Bytes) -> Result<KeyValue, StateError> {
     let row = Row::checked(revision, record)?;
-    let (key, value) = (record.slice_ref(row.key), record.slice_ref(row.value));
+    let key = record.slice_ref(row.key);
+    let value = match row.value.original()? {
+        Cow::Borrowed(value) => record.slice_ref(value),
+        Cow::Owned(value) => value.into(),
+    };
     let live = !row.is_tombstone;
     Ok(KeyValue {
         key,
@@ -311,7 +332,7 @@ mod tests {
         #[test]
         fn version_records_round_trip(
             position: u32, created in 1u64..9, later in 0u64..9, version in 1u64..9, lease in prop_oneof![Just(0u64), any::<u64>()],
-            key: Vec<u8>, value: Vec<u8>, dead: u64, time_ms: Option<u64>, user: Option<String>,
+            key: Vec<u8>, value: Vec<u8>, dead: u64, time_ms: Option<u64>, user: Option<String>, is_compressed: bool,
         ) {
             let version = Version {
                 revision: created + later, position, create_revision: created, version, lease,
@@ -321,16 +342,18 @@ mod tests {
             version.encode_index(&mut record);
             prop_assert_eq!(Version::decode_index(version.revision, &record), Some(version));
             let origin = Origin { time_ms, user: user.as_deref() };
-            version.encode_row(&key, &value, dead, origin, &mut record);
+            let value = Stored { bytes: &value, is_compressed };
+            version.encode_row(&key, value, dead, origin, &mut record);
             let row = Row::decode(version.revision, &record).unwrap();
-            prop_assert_eq!((row.key, row.value, row.dead_bytes, row.origin), (&key[..], &value[..], dead, origin));
+            prop_assert_eq!((row.key, row.value, row.dead_bytes, row.origin), (&key[..], value, dead, origin));
             prop_assert_eq!((row.create_revision, row.version, row.lease), (version.create_revision, version.version, lease));
         }
 
         #[test]
         fn corrupted_records_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..40)) {
             let _ = Version::decode_index(5, &bytes);
-            let _ = Row::decode(5, &bytes);
+            original_size(&bytes);
+            let _ = key_value(5, &bytes.into());
         }
     }
 
@@ -340,7 +363,7 @@ mod tests {
         let mut record = Vec::new();
         tombstone.encode_index(&mut record);
         assert_eq!(Version::decode_index(7, &record), Some(tombstone));
-        tombstone.encode_row(b"k", b"", 9, Origin::default(), &mut record);
+        tombstone.encode_row(b"k", Stored::default(), 9, Origin::default(), &mut record);
         assert!(Row::decode(7, &record).is_some_and(|row| row.is_tombstone && row.key == b"k"));
     }
 }

@@ -10,6 +10,7 @@ use super::keyspace::{Choice, Current, Keyspace};
 use super::row::Version;
 use crate::state::error::StateError;
 use crate::state::log::command::{Compare, CompareOp, CompareTarget, DeleteRange, KeySpan, Put, SortBy, Txn, TxnGet, TxnOpBody};
+use crate::state::log::compression::Stored;
 use crate::state::log::outcome::{CommandError, TxnResponse};
 
 /// Limit of a get without an explicit limit. Equal to the default of a list request.
@@ -272,7 +273,10 @@ impl<'a> Puts<'a> {
         let mut puts: Vec<&Put> = operations.iter().filter(|_| has_ranges).filter_map(put).collect();
         puts.sort_unstable_by_key(|put| &put.key);
         let sizes = puts.iter().scan([0, 0], |sums, put| {
-            *sums = [sums[0] + size(&put.key, 0), sums[1] + size(&put.key, put.value.len() as u64)];
+            *sums = [
+                sums[0] + size(&put.key, 0),
+                sums[1] + size(&put.key, Stored::of(put).original_len() as u64),
+            ];
             Some(*sums)
         });
         Puts {

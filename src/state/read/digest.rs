@@ -84,7 +84,7 @@ impl StateReader {
             for hit in &hits {
                 let record = kv::row_of(store, &hit.version)?.ok_or_else(|| missing_row(&hit.version))?;
                 let row = Row::checked(hit.version.revision, &record)?;
-                if row.key != hit.key || xxhash_rust::xxh3::xxh3_64(row.value) != hit.version.value_digest {
+                if row.key != hit.key || xxhash_rust::xxh3::xxh3_64(&row.value.original()?) != hit.version.value_digest {
                     let detail = format!("the row of revision {} does not match its index record", hit.version.revision);
                     return Err(StateError::Corrupt(detail).into());
                 }

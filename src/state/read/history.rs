@@ -8,7 +8,7 @@ use crate::state::error::{ReadError, StateError};
 use crate::state::log::command::KeySpan;
 use crate::state::mvcc::key::{descending, escaped, last_of, row_key, split_row_key};
 use crate::state::mvcc::kv;
-use crate::state::mvcc::row::{Origin, Row};
+use crate::state::mvcc::row::{Origin, Row, missing_row, original_size};
 use crate::state::mvcc::rows::corrupt_row_key;
 use crate::state::shared::Pin;
 use crate::state::tables::try_scan;
@@ -141,8 +141,8 @@ impl StateReader {
                 has_more = true;
                 break;
             }
-            let row = kv::row_of(store, &version)?.ok_or_else(|| crate::state::mvcc::row::missing_row(&version))?;
-            bytes += row.len();
+            let row = kv::row_of(store, &version)?.ok_or_else(|| missing_row(&version))?;
+            bytes += original_size(&row);
             rows.push((version.revision, vec![row]));
         }
         let next = rows.last().filter(|_| has_more).map(|(revision, _)| *revision);
@@ -206,7 +206,7 @@ impl Backwards<'_> {
         }
         self.looked += 1;
         if self.query.span.contains(Row::checked(revision, record)?.key) {
-            self.bytes += record.len();
+            self.bytes += original_size(record);
             match self.rows.last_mut() {
                 Some((last, rows)) if *last == revision => rows.push(record.into()),
                 _ => self.rows.push((revision, vec![record.into()])),

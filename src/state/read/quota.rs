@@ -57,10 +57,9 @@ fn counters(quotas: &Quotas, key: &[u8], mut visit: impl FnMut(Counter, u64)) {
     }
 }
 
-fn logical_size(key: &[u8], value: &[u8]) -> u64 {
-    let value_len = value.len() as u64;
+fn logical_size(key: &[u8], value_len: usize) -> u64 {
     Version {
-        value_len,
+        value_len: value_len as u64,
         ..Version::default()
     }
     .logical_size(key)
@@ -102,7 +101,7 @@ type AddedByCounter = BTreeMap<Counter, Added>;
 
 fn add_put(quotas: &Quotas, put: &Put, added: &mut AddedByCounter) {
     counters(quotas, &put.key, |counter, max_bytes| {
-        added.entry(counter).or_insert(Added { bytes: 0, max_bytes }).bytes += logical_size(&put.key, &put.value);
+        added.entry(counter).or_insert(Added { bytes: 0, max_bytes }).bytes += logical_size(&put.key, put.value.len());
     });
 }
 
@@ -275,7 +274,7 @@ impl QuotaMeter {
         let store = &*reader.shared.store;
         if added_until < revision {
             rows::walk(store, (added_until, revision), &mut |row, _| {
-                self.usage.add(row.key, logical_size(row.key, row.value));
+                self.usage.add(row.key, logical_size(row.key, row.value.original_len()));
                 kv::break_if(!proceed())
             })?;
         }
@@ -324,7 +323,7 @@ impl QuotaMeter {
 fn dead_bytes_at(reader: &StateReader, revision: u64) -> Result<u64, StateError> {
     let (store, mut next) = (&*reader.shared.store, None);
     rows::walk(store, (revision, u64::MAX), &mut |row, _| {
-        let own = if row.is_tombstone { logical_size(row.key, &[]) } else { 0 };
+        let own = if row.is_tombstone { logical_size(row.key, 0) } else { 0 };
         next = Some((row.key.to_vec(), row.dead_bytes.saturating_sub(own)));
         ControlFlow::Break(())
     })?;

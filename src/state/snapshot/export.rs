@@ -1,11 +1,13 @@
 //! The content of a snapshot view in a form that is independent of the table formats.
 
-use super::view::SnapshotView;
+use std::collections::VecDeque;
+
+use super::view::{Record, SnapshotView};
 use crate::state::auth::Accounts;
 use crate::state::error::StateError;
 use crate::state::log::outcome::KeyValue;
 use crate::state::mvcc::key::split_row_key;
-use crate::state::mvcc::row::{key_value, share};
+use crate::state::mvcc::row::{key_value, original_size, share};
 use crate::state::mvcc::rows::corrupt_row_key;
 use crate::state::tables::lease::LeaseInfo;
 use crate::storage::store::Table;
@@ -32,6 +34,8 @@ impl SnapshotView {
 #[derive(Debug)]
 pub struct StateExport {
     view: SnapshotView,
+    /// Rows that were read but exceeded the size of a step when decompressed.
+    rows: VecDeque<Record>,
     /// The record key of the last lease.
     last_lease: Option<Vec<u8>>,
 }
@@ -41,6 +45,7 @@ impl StateExport {
     pub fn new(view: &SnapshotView) -> StateExport {
         StateExport {
             view: view.fork_at_keys(false),
+            rows: VecDeque::new(),
             last_lease: None,
         }
     }
@@ -49,6 +54,7 @@ impl StateExport {
     pub fn verifying(view: &SnapshotView) -> StateExport {
         StateExport {
             view: view.fork_at_keys(true),
+            rows: VecDeque::new(),
             last_lease: None,
         }
     }
@@ -58,10 +64,19 @@ impl StateExport {
     /// # Errors
     /// As [`SnapshotView::next_records`].
     pub fn next_entries(&mut self, max_bytes: usize) -> Result<Option<Vec<HistoryEntry>>, StateError> {
-        let Some(records) = self.view.next_records(max_bytes)? else {
-            return Ok(None);
-        };
-        let rows = records.into_iter().filter(|record| record.table == Table::Revision);
+        if self.rows.is_empty() {
+            let Some(records) = self.view.next_records(max_bytes)? else {
+                return Ok(None);
+            };
+            self.rows = records.into_iter().filter(|record| record.table == Table::Revision).collect();
+        }
+        let mut bytes = 0;
+        let count = self.rows.iter().take_while(|row| {
+            let fits = bytes <= max_bytes;
+            bytes += original_size(&row.value);
+            fits
+        });
+        let rows = self.rows.drain(..count.count());
         let entries = rows.map(|row| {
             let (revision, position) = split_row_key(&row.key).ok_or_else(corrupt_row_key)?;
             let kv = key_value(revision, &share(row.value))?;

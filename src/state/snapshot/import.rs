@@ -15,6 +15,7 @@ use crate::state::State;
 use crate::state::auth::{Accounts, Auth, AuthError};
 use crate::state::error::StateError;
 use crate::state::log::command::MemberRecord;
+use crate::state::log::compression::Stored;
 use crate::state::log::level::THIRD;
 use crate::state::mvcc::key::{descending, escaped, row_key, split_index_key, unescape};
 use crate::state::mvcc::row::{Origin, Version};
@@ -195,7 +196,13 @@ impl RowEncoder {
         let lease = plan.try_get_u64().ok()?;
         let value: &[u8] = if entry.is_deletion { &[] } else { &entry.kv.value };
         let version = Version { lease, ..version(entry) };
-        version.encode_row(&entry.kv.key, value, self.dead_bytes, Origin::default(), &mut self.row);
+        version.encode_row(
+            &entry.kv.key,
+            Stored::plain(value),
+            self.dead_bytes,
+            Origin::default(),
+            &mut self.row,
+        );
         Some(Record::new(Table::Revision, &key, &self.row[..]))
     }
 }

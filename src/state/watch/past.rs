@@ -12,7 +12,7 @@ use crate::state::error::StateError;
 use crate::state::log::command::KeySpan;
 use crate::state::mvcc::key::{IndexSpan, as_bound, descending, row_key, split_index_key, split_row_key};
 use crate::state::mvcc::kv::{break_if, corrupt_index, version_of};
-use crate::state::mvcc::row::{Row, Version, missing_row};
+use crate::state::mvcc::row::{Row, Version, missing_row, original_size};
 use crate::state::mvcc::rows::corrupt_row_key;
 use crate::state::shared::StateShared;
 use crate::state::tables::try_scan;
@@ -156,7 +156,7 @@ pub(super) fn history_step(shared: &StateShared, (after, until): (u64, u64), spa
             }
             rows += 1;
             if span.contains(Row::checked(revision, record)?.key) {
-                bytes += record.len();
+                bytes += original_size(record);
                 changes.entry(revision).or_default().push(record.into());
             } else {
                 other_rows += 1;
@@ -167,7 +167,7 @@ pub(super) fn history_step(shared: &StateShared, (after, until): (u64, u64), spa
             break;
         }
         let found = rows_of_large_revision(shared, last, span, &mut rows)?;
-        bytes += found.iter().map(|row| row.len()).sum::<usize>();
+        bytes += found.iter().map(|row| original_size(row)).sum::<usize>();
         if !found.is_empty() {
             changes.insert(last, found);
         }

@@ -6,7 +6,7 @@ use super::{Event, EventKind, RevisionEvents, WatchFilter};
 use crate::state::error::StateError;
 use crate::state::log::outcome::KeyValue;
 use crate::state::mvcc::kv;
-use crate::state::mvcc::row::{Row, key_value, missing_row, share};
+use crate::state::mvcc::row::{Row, key_value, missing_row, original_size, share};
 use crate::state::shared::StateShared;
 use crate::state::work;
 
@@ -28,7 +28,7 @@ impl Shareable {
     pub(in crate::state) fn new(revision: u64, rows: Vec<Arc<[u8]>>) -> Shareable {
         Shareable {
             revision,
-            bytes: rows.iter().map(|row| row.len() + 64).sum(),
+            bytes: rows.iter().map(|row| original_size(row) + 64).sum(),
             rows,
             sorted: OnceLock::new(),
             plain: OnceLock::new(),

@@ -12,6 +12,7 @@ use super::{caught_up, check_random_revisions, check_revision, live_hash, put, s
 use crate::harness::{Cluster, SOON, Seed, Setup, copy_dir, eventually};
 use crate::load::Writers;
 use crate::membership::{remove, voters_are};
+use crate::noise::noise;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn directory_outages_delay_the_backup_or_cause_a_reported_gap() {
@@ -122,7 +123,7 @@ async fn outages(mut store: Store) {
     status_where(&cluster, "an error", |status| status["error"].is_string()).await;
     let mut revision = 0;
     for number in 0..8 {
-        revision = put(&cluster, "large", &number.to_string().repeat(20_000)).await;
+        revision = put(&cluster, "large", &format!("{number}{}", noise(20_000))).await;
     }
     status_where(&cluster, "a gap", |status| status["gaps"] == 1).await;
     let (status, _) = cluster

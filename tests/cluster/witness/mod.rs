@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use crate::harness::{Cluster, SOON, Setup, eventually};
 use crate::load::{Writers, check};
 use crate::membership::voters_are;
+use crate::noise::noise;
 use crate::program::{METCD, program};
 
 const WITNESS: u64 = 3;
@@ -88,7 +89,7 @@ async fn member_that_lags_behind_the_log_of_the_witness_waits_for_its_peer() {
     let known = last_index(&cluster, 2).await;
     cluster.node(2).kill();
     // The witness retains 64 MiB.
-    let value = "v".repeat(1 << 20);
+    let value = noise(1 << 20);
     eventually("the witness to compact its log", SOON, async || {
         cluster.put(1, "large", &value).await.ok()?;
         (cluster.status(WITNESS).await["wal"]["first_index"].as_u64()? > known + 10).then_some(())

@@ -67,10 +67,9 @@ pub(super) fn push(messages: &mut VecDeque<Message>, front: &Front, watch_id: i6
 }
 
 fn encode<'a>(events: impl IntoIterator<Item = &'a api::Event>) -> Bytes {
-    let mut out = BytesMut::new();
-    for event in events {
-        prost::encoding::message::encode(EVENTS, &message(event), &mut out);
-    }
+    let events: Vec<Event> = events.into_iter().map(message).collect();
+    let mut out = BytesMut::with_capacity(prost::encoding::message::encoded_len_repeated(EVENTS, &events));
+    prost::encoding::message::encode_repeated(EVENTS, &events, &mut out);
     out.freeze()
 }
 

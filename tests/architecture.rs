@@ -205,7 +205,7 @@ fn few_groups_of_files_import_each_other() {
         .into_iter()
         .flat_map(|code| circles(&code.imports(false)))
         .collect();
-    assert!(circles.len() <= 23, "{} circles: {circles:#?}", circles.len());
+    assert!(circles.len() <= 17, "{} circles: {circles:#?}", circles.len());
 }
 
 /// The names of the crate root that exist only for the users of 0.2.0.

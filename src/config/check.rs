@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::error::{ConfigError, Problem};
-use super::load::Settings;
+use super::settings::Settings;
 use super::units::format_duration;
 use super::{Config, InsecurePort, PeerCredential, PlainHttp, StoreBackend, WalEngine, member_of};
 use crate::member_url::MemberUrl;

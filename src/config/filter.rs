@@ -2,7 +2,7 @@
 
 use tracing_subscriber::filter::EnvFilter;
 
-use super::names::nearest;
+use super::typos::nearest;
 
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 

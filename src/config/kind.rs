@@ -8,8 +8,8 @@ use std::time::Duration;
 use toml::Value;
 
 use super::MAX_MEMBER_ID;
-use super::names::nearest;
 use super::texts;
+use super::typos::nearest;
 use super::units::{format_duration, format_size, parse_duration, parse_size};
 
 /// Type of a key's value. Bounds are inclusive.

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use super::as_etcd::{AsEtcd, wider_kind};
 use super::error::{ConfigError, Problem};
 use super::keys::KEYS;
-use super::kind::Kind;
-use super::layer::{DEFAULT_ORIGIN, Flag, Layer};
-use super::{Config, InitialMember, check, environment, expand_home, find_home, member_of};
+use super::layer::{Flag, Layer};
+use super::settings::Settings;
+use super::{Config, InitialMember, check, environment, find_home, member_of};
 use crate::text::to_utf8;
 
 /// Configuration sources in increasing order of precedence. All override the built-in defaults.
@@ -79,54 +79,6 @@ fn merge_as(layers: impl IntoIterator<Item = Layer>, as_etcd: Option<AsEtcd>) ->
     let warnings = check::between_values(&config, &settings)?;
     let origins = KEYS.iter().map(|key| (key.path, settings.origin(key.path).to_owned())).collect();
     Ok(Loaded { config, warnings, origins })
-}
-
-/// All layers, the defaults first.
-pub(super) struct Settings(Vec<Layer>);
-
-impl Settings {
-    /// Expands `~` in the effective value of every key that is declared as a path.
-    fn expand_paths(&mut self) -> Result<(), ConfigError> {
-        for key in KEYS.iter().filter(|key| matches!(key.kind, Kind::File | Kind::Directory)) {
-            let Some(setting) = self.0.iter_mut().rev().find_map(|layer| layer.get_mut(key.path)) else {
-                continue;
-            };
-            let path = Path::new(setting.value.as_str().unwrap_or_default());
-            // Earlier builds created a directory named `~`. Keep using it if it contains a member's data.
-            if path.starts_with("~") && member_of(path).is_none() {
-                let wrong = |why: String| ConfigError::one(&setting.origin, format!("{}: {why}", key.path));
-                let expanded = expand_home(path).map_err(wrong)?.into_os_string().into_string();
-                let expanded = expanded.map_err(|_| wrong("HOME is not UTF-8: use an absolute path".to_owned()))?;
-                setting.value = expanded.into();
-            }
-        }
-        Ok(())
-    }
-
-    /// Builds the configuration without derived defaults.
-    fn build(&self) -> Result<Config, config::ConfigError> {
-        let mut builder = config::Config::builder();
-        for key in KEYS {
-            // A section must exist even if none of its keys has a value.
-            builder = builder.set_default(key.section, config::Map::<String, config::Value>::new())?;
-        }
-        let layers = self.0.iter().cloned();
-        layers
-            .fold(builder, |builder, layer| builder.add_source(layer))
-            .build()?
-            .try_deserialize()
-    }
-
-    /// Returns the origin of the effective value of `path`.
-    pub fn origin(&self, path: &str) -> &str {
-        let setting = self.0.iter().rev().find_map(|layer| layer.get(path));
-        setting.map_or(DEFAULT_ORIGIN, |setting| &setting.origin)
-    }
-
-    /// Whether `path` was set explicitly.
-    pub fn is_given(&self, path: &str) -> bool {
-        self.origin(path) != DEFAULT_ORIGIN
-    }
 }
 
 fn read_file(path: &Path) -> Result<Layer, ConfigError> {

@@ -25,10 +25,12 @@ mod load;
 mod names;
 #[cfg(test)]
 mod rolling;
+mod settings;
 mod show;
 mod template;
 mod texts;
 mod types;
+mod typos;
 pub mod units;
 mod witness;
 

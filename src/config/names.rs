@@ -1,6 +1,7 @@
 //! Lookup of key and section names, and suggestions for unknown names.
 
 use super::keys::{KEYS, Key};
+use super::typos::nearest;
 
 /// Looks up `section.key`.
 pub(super) fn find(path: &str) -> Option<&'static Key> {
@@ -60,17 +61,6 @@ pub(super) fn nearest_variable(name: &str) -> Option<&'static str> {
     let flat: Vec<String> = paths().map(|path| path.replace('.', "_")).collect();
     let found = nearest(name, flat.iter().map(String::as_str))?;
     paths().find(|path| path.replace('.', "_") == found)
-}
-
-/// Returns the candidate with the smallest edit distance, if the distance is small enough for a typo.
-pub(super) fn nearest<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    let allowed = (name.len() / 4).clamp(2, 4);
-    let name = name.to_lowercase();
-    candidates
-        .map(|candidate| (strsim::damerau_levenshtein(&name, candidate), candidate))
-        .filter(|(edits, _)| *edits <= allowed)
-        .min_by_key(|(edits, _)| *edits)
-        .map(|(_, candidate)| candidate)
 }
 
 fn names_in(section: &str) -> String {

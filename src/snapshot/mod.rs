@@ -14,6 +14,7 @@
 //! - [`install`] verifies the entire file first. A truncated or altered file leaves the store unchanged.
 //! - Readers and writers buffer only a few chunks. A chunk holds about [`CHUNK_BYTES`], or one larger record.
 
+mod error;
 pub mod etcd;
 pub mod files;
 mod format;
@@ -21,59 +22,21 @@ pub(crate) mod fuzzing;
 mod read;
 mod write;
 
-use std::io::{self, Read};
+use std::io::Read;
 use std::path::Path;
 use std::sync::mpsc;
 use std::thread;
 
+pub use error::SnapshotError;
+use error::{corrupt, io_error};
 pub use format::{CHUNK_BYTES, MAGIC, SnapshotMeta};
 pub use read::{SnapshotReader, open_reader, tally_file, verify, verify_file};
 pub use write::{RecordSource, SnapshotWriter, set_identity, write_file, write_file_paced, write_file_with};
 
-use crate::state::StateError;
-use crate::storage::store::{KvStore, StoreError, WriteBatch};
+use crate::storage::store::{KvStore, WriteBatch};
 
 /// Read-ahead of the reader thread in [`fill`].
 const BATCHES_AHEAD: usize = 2;
-
-/// Error writing, reading or installing a snapshot.
-#[derive(Debug, thiserror::Error)]
-pub enum SnapshotError {
-    /// An I/O operation failed.
-    #[error("snapshot: {what}: {source}")]
-    Io {
-        /// The operation.
-        what: String,
-        /// The I/O error.
-        source: io::Error,
-    },
-    /// The input is not a snapshot, or is truncated or altered. Nothing was changed.
-    #[error("snapshot is corrupted: {0}")]
-    Corrupt(String),
-    /// The snapshot has a higher feature level than this build supports.
-    #[error("snapshot has feature level {found}, but this build supports up to {own}: use the release that wrote it, or a newer one")]
-    TooNew {
-        /// Level of the snapshot.
-        found: u32,
-        /// Level of this build.
-        own: u32,
-    },
-    /// The source state could not be read.
-    #[error(transparent)]
-    State(#[from] StateError),
-    /// The target store failed.
-    #[error(transparent)]
-    Store(#[from] StoreError),
-}
-
-fn corrupt(what: impl Into<String>) -> SnapshotError {
-    SnapshotError::Corrupt(what.into())
-}
-
-fn io_error(what: &str, path: &Path) -> impl FnOnce(io::Error) -> SnapshotError {
-    let what = format!("{what} {}", path.display());
-    move |source| SnapshotError::Io { what, source }
-}
 
 /// Verifies the file and durably replaces the contents of the store. Call [`State::open`](crate::state::State::open) or
 /// [`State::reload`](crate::state::State::reload) afterwards.

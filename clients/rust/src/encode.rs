@@ -1,5 +1,7 @@
 //! URL construction. All bytes except the unreserved characters of RFC 3986 are percent-encoded, so that keys arrive unchanged.
 
+use std::time::Duration;
+
 use crate::v1::percent::push_encoded;
 
 /// Percent-encodes all bytes except letters, digits and `-._~`.
@@ -53,6 +55,11 @@ impl Target {
     pub(super) fn as_str(&self) -> &str {
         &self.text
     }
+}
+
+/// Formats a duration for a query parameter.
+pub(super) fn millis(duration: Duration) -> String {
+    format!("{}ms", duration.as_millis().max(1))
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use http::{Method, StatusCode, header};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::encode::Target;
+use super::encode::{Target, millis};
 use super::request::ClientRequest;
 use super::{Client, ClientError, json};
 use crate::v1::{self, Deleted, KeyValue, Page};
@@ -132,10 +132,6 @@ pub struct ListOptions {
 struct WithPrev {
     revision: u64,
     prev: Option<KeyValue>,
-}
-
-pub(super) fn millis(duration: Duration) -> String {
-    format!("{}ms", duration.as_millis().max(1))
 }
 
 impl Client {

@@ -11,9 +11,8 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::connection::{Failure, read_whole};
-use super::encode::Target;
+use super::encode::{Target, millis};
 use super::error::{ClientError, Outcome, Problem};
-use super::kv::millis;
 use super::{Client, json};
 
 /// Default of the server's `limits.max_timeout`.

@@ -5,8 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::Method;
 
-use super::encode::Target;
-use super::kv::millis;
+use super::encode::{Target, millis};
 use super::request::ClientRequest;
 use super::{Client, ClientError, json};
 use crate::v1::usage::{NewQuota, Quotas, Top, Usage, UsageQuery};

@@ -21,6 +21,7 @@ use serde_json::json;
 use super::auth::authenticated_by;
 use super::call::Head;
 use super::message::ResponseFrames;
+use super::paths::{PATHS, without_version};
 use super::services::has_request_stream;
 use super::status::{Code, Status};
 use super::{Etcd, error};
@@ -34,79 +35,6 @@ const METADATA: &str = "grpc-metadata-";
 static GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 /// Larger responses are serialized on a blocking thread.
 const LARGE_ANSWER: usize = 256 << 10;
-
-/// Path, service and method of each call. Paths are relative to `/v3/` or, for older clients, `/v3beta/`.
-const PATHS: &[(&str, &str, &str)] = &[
-    ("kv/range", "etcdserverpb.KV", "Range"),
-    ("kv/put", "etcdserverpb.KV", "Put"),
-    ("kv/deleterange", "etcdserverpb.KV", "DeleteRange"),
-    ("kv/txn", "etcdserverpb.KV", "Txn"),
-    ("kv/compaction", "etcdserverpb.KV", "Compact"),
-    ("watch", "etcdserverpb.Watch", "Watch"),
-    ("lease/grant", "etcdserverpb.Lease", "LeaseGrant"),
-    ("lease/revoke", "etcdserverpb.Lease", "LeaseRevoke"),
-    ("kv/lease/revoke", "etcdserverpb.Lease", "LeaseRevoke"),
-    ("lease/keepalive", "etcdserverpb.Lease", "LeaseKeepAlive"),
-    ("lease/timetolive", "etcdserverpb.Lease", "LeaseTimeToLive"),
-    ("kv/lease/timetolive", "etcdserverpb.Lease", "LeaseTimeToLive"),
-    ("lease/leases", "etcdserverpb.Lease", "LeaseLeases"),
-    ("kv/lease/leases", "etcdserverpb.Lease", "LeaseLeases"),
-    ("cluster/member/add", "etcdserverpb.Cluster", "MemberAdd"),
-    ("cluster/member/remove", "etcdserverpb.Cluster", "MemberRemove"),
-    ("cluster/member/update", "etcdserverpb.Cluster", "MemberUpdate"),
-    ("cluster/member/list", "etcdserverpb.Cluster", "MemberList"),
-    ("cluster/member/promote", "etcdserverpb.Cluster", "MemberPromote"),
-    ("maintenance/alarm", "etcdserverpb.Maintenance", "Alarm"),
-    ("maintenance/status", "etcdserverpb.Maintenance", "Status"),
-    ("maintenance/defragment", "etcdserverpb.Maintenance", "Defragment"),
-    ("maintenance/hash", "etcdserverpb.Maintenance", "Hash"),
-    ("maintenance/hashkv", "etcdserverpb.Maintenance", "HashKV"),
-    ("maintenance/snapshot", "etcdserverpb.Maintenance", "Snapshot"),
-    ("maintenance/transfer-leadership", "etcdserverpb.Maintenance", "MoveLeader"),
-    ("maintenance/downgrade", "etcdserverpb.Maintenance", "Downgrade"),
-    ("auth/enable", "etcdserverpb.Auth", "AuthEnable"),
-    ("auth/disable", "etcdserverpb.Auth", "AuthDisable"),
-    ("auth/status", "etcdserverpb.Auth", "AuthStatus"),
-    ("auth/authenticate", "etcdserverpb.Auth", "Authenticate"),
-    ("auth/user/add", "etcdserverpb.Auth", "UserAdd"),
-    ("auth/user/get", "etcdserverpb.Auth", "UserGet"),
-    ("auth/user/list", "etcdserverpb.Auth", "UserList"),
-    ("auth/user/delete", "etcdserverpb.Auth", "UserDelete"),
-    ("auth/user/changepw", "etcdserverpb.Auth", "UserChangePassword"),
-    ("auth/user/grant", "etcdserverpb.Auth", "UserGrantRole"),
-    ("auth/user/revoke", "etcdserverpb.Auth", "UserRevokeRole"),
-    ("auth/role/add", "etcdserverpb.Auth", "RoleAdd"),
-    ("auth/role/get", "etcdserverpb.Auth", "RoleGet"),
-    ("auth/role/list", "etcdserverpb.Auth", "RoleList"),
-    ("auth/role/delete", "etcdserverpb.Auth", "RoleDelete"),
-    ("auth/role/grant", "etcdserverpb.Auth", "RoleGrantPermission"),
-    ("auth/role/revoke", "etcdserverpb.Auth", "RoleRevokePermission"),
-    ("lock/lock", "v3lockpb.Lock", "Lock"),
-    ("lock/unlock", "v3lockpb.Lock", "Unlock"),
-    ("election/campaign", "v3electionpb.Election", "Campaign"),
-    ("election/proclaim", "v3electionpb.Election", "Proclaim"),
-    ("election/leader", "v3electionpb.Election", "Leader"),
-    ("election/observe", "v3electionpb.Election", "Observe"),
-    ("election/resign", "v3electionpb.Election", "Resign"),
-];
-
-/// Returns whether the JSON gateway serves this path.
-pub fn is_call(path: &str) -> bool {
-    named(path).is_some()
-}
-
-fn without_version(path: &str) -> Option<&str> {
-    path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))
-}
-
-/// Returns the service and method for a gateway path.
-pub(super) fn named(path: &str) -> Option<(&'static str, &'static str)> {
-    let rest = without_version(path)?;
-    PATHS
-        .iter()
-        .find(|(known, _, _)| *known == rest)
-        .map(|&(_, service, name)| (service, name))
-}
 
 /// Returns the unverified caller of a gateway request.
 pub fn caller_of_json(parts: &Parts) -> Caller {

@@ -30,6 +30,7 @@ mod lock;
 mod maintenance;
 mod message;
 mod metrics;
+mod paths;
 mod range;
 mod read_ahead;
 mod services;
@@ -43,7 +44,8 @@ use std::sync::Arc;
 
 pub use self::call::caller_of;
 pub use self::grpc::{check_health, check_health_of, is_grpc, is_health_check, unavailable};
-pub use self::json::{caller_of_json, is_call};
+pub use self::json::caller_of_json;
+pub use self::paths::is_call;
 pub use self::services::Kind;
 use crate::api::{Api, Caller, ClaimedUser};
 use crate::config::Config;

@@ -83,7 +83,7 @@ pub enum Kind {
 impl Kind {
     /// Returns the category of a gRPC or JSON path.
     pub fn of(path: &str) -> Kind {
-        let name = super::json::named(path).or_else(|| path.strip_prefix('/')?.split_once('/'));
+        let name = super::paths::named(path).or_else(|| path.strip_prefix('/')?.split_once('/'));
         match name {
             Some(("etcdserverpb.Auth", "Authenticate")) => Kind::SignIn,
             Some(("etcdserverpb.Auth", "AuthStatus") | ("grpc.health.v1.Health", _)) => Kind::Open,

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-use super::new::{authority, read};
+use super::ca::{authority, read};
 use super::{PRIVATE, PUBLIC, failed, make_directory, replace, write_new};
 use crate::cli::io::output::argument;
 use crate::cli::{CliError, print};

@@ -8,6 +8,7 @@ use clap::Args;
 use http::Uri;
 use tokio_rustls::rustls::pki_types::ServerName;
 
+use super::ca::{authority, read};
 use super::{PRIVATE, PUBLIC, failed, make_directory, replace, secret_line, write_new};
 use crate::cli::io::output::warn;
 use crate::cli::{CliError, print};
@@ -197,27 +198,6 @@ fn create_members(args: &NewArgs) -> Result<(), CliError> {
         write_new(&directory.join("metcd.toml"), &configuration(member, &new, &there), PUBLIC)?;
     }
     print(&what_next(&args.dir, &new, &there))
-}
-
-pub(super) fn read(path: &Path) -> Result<String, CliError> {
-    crate::text::read_file(path).map_err(|error| failed(path, error))
-}
-
-/// Loads the CA of the directory, or creates it.
-pub(super) fn authority(dir: &Path) -> Result<Authority, CliError> {
-    let (cert, key) = (dir.join("ca.pem"), dir.join("ca-key.pem"));
-    if cert.exists() {
-        let files = Issued {
-            cert: read(&cert)?,
-            key: read(&key)
-                .map_err(|error| CliError::Failed(format!("{error}: copy the key of the CA to this path to issue certificates")))?,
-        };
-        return Authority::load(&files).map_err(|error| failed(&key, error));
-    }
-    let (authority, files) = Authority::create().map_err(|error| failed(dir, error))?;
-    write_new(&key, &files.key, PRIVATE)?;
-    write_new(&cert, &files.cert, PUBLIC)?;
-    Ok(authority)
 }
 
 /// Fails if the CA is not valid now. Warns if it expires before a new certificate would.

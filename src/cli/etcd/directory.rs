@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use super::flags::DEFAULT_PEER_URL;
 use super::input::Input;
 use crate::datadir::advertised::Advertised;
 use crate::datadir::origin::Origin;
@@ -37,7 +38,7 @@ impl Directory {
         };
         let mut directory = of_metcd.unwrap_or_default();
         if directory.peer_url.is_none() && input.text("initial-advertise-peer-urls").is_none() {
-            directory.peer_url = Some(registered_url(&member, wal_dir).unwrap_or_else(|| super::translate::DEFAULT_PEER_URL.to_owned()));
+            directory.peer_url = Some(registered_url(&member, wal_dir).unwrap_or_else(|| DEFAULT_PEER_URL.to_owned()));
         }
         Some(directory)
     }

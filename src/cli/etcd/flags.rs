@@ -173,3 +173,5 @@ pub(super) fn help() -> String {
     }
     text
 }
+
+pub(super) const DEFAULT_PEER_URL: &str = "http://localhost:2380";

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::directory::Directory;
-use super::flags::Effect;
+use super::flags::{DEFAULT_PEER_URL, Effect};
 use super::go::parse_duration;
 use super::input::Input;
 use super::network::Network;
@@ -19,7 +19,6 @@ use crate::socket_url::SocketUrl;
 const DEFAULT_CLIENT_URL: &str = "http://localhost:2379";
 /// The flags that can contain Unix sockets.
 const CLIENT_LISTENERS: [&str; 2] = ["listen-client-urls", "listen-client-http-urls"];
-pub(super) const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 const DEFAULT_QUOTA_BYTES: i64 = 2 << 30;
 /// The upper bounds of `history.retain` and `history.retain_revisions`, which disable automatic compaction in practice.
 const MAX_RETENTION: Duration = Duration::from_secs(3_650 * 86_400);

@@ -21,6 +21,7 @@ pub(crate) mod fuzzing;
 mod import;
 mod log;
 mod members;
+mod open;
 mod replay;
 mod schema;
 mod sort;
@@ -33,10 +34,11 @@ pub use self::accounts::NoAdministrator;
 pub use self::bootstrap::Bootstrap;
 pub use self::directory::Directory;
 pub use self::export::{Chunk, Export};
-pub use self::file::{EtcdFile, is_etcd_file};
+pub use self::file::EtcdFile;
 pub use self::import::{Import, KeyRecords, Summary};
 pub use self::log::{Position, files as log_files};
 pub use self::members::EtcdMember;
+pub use self::open::is_etcd_file;
 pub use self::survey::Survey;
 
 /// The storage version of exported files. etcd 3.6 rejects a newer version, and older releases ignore it.

@@ -2,8 +2,7 @@
 
 use bytes::Bytes;
 
-use super::command::{Conditions, KeySpan};
-use super::needs::BuiltIn;
+use super::keys::{Conditions, KeySpan};
 
 /// The caller of a command. Uses IDs, because a name may belong to a different user when the command is applied.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, prost::Message)]
@@ -228,5 +227,38 @@ impl PutUser {
             name,
             ..PutUser::default()
         }
+    }
+}
+
+/// The built-in roles.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum BuiltIn {
+    /// All permissions.
+    Root,
+    /// Reads metrics.
+    Monitor,
+    /// Downloads snapshots, which contain all data, and reads the hash of the store.
+    Backup,
+    /// Joins as a member, which receives all data.
+    Join,
+}
+
+impl BuiltIn {
+    /// All built-in roles.
+    pub const ALL: [BuiltIn; 4] = [BuiltIn::Root, BuiltIn::Monitor, BuiltIn::Backup, BuiltIn::Join];
+
+    /// Returns the role name.
+    pub fn name(self) -> &'static str {
+        match self {
+            BuiltIn::Root => "root",
+            BuiltIn::Monitor => "monitor",
+            BuiltIn::Backup => "backup",
+            BuiltIn::Join => "join",
+        }
+    }
+
+    /// Returns the built-in role with this name.
+    pub fn named(name: &str) -> Option<BuiltIn> {
+        BuiltIn::ALL.into_iter().find(|role| role.name() == name)
     }
 }

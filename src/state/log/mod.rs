@@ -5,6 +5,7 @@ pub(super) mod auth_outcome;
 pub mod command;
 pub mod compression;
 pub mod facts;
+mod keys;
 pub mod level;
 pub mod needs;
 pub mod outcome;

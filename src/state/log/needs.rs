@@ -1,7 +1,8 @@
 //! Requirements of a request. [`super::facts`] declares the requirements of each command.
 
+pub use super::auth_command::BuiltIn;
 use super::auth_command::PermissionType;
-use super::command::KeySpan;
+use super::keys::KeySpan;
 
 /// One requirement of a request. A request is allowed if all its requirements are met.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,19 +19,6 @@ pub enum Need<'a> {
     Account(&'a str),
     /// The owner of this token, or an administrator.
     Token(u64),
-}
-
-/// The built-in roles.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum BuiltIn {
-    /// All permissions.
-    Root,
-    /// Reads metrics.
-    Monitor,
-    /// Downloads snapshots, which contain all data, and reads the hash of the store.
-    Backup,
-    /// Joins as a member, which receives all data.
-    Join,
 }
 
 /// A key, or a range of keys.
@@ -67,25 +55,5 @@ impl<'a> From<&'a KeySpan> for Span<'a> {
     fn from(span: &'a KeySpan) -> Span<'a> {
         let end = span.end.as_ref().map_or(End::Open, |end| End::Before(end));
         Span { start: &span.start, end }
-    }
-}
-
-impl BuiltIn {
-    /// All built-in roles.
-    pub const ALL: [BuiltIn; 4] = [BuiltIn::Root, BuiltIn::Monitor, BuiltIn::Backup, BuiltIn::Join];
-
-    /// Returns the role name.
-    pub fn name(self) -> &'static str {
-        match self {
-            BuiltIn::Root => "root",
-            BuiltIn::Monitor => "monitor",
-            BuiltIn::Backup => "backup",
-            BuiltIn::Join => "join",
-        }
-    }
-
-    /// Returns the built-in role with this name.
-    pub fn named(name: &str) -> Option<BuiltIn> {
-        BuiltIn::ALL.into_iter().find(|role| role.name() == name)
     }
 }

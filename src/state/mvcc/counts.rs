@@ -14,7 +14,7 @@ use prost::Message;
 
 use super::blocks::{Block, BlockPosition, Blocks, Inner, KeyCountDelta, MAX_KEYS, SPLIT_KEYS, ScanSkip};
 use super::key::{IndexSpan, unescape};
-use super::kv::{self, AsOf};
+use super::kv::{self, AsOf, SkipsEmptyBlocks};
 use super::rows;
 use crate::state::error::StateError;
 use crate::state::log::command::KeySpan;
@@ -159,11 +159,6 @@ impl Counts {
     /// Returns the total number of live keys.
     pub(in crate::state) fn keys(&self) -> u64 {
         self.0.read().blocks.keys()
-    }
-
-    /// Returns where a scan at `key` must continue to find the next key that was live at revision `at`.
-    pub(in crate::state) fn skip_empty(&self, key: &[u8], at: u64, is_descending: bool) -> ScanSkip {
-        self.0.read().blocks.skip_empty(key, at, is_descending)
     }
 
     // ---- maintenance
@@ -330,4 +325,10 @@ fn lives_between(store: &dyn KvStore, between: (u64, u64)) -> Result<Vec<Life>, 
         ControlFlow::Continue(())
     })?;
     Ok(lives)
+}
+
+impl SkipsEmptyBlocks for Counts {
+    fn skip_empty(&self, key: &[u8], at: u64, is_descending: bool) -> ScanSkip {
+        self.0.read().blocks.skip_empty(key, at, is_descending)
+    }
 }

@@ -4,7 +4,6 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use super::blocks::ScanSkip;
-use super::counts::Counts;
 use super::key::{IndexSpan, REVISION_LEN, as_bound, descending, escaped, last_of, push_escaped, row_key, split_index_key, unescape};
 use super::row::Version;
 use crate::state::error::StateError;
@@ -60,13 +59,19 @@ pub(in crate::state) struct Hit {
     pub(in crate::state) version: Version,
 }
 
+/// Knows which parts of the index have no live keys.
+pub(in crate::state) trait SkipsEmptyBlocks {
+    /// Returns where a scan at `key` must continue to find the next key that was live at revision `at`.
+    fn skip_empty(&self, key: &[u8], at: u64, is_descending: bool) -> ScanSkip;
+}
+
 /// The index as of a revision.
 #[derive(Clone, Copy)]
 pub(in crate::state) struct AsOf<'a> {
     pub(in crate::state) store: &'a dyn KvStore,
     pub(in crate::state) at: u64,
     /// Used to skip empty blocks. If `None`, deleted keys are also visited.
-    pub(in crate::state) counts: Option<&'a Counts>,
+    pub(in crate::state) counts: Option<&'a dyn SkipsEmptyBlocks>,
 }
 
 /// Callback for an escaped key and its version.

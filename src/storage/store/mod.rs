@@ -11,6 +11,7 @@
 
 mod files;
 mod memory;
+mod open;
 #[cfg(feature = "rocksdb")]
 mod rocksdb;
 mod scratch;
@@ -19,42 +20,14 @@ mod sled;
 #[cfg(test)]
 mod conformance;
 
-use std::{ops::Bound, ops::ControlFlow, path::Path, sync::Arc};
+use std::{ops::Bound, ops::ControlFlow, sync::Arc};
 
 pub use memory::MemoryStore;
+pub use open::{check, open};
 pub use scratch::Scratch;
-
-use crate::config::StoreBackend;
 
 /// Maximum length of a record key. A user key has at most 4 KiB, escaping can double it, and the revision is appended.
 pub const MAX_KEY_BYTES: usize = 12 * 1024;
-
-/// Opens or creates the store in `dir`. The memory engine writes only a marker file.
-///
-/// Returns `Refused` with a remedy if the directory belongs to another engine or format, if this build lacks the engine, or if a
-/// [crash-safe](KvStore::survives_crashes) engine has lost [synced](KvStore::sync) records. Other engines are empty unless they were
-/// [closed](KvStore::close).
-pub fn open(backend: StoreBackend, dir: &Path) -> Result<Arc<dyn KvStore>, StoreError> {
-    match backend {
-        StoreBackend::Memory => {
-            files::claim(dir, "memory")?;
-            Ok(Arc::new(MemoryStore::new()))
-        }
-        StoreBackend::Sled => Ok(Arc::new(sled::SledStore::open(dir, sled::DEFAULT_CACHE_BYTES)?)),
-        #[cfg(feature = "rocksdb")]
-        StoreBackend::RocksDb => Ok(Arc::new(rocksdb::RocksDbStore::open(dir)?)),
-        #[cfg(not(feature = "rocksdb"))]
-        StoreBackend::RocksDb => Err(StoreError::Refused(
-            "this build has no RocksDB; build it with `cargo build --release --features rocksdb`, or choose store.backend = \"sled\""
-                .into(),
-        )),
-    }
-}
-
-/// Checks the engine and format of a directory like [`open`], without modifying it.
-pub fn check(backend: StoreBackend, dir: &Path) -> Result<(), StoreError> {
-    files::check(dir, backend.name())
-}
 
 /// A separate key space of the store, sorted in byte order. Engines can implement it with a prefix byte.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -25,11 +25,7 @@ use std::{
 
 use parking_lot::{Condvar, Mutex};
 
-use super::{
-    WalError,
-    files::{io_error, read_own},
-    record::Meta,
-};
+use super::{WalError, error::io_error, files::read_own, record::Meta};
 
 const SLOT_BYTES: usize = 4096;
 const MAGIC: &[u8; 8] = b"mcfence1";

@@ -19,20 +19,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::WalError;
+use super::error::{WalError, io_error};
 use crate::storage::disk::{self, Locked};
 
 /// Version of the log format. Since version 2, sled can store the location of a large record instead of the record.
 fn format_version(engine: &str) -> u32 {
     if engine == "sled" { 2 } else { 1 }
-}
-
-/// `map_err` helper that adds the operation and path to an I/O error.
-pub(crate) fn io_error<'a>(what: &'a str, path: &'a Path) -> impl FnOnce(io::Error) -> WalError + 'a {
-    move |source| WalError::Io {
-        what: format!("{what} {}", path.display()),
-        source,
-    }
 }
 
 /// Reads a required file of the log. A missing file is reported as corruption.

@@ -10,11 +10,7 @@ use std::{
 
 use tempfile::TempDir;
 
-use super::{
-    Wal, WalError, fence,
-    files::{io_error, read_format},
-    page_cache::reload_from_disk,
-};
+use super::{Wal, WalError, error::io_error, fence, files::read_format, page_cache::reload_from_disk};
 use crate::config::WalEngine;
 use crate::storage::disk::Locked;
 

@@ -21,6 +21,7 @@
 mod checked;
 #[cfg(test)]
 mod conformance;
+mod error;
 mod fence;
 mod files;
 pub(crate) mod fuzzing;
@@ -38,6 +39,7 @@ use std::time::Duration;
 
 use raft::eraftpb::{Entry, HardState};
 
+pub use self::error::WalError;
 use crate::config::WalEngine;
 
 /// Entries and hard state that are made durable by one sync.
@@ -77,30 +79,6 @@ pub struct WalStats {
     pub syncs: u64,
     /// Time that appends and compactions spent in syncs, including synchronous writes.
     pub sync_time: Duration,
-}
-
-/// Error opening, reading or writing the log.
-#[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the field names are self-explanatory")]
-pub enum WalError {
-    /// An I/O operation failed. Poisons the log.
-    #[error("wal: {what}: {source}")]
-    Io { what: String, source: std::io::Error },
-    /// An internal engine error. Poisons the log.
-    #[error("wal: {0}")]
-    Engine(String),
-    /// A record fails its checksum, its hash chain or its order; the text names the first bad index.
-    #[error("wal: corrupted: {0}")]
-    Corrupt(String),
-    /// Acknowledged data is missing, because the log has a gap or is behind its durability record (rule 9). The message includes a remedy.
-    #[error("wal: lost data: {0}")]
-    Lost(String),
-    /// The requested entries were compacted.
-    #[error("wal: entry {index} is compacted (the log begins after {start})")]
-    Compacted { index: u64, start: u64 },
-    /// The directory belongs to another engine or a newer format, or this build lacks the engine.
-    #[error("wal: {0}")]
-    Refused(String),
 }
 
 /// A write-ahead log. It is owned by the WAL thread and never used concurrently.

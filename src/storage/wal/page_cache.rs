@@ -5,8 +5,7 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
-use super::WalError;
-use super::files::io_error;
+use super::error::{WalError, io_error};
 
 /// Alignment of the buffers, offsets and lengths of direct I/O.
 pub(super) const BLOCK_BYTES: usize = 4096;

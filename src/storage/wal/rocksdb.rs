@@ -15,8 +15,9 @@ use ::rocksdb::{DB, DBRecoveryMode, Direction, IteratorMode, Options, ReadOption
 use super::{
     WalError, WalStats,
     checked::{Backend, Visit, agree},
+    error::io_error,
     fence::{self, DurabilityRecord},
-    files::{Claim, DirBytes, io_error},
+    files::{Claim, DirBytes},
     record::{Meta, Remove, Unit},
 };
 use crate::storage::engines::rocksdb::cut_torn_manifest;

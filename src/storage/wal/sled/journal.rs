@@ -28,7 +28,8 @@ use std::{
 
 use super::super::{
     WalError,
-    files::{io_error, open_own},
+    error::io_error,
+    files::open_own,
     page_cache::{BLOCK_BYTES, DIRECT},
     record::{Fields, Unit},
 };

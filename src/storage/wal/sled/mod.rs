@@ -32,8 +32,9 @@ use bytes::Bytes;
 use super::{
     WalError, WalStats,
     checked::{Backend, Visit},
+    error::io_error,
     fence::DurabilityRecord,
-    files::{Claim, DirBytes, io_error},
+    files::{Claim, DirBytes},
     record::{Meta, Remove, Unit},
 };
 use checkpointer::Checkpointer;

@@ -33,7 +33,8 @@ use parking_lot::Mutex;
 use super::super::{
     WalError,
     checked::lost,
-    files::{io_error, make_dir, sync_dir},
+    error::io_error,
+    files::{make_dir, sync_dir},
     record::Fields,
 };
 

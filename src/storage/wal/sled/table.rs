@@ -18,7 +18,8 @@ use super::{
     super::{
         WalError,
         checked::{Visit, lost},
-        files::{io_error, sync_dir, sync_tree},
+        error::io_error,
+        files::{sync_dir, sync_tree},
         record::{Meta, Remove, Unit, record_length},
     },
     CHECKPOINT_BYTES, SMALL_BYTES,

@@ -1,0 +1,36 @@
+//! Selects the engine of a store.
+
+use std::path::Path;
+use std::sync::Arc;
+
+#[cfg(feature = "rocksdb")]
+use super::rocksdb;
+use super::{KvStore, MemoryStore, StoreError, files, sled};
+use crate::config::StoreBackend;
+
+/// Opens or creates the store in `dir`. The memory engine writes only a marker file.
+///
+/// Returns `Refused` with a remedy if the directory belongs to another engine or format, if this build lacks the engine, or if a
+/// [crash-safe](KvStore::survives_crashes) engine has lost [synced](KvStore::sync) records. Other engines are empty unless they were
+/// [closed](KvStore::close).
+pub fn open(backend: StoreBackend, dir: &Path) -> Result<Arc<dyn KvStore>, StoreError> {
+    match backend {
+        StoreBackend::Memory => {
+            files::claim(dir, "memory")?;
+            Ok(Arc::new(MemoryStore::new()))
+        }
+        StoreBackend::Sled => Ok(Arc::new(sled::SledStore::open(dir, sled::DEFAULT_CACHE_BYTES)?)),
+        #[cfg(feature = "rocksdb")]
+        StoreBackend::RocksDb => Ok(Arc::new(rocksdb::RocksDbStore::open(dir)?)),
+        #[cfg(not(feature = "rocksdb"))]
+        StoreBackend::RocksDb => Err(StoreError::Refused(
+            "this build has no RocksDB; build it with `cargo build --release --features rocksdb`, or choose store.backend = \"sled\""
+                .into(),
+        )),
+    }
+}
+
+/// Checks the engine and format of a directory like [`open`], without modifying it.
+pub fn check(backend: StoreBackend, dir: &Path) -> Result<(), StoreError> {
+    files::check(dir, backend.name())
+}

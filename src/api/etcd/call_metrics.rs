@@ -13,7 +13,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prost_reflect::DescriptorPool;
 
-use super::message::{ResponseFrames, Stream};
+use super::message::{Framed, ResponseFrames, Stream};
 use super::status::{Code, Status};
 use crate::api::Histogram;
 
@@ -216,7 +216,7 @@ impl Call {
         match response {
             Ok(ResponseFrames::Many(frames)) => return Ok(ResponseFrames::Many(self.sending(frames))),
             Ok(ResponseFrames::One(ref frame)) => {
-                self.sent(frame);
+                self.sent(frame.len());
                 self.code = Code::Ok;
             }
             Err(ref status) => self.code = status.code,
@@ -224,16 +224,16 @@ impl Call {
         response
     }
 
-    fn sent(&self, frame: &Bytes) {
+    fn sent(&self, bytes: usize) {
         self.method.sent_messages.fetch_add(1, Relaxed);
-        self.method.sent_bytes.fetch_add(frame.len() as u64, Relaxed);
+        self.method.sent_bytes.fetch_add(bytes as u64, Relaxed);
     }
 
-    fn sending(mut self, mut frames: Stream<Bytes>) -> Stream<Bytes> {
+    fn sending(mut self, mut frames: Stream<Framed>) -> Stream<Framed> {
         let counted = stream::poll_fn(move |cx| {
             let item = std::task::ready!(frames.poll_next_unpin(cx));
             match &item {
-                Some(Ok(frame)) => self.sent(frame),
+                Some(Ok(frame)) => self.sent(frame.len()),
                 Some(Err(status)) => self.code = status.code,
                 None if self.code == Code::Canceled => self.code = Code::Ok,
                 None => {}

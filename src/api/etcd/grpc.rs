@@ -16,7 +16,7 @@ use hyper::body::Frame;
 use super::auth::authenticated_by;
 use super::call::{Head, caller_of};
 use super::gzip::Gzip;
-use super::message::{self, ReadOptions, ResponseFrames, Stream};
+use super::message::{self, Framed, ReadOptions, ResponseFrames, Stream};
 use super::services::{MAX_OPEN_BYTES, has_request_stream};
 use super::status::{Status, write_ok};
 use super::{Etcd, error, health};
@@ -108,32 +108,36 @@ impl Etcd {
     }
 }
 
-/// Batches watch messages that are ready at the same time. One change can produce a message for each watch on the stream.
-fn batch(name: &str, mut frames: Stream<Bytes>) -> Stream<Bytes> {
+/// Batches watch messages that are ready at the same time. One change can produce a message for each watch on the stream. Shared bytes end
+/// a batch and are sent without a copy.
+fn batch(name: &str, mut frames: Stream<Framed>) -> Stream<Bytes> {
     if name != "etcdserverpb.Watch/Watch" {
-        return frames;
+        return frames.map(|frame| frame.map(Framed::into_contiguous)).boxed();
     }
-    // The error or end of stream that followed the last batch.
-    let mut end = None;
+    // The shared bytes, the error or the end of the stream that followed the last batch.
+    let mut held = None;
     let gathered = stream::poll_fn(move |cx| {
-        if let Some(end) = end.take() {
-            return Poll::Ready(end);
+        if let Some(held) = held.take() {
+            return Poll::Ready(held);
         }
-        let first = match ready!(frames.as_mut().poll_next(cx)) {
+        let Framed { head, mut shared } = match ready!(frames.as_mut().poll_next(cx)) {
             Some(Ok(first)) => first,
-            last => return Poll::Ready(last),
+            last => return Poll::Ready(last.and_then(Result::err).map(Err)),
         };
-        let mut gathered = BytesMut::from(first);
-        while gathered.len() < GATHERED_BYTES
+        let mut gathered = BytesMut::from(head);
+        while shared.is_empty()
+            && gathered.len() < GATHERED_BYTES
             && let Poll::Ready(next) = frames.as_mut().poll_next(cx)
         {
-            match next {
-                Some(Ok(frame)) => gathered.extend_from_slice(&frame),
-                last => {
-                    end = Some(last);
-                    break;
-                }
-            }
+            let Some(Ok(frame)) = next else {
+                held = Some(next.and_then(Result::err).map(Err));
+                break;
+            };
+            gathered.extend_from_slice(&frame.head);
+            shared = frame.shared;
+        }
+        if !shared.is_empty() {
+            held = Some(Some(Ok(shared)));
         }
         Poll::Ready(Some(Ok(gathered.freeze())))
     });

@@ -13,6 +13,8 @@ use super::status::{Code, Status};
 
 /// Size of the message prefix: compression flag and length.
 pub(super) const FRAME_HEAD: usize = 5;
+/// From this size, sharing a buffer is cheaper than copying it.
+const LARGE_BYTES: usize = 8 << 10;
 
 /// A stream of request messages or response frames.
 pub(super) type Stream<T> = BoxStream<'static, Result<T, Status>>;
@@ -20,21 +22,59 @@ pub(super) type Stream<T> = BoxStream<'static, Result<T, Status>>;
 /// The framed response of a call.
 pub(super) enum ResponseFrames {
     One(Bytes),
-    Many(Stream<Bytes>),
+    Many(Stream<Framed>),
+}
+
+/// A message of a stream, with its prefix.
+pub(super) struct Framed {
+    pub(super) head: Bytes,
+    /// The end of the message, if it is large and other streams can send the same bytes. Otherwise empty.
+    pub(super) shared: Bytes,
+}
+
+impl From<Bytes> for Framed {
+    fn from(head: Bytes) -> Framed {
+        let shared = Bytes::new();
+        Framed { head, shared }
+    }
+}
+
+impl Framed {
+    /// Encodes a message, followed by fields that are already encoded.
+    pub(super) fn with_fields(message: &impl Message, fields: &Bytes) -> Framed {
+        match fields.len() < LARGE_BYTES {
+            true => frame_with(message, fields, 0).into(),
+            false => Framed {
+                head: frame_with(message, &[], fields.len()),
+                shared: fields.clone(),
+            },
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.head.len() + self.shared.len()
+    }
+
+    pub(super) fn into_contiguous(self) -> Bytes {
+        match self.shared.is_empty() {
+            true => self.head,
+            false => [self.head, self.shared].concat().into(),
+        }
+    }
 }
 
 /// Encodes a message with its prefix.
 pub(super) fn frame(message: &impl Message) -> Bytes {
-    frame_with(message, &[])
+    frame_with(message, &[], 0)
 }
 
-/// Like [`frame`], and appends fields that are already encoded.
-pub(super) fn frame_with(message: &impl Message, fields: &[u8]) -> Bytes {
+/// Like [`frame`], and appends fields that are already encoded. The prefix includes `omitted` bytes that the caller sends afterwards.
+fn frame_with(message: &impl Message, fields: &[u8], omitted: usize) -> Bytes {
     let length = message.encoded_len() + fields.len();
     let mut frame = BytesMut::with_capacity(FRAME_HEAD + length);
     frame.put_u8(0);
     // Response limits are far below 4 GiB.
-    frame.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
+    frame.put_u32(u32::try_from(length + omitted).unwrap_or(u32::MAX));
     // The buffer has sufficient capacity.
     let _ = message.encode(&mut frame);
     frame.extend_from_slice(fields);
@@ -91,13 +131,28 @@ impl Frames {
                 Some(status) = stalled(self.options.stall_timeout) => return Err(status),
             };
             match frame {
-                Some(Ok(frame)) => self.buffer.extend_from_slice(frame.data_ref().map_or(&[], |data| data)),
+                Some(Ok(frame)) => {
+                    let data = frame.into_data().unwrap_or_default();
+                    if self.is_large_whole_message(&data) {
+                        return Ok(Some(data.slice(FRAME_HEAD..)));
+                    }
+                    self.buffer.extend_from_slice(&data);
+                }
                 Some(Err(_)) => return Err(Status::new(Code::Canceled, "the request was aborted")),
                 None if self.buffer.is_empty() => return Ok(None),
                 None => return Err(Status::internal("the request ends in the middle of a message")),
             }
         }
         Ok(None)
+    }
+
+    /// Returns whether `data` needs no copy. A small message is copied, because a watch would keep the connection's read buffer.
+    fn is_large_whole_message(&self, data: &[u8]) -> bool {
+        let Some(([0, length @ ..], message)) = data.split_first_chunk::<FRAME_HEAD>() else {
+            return false;
+        };
+        let is_whole = self.buffer.is_empty() && u32::from_be_bytes(*length) as usize == message.len();
+        is_whole && (LARGE_BYTES..=self.options.max_bytes).contains(&message.len())
     }
 
     /// Removes a complete message from the buffer and returns it with its compression flag.
@@ -143,7 +198,7 @@ pub(super) fn decode_all<T: Message + Default + 'static>(messages: Stream<Bytes>
 
 /// Encodes a stream of responses.
 pub(super) fn encode_all<T: Message + 'static>(responses: Stream<T>) -> ResponseFrames {
-    ResponseFrames::Many(responses.map(|response| Ok(frame(&response?))).boxed())
+    ResponseFrames::Many(responses.map(|response| Ok(frame(&response?).into())).boxed())
 }
 
 #[cfg(test)]
@@ -155,7 +210,7 @@ mod tests {
     async fn messages(chunks: &[&[u8]]) -> Vec<Result<Bytes, Code>> {
         let chunks: Vec<_> = chunks.iter().map(|chunk| Ok::<_, std::io::Error>(chunk.to_vec())).collect();
         let options = ReadOptions {
-            max_bytes: 1024,
+            max_bytes: 2 * LARGE_BYTES,
             gzip: None,
             stall_timeout: None,
         };
@@ -170,6 +225,29 @@ mod tests {
         assert_eq!(messages(&[two]).await, expected);
         for cut in 0..two.len() {
             assert_eq!(messages(&[&two[..cut], &two[cut..]]).await, expected, "{cut}");
+        }
+    }
+
+    #[tokio::test]
+    async fn large_messages_have_the_same_checks_and_boundaries() {
+        let framed = |flag: u8, len: usize| [&[flag][..], &(len as u32).to_be_bytes(), &vec![0; len]].concat();
+        let (large, content) = (framed(0, LARGE_BYTES), Ok(Bytes::from(vec![0; LARGE_BYTES])));
+        assert_eq!(messages(&[&large, &large[..9], &large[9..]]).await, [content.clone(), content]);
+        assert_eq!(messages(&[&framed(1, LARGE_BYTES)]).await, [Err(Code::Unimplemented)]);
+        assert_eq!(messages(&[&framed(0, 2 * LARGE_BYTES + 1)]).await, [Err(Code::ResourceExhausted)]);
+        // The second chunk only looks like a message.
+        let outer = &framed(0, large.len())[..FRAME_HEAD];
+        assert_eq!(messages(&[outer, &large]).await, [Ok(large.clone().into())]);
+    }
+
+    #[test]
+    fn shared_fields_complete_the_same_frame() {
+        let message = 7u64;
+        for len in [LARGE_BYTES - 1, LARGE_BYTES] {
+            let fields = Bytes::from(vec![1; len]);
+            let framed = Framed::with_fields(&message, &fields);
+            assert_eq!(framed.shared.as_ptr() == fields.as_ptr(), len == LARGE_BYTES);
+            assert_eq!(framed.into_contiguous(), frame_with(&message, &fields, 0));
         }
     }
 

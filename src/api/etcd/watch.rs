@@ -13,7 +13,6 @@ mod message;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use bytes::Bytes;
 use futures_util::future::{BoxFuture, pending};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt as _, stream};
@@ -21,7 +20,7 @@ use tokio::sync::oneshot;
 
 use self::feed::{Feed, Update};
 use self::message::Message;
-use super::message::Stream;
+use super::message::{Framed, Stream};
 use super::proto::etcdserverpb::watch_create_request::FilterType;
 use super::proto::etcdserverpb::watch_request::RequestUnion;
 use super::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
@@ -36,7 +35,7 @@ const NO_WATCH: i64 = -1;
 
 impl Front {
     /// Serves a watch stream and returns its framed responses.
-    pub(super) fn watch(&self, requests: Stream<WatchRequest>) -> Stream<Bytes> {
+    pub(super) fn watch(&self, requests: Stream<WatchRequest>) -> Stream<Framed> {
         let session = Session::new(self.clone(), requests);
         let messages = stream::unfold(session, |mut session| async {
             let message = session.next().await?;

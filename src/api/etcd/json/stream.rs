@@ -36,7 +36,7 @@ pub(super) async fn serve(etcd: &Etcd, call: &RpcCall, head: Head<'_>, body: Bod
     });
     let mut responses = match etcd.answer(&call.name, head, messages.boxed()).await {
         Ok(ResponseFrames::Many(responses)) => responses,
-        Ok(ResponseFrames::One(answer)) => stream::once(ready(Ok(answer))).boxed(),
+        Ok(ResponseFrames::One(answer)) => stream::once(ready(Ok(answer.into()))).boxed(),
         Err(status) => return refuse(&status),
     };
     let first = match responses.next().await {
@@ -45,7 +45,7 @@ pub(super) async fn serve(etcd: &Etcd, call: &RpcCall, head: Head<'_>, body: Bod
     };
     let descriptor = call.answer.clone();
     let lines = stream::iter(first).chain(responses).map(move |answer| {
-        let written = answer.and_then(|frame| codec::write(descriptor.clone(), frame));
+        let written = answer.and_then(|frame| codec::write(descriptor.clone(), frame.into_contiguous()));
         Ok::<Bytes, Infallible>(match written {
             Ok(message) => [b"{\"result\":", &message[..], b"}\n"].concat().into(),
             // An error is the last line of the stream.

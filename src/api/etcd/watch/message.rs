@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 
 use crate::api::etcd::Front;
 use crate::api::etcd::header::pair;
-use crate::api::etcd::message::frame_with;
+use crate::api::etcd::message::Framed;
 use crate::api::etcd::proto::etcdserverpb::WatchResponse;
 use crate::api::etcd::proto::mvccpb::Event;
 use crate::api::etcd::proto::mvccpb::event::EventType;
@@ -38,8 +38,8 @@ impl From<WatchResponse> for Message {
 
 impl Message {
     /// Encodes the response with its gRPC prefix.
-    pub(super) fn frame(&self) -> Bytes {
-        frame_with(&self.response, &self.events)
+    pub(super) fn frame(&self) -> Framed {
+        Framed::with_fields(&self.response, &self.events)
     }
 }
 

@@ -34,13 +34,13 @@ use super::tls::{Accepted, Acceptor, Socket, TLS_HANDSHAKE};
 use super::{Remote, ServeStats, problem, stream};
 use crate::state::auth::Credentials;
 
-/// Response extension for long-lived, low-priority responses such as watches. At most [`background_turns`] such connections run
+/// Response extension for long-lived, low-priority responses such as watches. At most `background_turns` such connections run
 /// concurrently, so that 10,000 watches woken by one change do not delay other requests. Ignored for HTTP/2, where requests share the
 /// connection.
 #[derive(Debug, Clone, Copy)]
 pub struct Background;
 
-/// Response extension that overrides [`ServeLimits::write_timeout`]. `None` disables the timeout. Use it only for bodies that are produced
+/// Response extension that overrides [`write_timeout`](super::ServeLimits::write_timeout). `None` disables the timeout. Use it only for bodies that are produced
 /// on demand, so that a stalled client costs only the socket buffers.
 #[derive(Debug, Clone, Copy)]
 pub struct WriteTimeout(pub Option<Duration>);

@@ -30,11 +30,11 @@ pub struct ServeLimits {
     pub max_header_bytes: usize,
     /// Concurrent requests of one HTTP/2 connection.
     pub max_streams: u32,
-    /// Adds [`Remote`] to all requests instead of only those with credentials. The access log needs it. Costs one allocation.
+    /// Adds [`Remote`](super::Remote) to all requests instead of only those with credentials. The access log needs it. Costs one allocation.
     pub expose_remote_addr: bool,
     /// Counts TLS handshakes on a plaintext port as mismatches. Costs one system call per connection.
     pub detects_tls: bool,
-    /// Adds [`LocalListener::Loopback`] to the requests of loopback listeners. Costs one allocation.
+    /// Adds `LocalListener::Loopback` to the requests of loopback listeners. Costs one allocation.
     pub marks_loopback: bool,
     /// Member ID for the `Metcd-Member` header of this module's responses. While it is 0 (before joining), the header is omitted.
     pub member: Arc<AtomicU64>,

@@ -1,3 +1,5 @@
+//! Keys, a local copy, a transaction and a lock.
+
 use std::time::Duration;
 
 use metcd_client::{Client, Compare, CompareOp, Op, Range, Txn};

@@ -46,3 +46,10 @@ function done(summary, latency, requests)
    local bad = summary.errors.connect + summary.errors.read + summary.errors.write + summary.errors.status + summary.errors.timeout
    io.write(string.format("RESULT %.1f %.3f %.3f %d\n", summary.requests / summary.duration * 1e6, latency:percentile(50) / 1000, latency:percentile(99) / 1000, bad))
 end
+
+-- Returns letters that do not compress.
+function noise(length)
+   local letters = {}
+   for at = 1, length do letters[at] = string.char(math.random(65, 122)) end
+   return table.concat(letters)
+end

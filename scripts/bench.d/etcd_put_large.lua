@@ -1,7 +1,7 @@
 local here = debug.getinfo(1, "S").source:match("@(.*/)")
 dofile(here .. "common.lua")
 
-local large64 = base64(string.rep("v", 65536))
+local large64 = base64(noise(65536))
 key_space = 1000
 function init(args) seed(args) end
 function request()

@@ -16,14 +16,14 @@ Result = dict[str, Any]
 
 
 @functools.cache
-def build() -> str:
-    """Returns the path of the program."""
+def build(name: str = "heartbeats") -> str:
+    """Returns the path of a program in tests/compat."""
     if not shutil.which("go"):
-        raise SystemExit("Go is not installed: the load generator tests/compat/heartbeats requires Go 1.26")
-    program = os.path.join(ROOT, "target", "heartbeats")
-    command = ["go", "build", "-mod=readonly", "-buildvcs=false", "-o", program, "./heartbeats"]
+        raise SystemExit(f"Go is not installed: the load generator tests/compat/{name} requires Go 1.26")
+    program = os.path.join(ROOT, "target", name)
+    command = ["go", "build", "-mod=readonly", "-buildvcs=false", "-o", program, f"./{name}"]
     if subprocess.run(command, cwd=os.path.join(ROOT, "tests", "compat"), check=False).returncode:
-        raise SystemExit("cannot build the load generator tests/compat/heartbeats")
+        raise SystemExit(f"cannot build the load generator tests/compat/{name}")
     return program
 
 

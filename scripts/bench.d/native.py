@@ -45,17 +45,17 @@ def children_cpu_s():
     return usage.ru_utime + usage.ru_stime
 
 
-def load(*arguments):
+def load(*arguments, clients=CLIENTS, calibration=10000):
     """Returns a scenario whose request count is calibrated on the first measured server."""
 
     def scenario(cluster, measured, seconds):
         if arguments[0] != "put":
             run(cluster, [*CLIENTS, "put", *VALUE], ["--total", "20000"])
             cluster.prepare_reads()
-        rate = figures(run(cluster, [*CLIENTS, *arguments], ["--total", "10000"]))["rate"]
+        rate = figures(run(cluster, [*clients, *arguments], ["--total", str(calibration)]))["rate"]
         total = max(1000, int(rate * seconds))
         before = children_cpu_s()
-        result = measured(cluster, lambda: figures(run(cluster, [*CLIENTS, *arguments], ["--total", str(total)])))
+        result = measured(cluster, lambda: figures(run(cluster, [*clients, *arguments], ["--total", str(total)])))
         # CPU time of the load generator per 1,000 requests. The generator shares the cores with the servers.
         result["generator_ms"] = 1e6 * (children_cpu_s() - before) / total
         return result
@@ -70,6 +70,7 @@ def watch_latency(cluster, measured, seconds):
 
 
 SCENARIOS = {
+    "grpc-put-1": load("put", *VALUE, clients=["--conns", "1", "--clients", "1"], calibration=500),
     "grpc-put-64": load("put", *VALUE),
     "grpc-range-64": load("range", "k000000000000001"),
     "grpc-txn-mixed-64": load("txn-mixed", *VALUE, "--limit", "10"),

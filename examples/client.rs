@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use metcd::client::watch::{EventKind, Message, WatchOptions};
-use metcd::client::{Client, ClientError, Condition, ListOptions, PutOptions, Range};
+use metcd_client::watch::{EventKind, Message, WatchOptions};
+use metcd_client::{Client, ClientError, Condition, ListOptions, PutOptions, Range};
 
 type Error = Box<dyn std::error::Error>;
 

@@ -64,6 +64,7 @@ fn options() -> Options {
     cache.set_num_shard_bits(CACHE_SHARD_BITS);
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(&Cache::new_lru_cache_opts(&cache));
+    // A get reads two uncached blocks, so they are small. Memory-mapped files would be faster, but count as resident memory.
     blocks.set_block_size(4 << 10);
     blocks.set_bloom_filter(10.0, false);
     // Partition indexes and filters, so that a read loads only one partition.

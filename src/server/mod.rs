@@ -17,6 +17,7 @@ mod free_space;
 mod full_store;
 mod level;
 mod lost_files;
+mod memory;
 mod open_ports;
 mod peer_port;
 mod peer_thread;
@@ -281,6 +282,7 @@ async fn start(
     // The stored member ID overrides the default of the configuration.
     let name = config.node.name.clone().unwrap_or_else(|| crate::config::default_name(id));
     log.set_node(&name);
+    memory::warn_of_large_quota(&config);
     data_dir.check_log()?;
     let found = recovery::open(&config, data_dir, None)?;
     if found.state.applied().index == 0 {

@@ -212,6 +212,16 @@ fn log_has_the_fields_of_etcd_in_each_output_and_rotates() {
     }
 }
 
+#[test]
+fn quota_above_the_memory_causes_a_warning() {
+    let member = Member::new();
+    for (quota, warns) in [(1u64 << 45, true), (1 << 20, false)] {
+        let _running = member.serve(&[&format!("--quota-backend-bytes={quota}")]);
+        until("the start is logged", || member.read("stderr").contains("ready to serve"));
+        assert_eq!(member.read("stderr").contains("METCD__STORE__BACKEND=rocksdb"), warns, "{quota}");
+    }
+}
+
 /// Bitnami's entry script deletes the data directory after the second line.
 #[test]
 fn restarted_member_logs_whether_it_still_belongs_to_the_cluster() {

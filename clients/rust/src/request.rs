@@ -26,7 +26,6 @@ const TRAVEL: Duration = Duration::from_millis(250);
 const FIRST_PAUSE: Duration = Duration::from_millis(25);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
-const INVALID_REQUEST: &str = "invalid_request";
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
 /// Retry policy after an attempt with an unknown outcome.
@@ -252,9 +251,9 @@ impl Client {
             let mut result = attempt(self, call, endpoint, until).await;
             // A timeout above the server's `limits.max_timeout` has the same code as other invalid input. An attempt without it shows
             // which was rejected.
-            if has_timeout && rejection(&result) == Some(INVALID_REQUEST) {
+            if has_timeout && result.as_ref().is_err_and(AttemptError::is_invalid_request) {
                 result = attempt(self, &call.clone().untimed(), endpoint, until).await;
-                if result.is_ok() || rejection(&result).is_some_and(|code| code != INVALID_REQUEST) {
+                if result.as_ref().err().is_none_or(|failed| failed.error.is_not_met()) {
                     self.endpoints.leave_timeout_to_server(endpoint);
                 }
             }
@@ -365,12 +364,11 @@ impl Attempts {
     }
 }
 
-/// Returns the code with which the server rejected an attempt.
-fn rejection<T>(result: &Result<T, AttemptError>) -> Option<&str> {
-    result.as_ref().err().filter(|failed| failed.harmless)?.error.code()
-}
-
 impl AttemptError {
+    fn is_invalid_request(&self) -> bool {
+        self.harmless && self.error.code() == Some("invalid_request")
+    }
+
     fn fatal(error: ClientError) -> AttemptError {
         AttemptError {
             error,

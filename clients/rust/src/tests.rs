@@ -404,12 +404,12 @@ async fn rejected_timeout_is_recognized_without_its_message() {
         "",
         r#"{"status":400,"code":"invalid_request","detail":"d","outcome":"not_applied"}"#,
     );
-    let server = Scripted::new(&[INVALID, INVALID, INVALID, CREATED]).await;
+    let server = Scripted::new(&[INVALID, INVALID, INVALID, OVERLOADED, INVALID, CREATED]).await;
     let client = client(&[&server.url]);
     assert_eq!(client.put(b"invalid", "").await.unwrap_err().code(), Some("invalid_request"));
     for key in [b"a", b"b"] {
         client.put(key, "").await.unwrap();
     }
     let with_timeout: Vec<bool> = server.requests().iter().map(|request| request.contains("?timeout=")).collect();
-    assert_eq!(with_timeout, [true, false, true, false, false]);
+    assert_eq!(with_timeout, [true, false, true, false, true, false, false]);
 }

@@ -8,6 +8,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::harness::{Cluster, SOON, Setup, eventually};
+use crate::noise::noise;
 
 /// Sends a request and reads until the response headers are complete or the connection closes.
 async fn ask(port: u16, request: &str) -> (TcpStream, String) {
@@ -30,7 +31,7 @@ async fn ask(port: u16, request: &str) -> (TcpStream, String) {
 /// Writes enough data to require new log segments and snapshots. Failed puts are retried, because the client occasionally opens an extra
 /// connection that is rejected.
 async fn write_much(cluster: &Cluster, round: &str) {
-    let value = "v".repeat(20_000);
+    let value = noise(20_000);
     for n in 0..400 {
         let key = format!("{round}/{n}");
         eventually(&key, SOON, async || {

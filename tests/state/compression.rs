@@ -1,12 +1,13 @@
 //! Compressed values have the results, hashes and sizes of their original bytes. `backends` checks this with random commands.
 
 use futures_util::FutureExt as _;
-use metcd::state::command::{Body, KeySpan, Put};
+use metcd::state::command::{Body, KeySpan, Put, Txn, TxnGet, TxnOp, TxnOpBody};
 use metcd::state::compression::compress;
 use metcd::state::history::HistoryQuery;
+use metcd::state::outcome::{CommandResult, Success, TxnResponse};
 use metcd::state::{StateError, StateExport, facts, level};
 
-use crate::support::{Node, command, entry, everything, payload, put};
+use crate::support::{Node, command, delete, drain, entry, everything, payload, put};
 
 const MIB: usize = 1 << 20;
 
@@ -51,6 +52,41 @@ fn batches_are_limited_by_the_original_size() {
     let mut export = StateExport::new(&node.state.snapshot_view());
     let steps = Vec::from_iter(std::iter::from_fn(|| export.next_entries(2 * MIB).unwrap()).map(|step| step.len()));
     assert_eq!((steps.iter().max(), steps.iter().sum()), (Some(&2), 24));
+}
+
+#[test]
+fn results_of_a_batch_share_one_decompressed_value() {
+    let mut node = Node::new();
+    node.run(compressed(b"a", &vec![7; MIB]));
+    let get = TxnOpBody::Get(TxnGet {
+        span: KeySpan::single(b"a"),
+        ..TxnGet::default()
+    });
+    let txn = Txn {
+        then: vec![TxnOp { body: Some(get) }],
+        ..Txn::default()
+    };
+    let results = node.apply(&payload(2, 1, 0, (1..=3).map(|seq| command(seq, Body::Txn(txn.clone()))).collect()));
+    let address = |result: &CommandResult| {
+        let Ok(Success::Txn(txn)) = &result.result else {
+            panic!("no transaction")
+        };
+        let TxnResponse::Get { kvs, .. } = &txn.responses[0] else {
+            panic!("no get")
+        };
+        kvs[0].value.as_ptr()
+    };
+    assert_eq!(Vec::from_iter(results.iter().map(address)), [address(&results[0]); 3]);
+}
+
+#[test]
+fn recent_revisions_do_not_keep_large_previous_values() {
+    let mut node = Node::new();
+    node.run(compressed(b"a", &vec![7; MIB]));
+    let mut watcher = node.reader().watch(everything(true), node.reader().revision()).unwrap();
+    node.run(delete(b"a"));
+    let prev = drain(&mut watcher)[0].events[0].prev.clone().unwrap();
+    assert!(prev.value.len() == MIB && prev.value.is_unique());
 }
 
 #[test]

@@ -26,7 +26,7 @@ use super::log::outcome::{CommandError, CommandResult, DeleteRangeResult, Delete
 use super::log::{ProposalId, facts};
 use super::mvcc::counts::{Counts, Life};
 use super::mvcc::key::{descending, push_escaped, row_key};
-use super::mvcc::keyspace::{Changed, Current, Keyspace, Pending};
+use super::mvcc::keyspace::{Changed, Current, Decompressed, Keyspace, Pending};
 use super::mvcc::row::{Origin, RowEvent, Version};
 use super::mvcc::txn::{Stop, response_size};
 use super::tables::lease::{MAX_ATOMIC_KEYS, STEP_KEYS};
@@ -53,6 +53,7 @@ pub(super) struct Batch<'a> {
     pub(super) core: &'a mut Core,
     gathered: Gathered,
     changed: Changed,
+    decompressed: Decompressed,
     /// Number of key changes by the current command. If not 0, the revision is incremented after the command.
     position: u32,
     /// Term of the current entry.
@@ -75,6 +76,7 @@ impl<'a> Batch<'a> {
             core,
             gathered: Gathered::default(),
             changed: Changed::new(),
+            decompressed: Decompressed::default(),
             position: 0,
             term: 0,
             user: 0,
@@ -284,6 +286,7 @@ impl<'a> Batch<'a> {
             counts: self.counts,
             at: u64::MAX,
             changed: &self.changed,
+            decompressed: &self.decompressed,
             pulse: self.pulse,
         }
     }

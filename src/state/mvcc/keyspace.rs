@@ -1,5 +1,6 @@
 //! View of the keys at one revision: the store, overlaid with the unwritten changes of the current batch.
 
+use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -10,7 +11,7 @@ use bytes::Bytes;
 use super::counts::Counts;
 use super::key::IndexSpan;
 use super::kv::{self, AsOf, Hit};
-use super::row::{Row, Version, key_value, missing_row, share};
+use super::row::{Row, Version, is_compressed, key_value, missing_row, share};
 use crate::state::error::StateError;
 use crate::state::log::command::{KeySpan, RevisionFilter, SortBy};
 use crate::state::log::outcome::KeyValue;
@@ -33,6 +34,10 @@ pub(in crate::state) struct Pending {
 /// The pending changes of a batch, by key.
 pub(in crate::state) type Changed = BTreeMap<Bytes, Pending>;
 
+/// The compressed rows that a batch or a read has loaded, by revision and position. Any number of comparisons and results then share one
+/// decompressed value.
+pub(in crate::state) type Decompressed = RefCell<BTreeMap<(u64, u32), KeyValue>>;
+
 /// The newest version of a live key.
 pub(in crate::state) struct Current {
     pub(in crate::state) version: Version,
@@ -50,6 +55,7 @@ pub(in crate::state) struct Keyspace<'a> {
     pub(in crate::state) at: u64,
     /// Pending changes by key.
     pub(in crate::state) changed: &'a Changed,
+    pub(in crate::state) decompressed: &'a Decompressed,
     /// Reports progress during a long scan.
     pub(in crate::state) pulse: &'a dyn Fn(),
 }
@@ -85,7 +91,16 @@ impl<'a> Keyspace<'a> {
 
     pub(in crate::state) fn load(&self, current: &Current) -> Result<KeyValue, StateError> {
         (self.pulse)();
-        key_value(current.version.revision, &share(self.row(current)?))
+        let Version { revision, position, .. } = current.version;
+        if let Some(known) = self.decompressed.borrow().get(&(revision, position)) {
+            return Ok(known.clone());
+        }
+        let row = share(self.row(current)?);
+        let kv = key_value(revision, &row)?;
+        if is_compressed(&row) {
+            self.decompressed.borrow_mut().insert((revision, position), kv.clone());
+        }
+        Ok(kv)
     }
 
     /// Loads the keys, without their values if `keys_only` is set.

@@ -279,10 +279,13 @@ impl<'a> Row<'a> {
     }
 }
 
+pub(in crate::state) fn is_compressed(record: &[u8]) -> bool {
+    record.first().is_some_and(|flags| flags & COMPRESSED != 0)
+}
+
 /// Returns the size of a row with its original value. Limits on the memory of decoded rows count this size.
 pub(in crate::state) fn original_size(record: &[u8]) -> usize {
-    let compressed = record.first().filter(|flags| *flags & COMPRESSED != 0);
-    match compressed.and_then(|_| Row::decode(0, record)) {
+    match is_compressed(record).then(|| Row::decode(0, record)).flatten() {
         Some(row) => record.len() - row.value.bytes.len() + row.value.original_len(),
         None => record.len(),
     }

@@ -5,7 +5,7 @@ use crate::state::error::{ReadError, StateError};
 use crate::state::log::command::{KeySpan, RevisionFilter, SortBy, Txn};
 use crate::state::log::outcome::{CommandError, KeyValue, Success, TxnResult};
 use crate::state::mvcc::key::IndexSpan;
-use crate::state::mvcc::keyspace::{Changed, Choice, Keyspace};
+use crate::state::mvcc::keyspace::{Changed, Choice, Decompressed, Keyspace};
 use crate::state::mvcc::kv::{self, Hit};
 use crate::state::mvcc::row::{Version, key_value, missing_row, share};
 use crate::state::mvcc::txn::{self, Bounds, Puts, Stop};
@@ -137,7 +137,7 @@ impl StateReader {
 
     /// Scans the entire range in order to filter and sort it.
     fn read_chosen(&self, query: &RangeQuery, at: u64) -> Result<RangePage, ReadError> {
-        let nothing = Changed::new();
+        let nothing = Default::default();
         let keys = self.keys_at(at, &nothing);
         let choice = Choice {
             sort_by: query.sort_by,
@@ -165,7 +165,7 @@ impl StateReader {
     }
 
     fn read_txn_at(&self, txn: &Txn, at: u64) -> Result<Success, Stop> {
-        let nothing = Changed::new();
+        let nothing = Default::default();
         let keys = self.keys_at(at, &nothing);
         let mut bounds = Bounds::of(txn);
         let path = txn::decide(keys, txn, &mut bounds)?;
@@ -198,12 +198,13 @@ impl StateReader {
         Ok(key_value(version.revision, &share(row))?)
     }
 
-    fn keys_at<'a>(&'a self, at: u64, nothing: &'a Changed) -> Keyspace<'a> {
+    fn keys_at<'a>(&'a self, at: u64, (changed, decompressed): &'a (Changed, Decompressed)) -> Keyspace<'a> {
         Keyspace {
             store: &*self.shared.store,
             counts: &self.shared.counts,
             at,
-            changed: nothing,
+            changed,
+            decompressed,
             pulse: &|| {},
         }
     }

@@ -122,6 +122,12 @@ impl Deref for Changes {
     }
 }
 
+impl Event {
+    fn prev_bytes(&self) -> usize {
+        self.prev.as_ref().map_or(0, |prev| prev.value.len())
+    }
+}
+
 impl RevisionEvents {
     /// A change with nothing encoded yet.
     pub fn new(revision: u64, events: Arc<[Event]>) -> RevisionEvents {
@@ -338,7 +344,9 @@ impl Watcher {
     fn share(&self, epoch: Epoch, after: u64, changes: &Changes) {
         let events = changes.iter().flat_map(|change| change.events.iter());
         let taken = CachedBatch {
-            bytes: events.map(|event| event.kv.key.len() + event.kv.value.len() + 64).sum(),
+            bytes: events
+                .map(|event| event.kv.key.len() + event.kv.value.len() + event.prev_bytes() + 64)
+                .sum(),
             after,
             until: self.position,
             filter: EventOptions::of(&self.filter),

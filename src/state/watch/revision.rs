@@ -12,6 +12,8 @@ use crate::state::work;
 
 /// Number of rows up to which a filter tests each row.
 const FEW_ROWS: usize = 8;
+/// Previous values are kept only up to this multiple of the rows, because the memory limit of recent revisions counts only the rows.
+const MAX_PREV_FACTOR: usize = 4;
 
 /// The rows of one revision. Their events are decoded once for all watchers that select all of them.
 pub(in crate::state) struct Shareable {
@@ -55,11 +57,15 @@ impl Shareable {
             Selection::Some(indexes) => decode(&mut indexes.into_iter()).map(Some),
             Selection::All => {
                 let slot = if filter.want_prev { &self.with_prev } else { &self.plain };
-                if slot.get().is_none() {
-                    // Another watcher may have been faster.
-                    let _ = slot.set(decode(&mut (0..self.rows.len()))?);
+                if let Some(shared) = slot.get() {
+                    return Ok(Some(shared.clone()));
                 }
-                Ok(slot.get().cloned())
+                let change = decode(&mut (0..self.rows.len()))?;
+                if change.events.iter().map(Event::prev_bytes).sum::<usize>() > MAX_PREV_FACTOR * self.bytes {
+                    return Ok(Some(change));
+                }
+                // Another watcher may have been faster.
+                Ok(Some(slot.get_or_init(|| change).clone()))
             }
         }
     }

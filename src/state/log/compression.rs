@@ -68,6 +68,16 @@ fn decompress(compressed: &[u8]) -> Result<Vec<u8>, StateError> {
     value.ok_or_else(|| StateError::Corrupt("a compressed value cannot be decoded".into()))
 }
 
+/// Recognizes encrypted and compressed data at a fraction of the cost of an attempt. 256 random bytes have about 162 different values, and
+/// text has fewer than 100.
+fn looks_random(value: &[u8]) -> bool {
+    let mut seen = [false; 256];
+    for byte in value.iter().step_by((value.len() / 256).max(1)).take(256) {
+        seen[usize::from(*byte)] = true;
+    }
+    seen.iter().filter(|seen| **seen).count() > 140
+}
+
 /// Returns `None` if the value shrinks by less than an eighth.
 fn compress_value(value: &[u8]) -> Option<Bytes> {
     let mut compressed = Vec::new();
@@ -81,12 +91,12 @@ fn compress_value(value: &[u8]) -> Option<Bytes> {
 
 /// Returns the command with its large values compressed. The result can need feature level 4.
 pub fn compress(command: &Command) -> Cow<'_, Command> {
-    let has_large_value = match &command.body {
-        Some(Body::Put(put)) => is_large(put),
-        Some(Body::Txn(txn)) => has_large_value(txn),
+    let has_promising_value = match &command.body {
+        Some(Body::Put(put)) => is_promising(put),
+        Some(Body::Txn(txn)) => has_promising_value(txn),
         _ => false,
     };
-    if !has_large_value {
+    if !has_promising_value {
         return Cow::Borrowed(command);
     }
     let (mut command, mut budget) = (command.clone(), MAX_BYTES);
@@ -98,20 +108,20 @@ pub fn compress(command: &Command) -> Cow<'_, Command> {
     Cow::Owned(command)
 }
 
-fn is_large(put: &Put) -> bool {
-    put.value.len() >= MIN_BYTES && !put.compressed
+fn is_promising(put: &Put) -> bool {
+    put.value.len() >= MIN_BYTES && !put.compressed && !looks_random(&put.value)
 }
 
-fn has_large_value(txn: &Txn) -> bool {
+fn has_promising_value(txn: &Txn) -> bool {
     txn.then.iter().chain(&txn.or_else).any(|op| match &op.body {
-        Some(TxnOpBody::Put(put)) => is_large(put),
-        Some(TxnOpBody::Txn(nested)) => has_large_value(nested),
+        Some(TxnOpBody::Put(put)) => is_promising(put),
+        Some(TxnOpBody::Txn(nested)) => has_promising_value(nested),
         Some(TxnOpBody::Get(_) | TxnOpBody::Delete(_)) | None => false,
     })
 }
 
 fn compress_put(put: &mut Put, budget: &mut usize) {
-    if is_large(put)
+    if is_promising(put)
         && let Some(left) = budget.checked_sub(put.value.len())
     {
         *budget = left;
@@ -161,12 +171,17 @@ mod tests {
     #[test]
     fn only_large_values_that_shrink_are_compressed() {
         let noise = (0..MIN_BYTES as u64).flat_map(|n| xxhash_rust::xxh3::xxh3_64(&n.to_le_bytes()).to_le_bytes());
+        let noise = Vec::from_iter(noise);
+        let letters = Vec::from_iter(noise.iter().map(|byte| b'0' + byte % 64));
+        assert!(looks_random(&noise) && !looks_random(&letters));
         for (value, shrinks) in [
             (vec![7; MIN_BYTES - 1], false),
             (vec![7; MIN_BYTES], true),
             (vec![7; MAX_BYTES], true),
             (vec![7; MAX_BYTES + 1], false),
-            (noise.collect(), false),
+            ([&noise[..MIN_BYTES], &[7; 4 * MIN_BYTES]].concat(), true),
+            (noise, false),
+            (letters, false),
         ] {
             let Body::Put(put) = compressed(Body::Put(put(value.clone()))) else {
                 panic!()

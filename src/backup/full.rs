@@ -16,6 +16,7 @@ use super::{BackupError, Pace};
 use crate::replication::raft_loop::Link;
 use crate::snapshot::SnapshotWriter;
 use crate::state::SnapshotView;
+use crate::telemetry::Progress;
 
 /// Stores one sealed object.
 pub(super) type Upload<'a> = dyn FnMut(&str, Bytes) -> Result<(), BackupError> + 'a;
@@ -57,7 +58,10 @@ impl Spooled {
             file: tempfile::tempfile_in(directory)?,
         };
         let (mut writer, mut part) = (SnapshotWriter::new(view), Vec::new());
+        let (mut progress, mut written) = (Progress::new("writing a full backup", writer.estimated_bytes()), 0);
         while let Some(chunk) = writer.next_chunk()? {
+            written += chunk.len() as u64;
+            progress.reach(written);
             if part.len() as u64 >= destination.object_bytes() {
                 spooled.push(destination, &part)?;
                 part.clear();
@@ -83,7 +87,9 @@ impl Spooled {
     /// Uploads the parts, and then the manifest that makes the backup visible.
     pub(super) fn upload(mut self, destination: &Destination, upload: &mut Upload<'_>) -> Result<(), BackupError> {
         self.file.rewind()?;
+        let mut progress = Progress::new("uploading a full backup", self.manifest.part_bytes.len() as u64);
         for (number, bytes) in self.manifest.part_bytes.iter().enumerate() {
+            progress.reach(number as u64);
             let mut object = vec![0; *bytes as usize];
             self.file.read_exact(&mut object)?;
             upload(&self.name.part(number), object.into())?;

@@ -28,6 +28,9 @@ const PRUNE_FACTOR: u32 = 60;
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
 /// While clients write, a full backup or a verification pauses for this multiple of its processor time.
 const PAUSE_FACTOR: u32 = 15;
+/// The factor after [`LONG_WORK`]. With the higher one, a store of 30 GB would not be backed up and verified within an hour.
+const LONG_PAUSE_FACTOR: u32 = 2;
+const LONG_WORK: Duration = Duration::from_secs(30);
 /// A member counts as busy above this number of revisions per second.
 const BUSY_RATE: f64 = 200.0;
 /// Work between two pauses.
@@ -282,7 +285,7 @@ impl BackupContext {
     /// Returns the [`Pace`](super::Pace) of a full backup or a verification. It yields the processor to clients, and cancels the work if
     /// the role ends or disk space is low.
     pub(super) fn pacer<'a>(&'a self, progress: &'a Progress) -> impl FnMut() -> Result<(), BackupError> + 'a {
-        let mut worked_until = thread_time();
+        let (begun, mut worked_until) = (Instant::now(), thread_time());
         let (mut sampled_at, mut revision, mut is_busy) = (Instant::now(), self.node.reader.revision(), false);
         move || {
             let worked = thread_time().saturating_sub(worked_until);
@@ -297,7 +300,12 @@ impl BackupContext {
                 is_busy = revision.saturating_sub(previous) as f64 > BUSY_RATE * seconds;
             }
             if is_busy {
-                sleep((worked * PAUSE_FACTOR).min(MAX_PAUSE));
+                let factor = if begun.elapsed() < LONG_WORK {
+                    PAUSE_FACTOR
+                } else {
+                    LONG_PAUSE_FACTOR
+                };
+                sleep((worked * factor).min(MAX_PAUSE));
             }
             worked_until = thread_time();
             Ok(())

@@ -16,7 +16,9 @@ use crate::snapshot::{SnapshotError, SnapshotReader};
 use crate::state::command::Stamp;
 use crate::state::reader::ReadError;
 use crate::state::{State, StateError, run_length};
+use crate::storage::disk::{ensure_space, parent_of};
 use crate::storage::store::{KvStore as _, Scratch};
+use crate::telemetry::Progress;
 
 /// Records per step of the garbage collection in the scratch store.
 const GARBAGE_STEP: usize = 1000;
@@ -105,7 +107,9 @@ pub(super) fn execute(
     if let Target::Revision(revision) = target {
         rebuilt.state.stop_at_revision(revision);
     }
-    for changes in &plan.changes {
+    let mut progress = Progress::new("applying the changes", plan.changes.len() as u64);
+    for (done, changes) in (0..).zip(&plan.changes) {
+        progress.reach(done);
         apply(&mut rebuilt, destination, changes, target, pace)?;
         while rebuilt.state.collect_garbage(GARBAGE_STEP)? {
             pace()?;
@@ -121,8 +125,9 @@ pub(super) fn execute(
 
 /// The state maintains its hash incrementally, so only this pass reads the values of the full backup.
 fn recompute_hash(rebuilt: &Rebuilt, full: &FullName, pace: &mut Pace<'_>) -> Result<(), BackupError> {
-    let mut paused = Ok(());
+    let (mut paused, mut progress) = (Ok(()), Progress::new("computing the hash of the values", 0));
     let computed = rebuilt.state.reader().recompute_hash_paced(rebuilt.point.revision, &mut || {
+        progress.reach(0);
         paused = pace();
         paused.is_ok()
     });
@@ -144,14 +149,20 @@ fn load(destination: &Destination, catalog: &Catalog, full: FullName, scratch: &
     let name = full.manifest();
     let manifest: Manifest = destination.read_record(&name)?;
     catalog.ensure_own(&name, manifest.cluster_id)?;
-    let parts = (0..manifest.part_bytes.len()).map(|number| destination.read_in_turn(&full.part(number)));
+    let bytes = manifest.part_bytes.iter().fold(0, |sum: u64, bytes| sum.saturating_add(*bytes));
+    ensure_space(parent_of(scratch), bytes)?;
+    let mut progress = Progress::new("reading the full backup", manifest.part_bytes.len() as u64);
+    let parts = (0..manifest.part_bytes.len()).map(|number| {
+        progress.reach(number as u64);
+        destination.read_in_turn(&full.part(number))
+    });
     let of_parts = |error| snapshot_error(&name, error);
     let mut reader = SnapshotReader::new(Concatenated {
         parts,
         current: io::Cursor::default(),
     })
     .map_err(of_parts)?;
-    let store = Scratch::create(scratch)?;
+    let store = Scratch::for_size(scratch, bytes)?;
     while let Some(records) = reader.next_records().map_err(of_parts)? {
         store.write(records.into())?;
         pace()?;

@@ -231,6 +231,9 @@ fn run(cli: &Cli) -> Result<(), CliError> {
     if !matches!(cli.command, Command::Client(_) | Command::Cert(cert::CertCommand::Show { .. })) {
         cli.client.reject_elsewhere(matches!(cli.command, Command::Version))?;
     }
+    if matches!(cli.command, Command::Client(_) | Command::Recover(_)) {
+        crate::telemetry::print_progress_with(io::output::warn);
+    }
     match &cli.command {
         Command::Serve(args) => serve::run(args),
         Command::Witness(args) => serve::run_witness(args),

@@ -122,7 +122,7 @@ pub fn restore(file: &Path, config: &Config, drops_tokens: bool) -> Result<Resto
         origin::mark_restored_open(data_dir.path())?;
     }
     let more = Kept {
-        reader: snapshot::open_reader(file)?,
+        reader: snapshot::open_for(file, "copying the keys")?,
         live,
     };
     begin(
@@ -150,7 +150,7 @@ fn read_small(file: &Path) -> Result<(State, LiveVersions), RecoveryError> {
     let store = Arc::new(MemoryStore::new());
     let mut live = LiveVersions::default();
     let mut last_row: Option<Record> = None;
-    let mut reader = snapshot::open_reader(file)?;
+    let mut reader = snapshot::open_for(file, "selecting the keys")?;
     while let Some(records) = reader.next_records()? {
         let mut batch = WriteBatch::default();
         for record in records {

@@ -10,6 +10,7 @@ use crate::datadir::DataDir;
 use crate::snapshot::CHUNK_BYTES;
 use crate::state::State;
 use crate::storage::store::{KvStore, Scratch};
+use crate::telemetry::Progress;
 
 /// Size of one read from the log.
 const READ_BYTES: u64 = 4 << 20;
@@ -31,7 +32,7 @@ pub(super) fn latest_state(config: &Config, data_dir: &DataDir, scratch: &Path) 
     let (found, wal, log) = start::open_offline(config, data_dir)?;
     let mut state = match config.store.backend {
         StoreBackend::Memory => found,
-        StoreBackend::Sled | StoreBackend::RocksDb => copy(&found, Scratch::create(scratch)?)?,
+        StoreBackend::Sled | StoreBackend::RocksDb => copy(&found, Scratch::for_size(scratch, found.reader().logical_bytes())?)?,
     };
     let mut next = state.applied().index + 1;
     while next <= log.last_index {
@@ -44,7 +45,9 @@ pub(super) fn latest_state(config: &Config, data_dir: &DataDir, scratch: &Path) 
 
 fn copy(state: &State, copy: Arc<dyn KvStore>) -> Result<State, RecoveryError> {
     let mut view = state.snapshot_view();
+    let mut progress = Progress::new("copying the store", view.estimated_bytes().unwrap_or(0));
     while let Some(records) = view.next_records(CHUNK_BYTES)? {
+        progress.reach(copy.bytes());
         copy.write(records.into())?;
     }
     Ok(State::open(copy)?)

@@ -76,7 +76,7 @@ pub fn open(config: &Config, data_dir: &DataDir, founds: Option<u64>) -> Result<
     {
         super::new_cluster::write_empty(config, &snapshot_dir, cluster_id, 0)?;
     }
-    let mut state = open_state(&store, &snapshot_dir)?;
+    let mut state = open_state(&store, data_dir)?;
     if config.node.witness {
         state.make_witness()?;
     } else if state.reader().is_witness() {
@@ -94,7 +94,7 @@ pub fn open(config: &Config, data_dir: &DataDir, founds: Option<u64>) -> Result<
         && store.survives_crashes()
     {
         store.sync()?;
-        std::fs::remove_file(file)?;
+        files::remove(file)?;
     }
     let log = &image.recovered;
     let committed_index = log.hard_state.commit.max(applied.index).min(log.last_index);
@@ -155,7 +155,7 @@ pub(super) fn open_offline(config: &Config, data_dir: &DataDir) -> Result<(State
     let snapshot_dir = data_dir.snapshot_dir();
     let mut wal = wal::open(config.wal.engine, &data_dir.wal_dir(), config.wal.sync)?;
     let store = store::open(config.store.backend, &data_dir.store_dir())?;
-    let state = open_state(&store, &snapshot_dir)?;
+    let state = open_state(&store, data_dir)?;
     let newest = files::newest(&snapshot_dir)?.map(|(index, _)| index);
     let recovered = log::reconcile_bounds(wal.as_mut(), &state.applied(), newest)?;
     store.close()?;
@@ -163,15 +163,21 @@ pub(super) fn open_offline(config: &Config, data_dir: &DataDir) -> Result<(State
 }
 
 /// Opens the state from the store or a newer snapshot. A crash-safe store has a snapshot file only during an installation. It may then
-/// contain partial data with any index, so the installation is repeated. Other stores are empty after a crash.
-fn open_state(store: &Arc<dyn KvStore>, snapshot_dir: &Path) -> Result<State, RecoveryError> {
+/// contain partial data with any index, so the installation is repeated or continued. Other stores are empty after a crash.
+fn open_state(store: &Arc<dyn KvStore>, data_dir: &DataDir) -> Result<State, RecoveryError> {
+    let newest = files::newest(&data_dir.snapshot_dir())?;
+    if let Some((index, file)) = &newest
+        && files::installed_bytes(file)?.is_some()
+    {
+        return continue_installation(store, *index, file);
+    }
     let opened = State::open(store.clone());
     if let Err(error @ StateError::NewerState { .. }) = opened {
         // Close the store cleanly for the newer release.
         store.close()?;
         return Err(error.into());
     }
-    let Some((index, file)) = files::newest(snapshot_dir)? else {
+    let Some((index, file)) = newest else {
         return Ok(opened?);
     };
     let is_older = |state: &State| {
@@ -186,7 +192,33 @@ fn open_state(store: &Arc<dyn KvStore>, snapshot_dir: &Path) -> Result<State, Re
         }
         Err(error) => return Err(error.into()),
     }
-    let load = if store.keeps_records() { snapshot::install } else { snapshot::fill };
-    load(&file, store.as_ref()).map_err(|source| RecoveryError::of_state_file(file, source))?;
+    let loaded = if !store.keeps_records() {
+        snapshot::fill(&file, store.as_ref()).map(drop)
+    } else if data_dir.unbound()?.is_some() {
+        // The first start of a restored member needs the file again.
+        snapshot::install(&file, store.as_ref()).map(drop)
+    } else {
+        snapshot::verify_file(&file).and_then(|_| snapshot::consume(&file, store.as_ref()))
+    };
+    loaded.map_err(|source| RecoveryError::of_state_file(file, source))?;
     Ok(State::open(store.clone())?)
+}
+
+/// Installs the rest of a snapshot, if there is any. The state is not opened earlier, because that can write to the store.
+fn continue_installation(store: &Arc<dyn KvStore>, index: u64, file: &Path) -> Result<State, RecoveryError> {
+    let lost = |problem: String| {
+        RecoveryError::Refused(format!(
+            "the installation of {} cannot continue: {problem}: {WAY_OUT}",
+            file.display()
+        ))
+    };
+    snapshot::consume(file, store.as_ref()).map_err(|error| match matches!(error, SnapshotError::Corrupt(_)) {
+        true => lost(error.to_string()),
+        false => error.into(),
+    })?;
+    let state = State::open(store.clone())?;
+    match state.applied().index >= index {
+        true => Ok(state),
+        false => Err(lost("the store lacks the installed part".into())),
+    }
 }

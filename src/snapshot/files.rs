@@ -1,12 +1,13 @@
 //! The snapshot directory. A file is renamed to `<index>.snap` only when it is complete, verified and durable, so the rename is the commit
-//! point.
+//! point. With a file `<index>.installed`, the start of the snapshot exists only in the store, see [`consume`](super::consume()).
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use crate::storage::disk::{remove_gradually, sync_dir};
+use crate::storage::disk::{parent_of, remove_gradually, sync_dir, write_atomically};
 
 const SUFFIX: &str = "snap";
+const INSTALLED: &str = "installed";
 
 /// Returns the path of the snapshot at an applied index.
 pub fn path_of(dir: &Path, index: u64) -> PathBuf {
@@ -33,11 +34,37 @@ pub fn adopt(received: &Path, dir: &Path, index: u64) -> io::Result<PathBuf> {
     Ok(path)
 }
 
+/// Returns the size of the part of a snapshot that only the store contains.
+pub fn installed_bytes(path: &Path) -> io::Result<Option<u64>> {
+    let record = path.with_extension(INSTALLED);
+    let invalid = |_| io::Error::other(format!("{} is corrupted", record.display()));
+    match fs::read_to_string(&record) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        text => text?.parse().map(Some).map_err(invalid),
+    }
+}
+
+/// Durably records that the store contains the first `bytes` of a snapshot.
+pub(super) fn mark_installed(path: &Path, bytes: u64) -> io::Result<()> {
+    write_atomically(&path.with_extension(INSTALLED), bytes.to_string().as_bytes())
+}
+
+/// Removes a snapshot, and then the record of its installation.
+pub fn remove(path: &Path) -> io::Result<()> {
+    remove_gradually(path)?;
+    let record = path.with_extension(INSTALLED);
+    if record.try_exists()? {
+        sync_dir(parent_of(path))?;
+        fs::remove_file(record)?;
+    }
+    Ok(())
+}
+
 /// Removes the snapshots older than `index`.
 pub fn remove_older(dir: &Path, index: u64) -> io::Result<()> {
     for path in list(dir)? {
         if index_of(&path).is_some_and(|older| older < index) {
-            remove_gradually(&path)?;
+            remove(&path)?;
         }
     }
     Ok(())
@@ -46,7 +73,8 @@ pub fn remove_older(dir: &Path, index: u64) -> io::Result<()> {
 /// Removes partial files left by a crash.
 pub fn remove_incomplete(dir: &Path) -> io::Result<()> {
     for path in list(dir)? {
-        if index_of(&path).is_none() && path.is_file() {
+        let is_record = path.extension() == Some(INSTALLED.as_ref()) && path.with_extension(SUFFIX).try_exists()?;
+        if index_of(&path).is_none() && !is_record && path.is_file() {
             fs::remove_file(&path)?;
         }
     }
@@ -60,6 +88,18 @@ fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn record_of_an_installation_lasts_as_long_as_its_snapshot() {
+        let dir = tempfile::tempdir().unwrap();
+        let (orphan, path) = (path_of(dir.path(), 6), path_of(dir.path(), 7));
+        fs::write(&path, b"x").unwrap();
+        mark_installed(&orphan, 1).and_then(|()| mark_installed(&path, 2)).unwrap();
+        remove_incomplete(dir.path()).unwrap();
+        assert_eq!([&orphan, &path].map(|path| installed_bytes(path).unwrap()), [None, Some(2)]);
+        remove_older(dir.path(), 8).unwrap();
+        assert!(list(dir.path()).unwrap().is_empty());
+    }
 
     #[test]
     fn only_complete_snapshots_count_and_the_newest_wins() {

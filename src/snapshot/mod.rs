@@ -14,6 +14,7 @@
 //! - [`install`] verifies the entire file first. A truncated or altered file leaves the store unchanged.
 //! - Readers and writers buffer only a few chunks. A chunk holds about [`CHUNK_BYTES`], or one larger record.
 
+mod consume;
 mod error;
 pub mod etcd;
 pub mod files;
@@ -27,10 +28,11 @@ use std::path::Path;
 use std::sync::mpsc;
 use std::thread;
 
+pub use consume::consume;
 pub use error::SnapshotError;
 use error::{corrupt, io_error};
 pub use format::{CHUNK_BYTES, MAGIC, SnapshotMeta};
-pub use read::{SnapshotReader, open_reader, tally_file, verify, verify_file};
+pub use read::{SnapshotReader, open_for, open_reader, tally_file, verify, verify_file};
 pub use write::{RecordSource, SnapshotWriter, set_identity, write_file, write_file_paced, write_file_with};
 
 use crate::storage::store::{KvStore, WriteBatch};
@@ -61,7 +63,7 @@ pub fn load(mut reader: SnapshotReader<impl Read>, store: &dyn KvStore) -> Resul
 /// Replaces the contents of the store in one pass, while a separate thread reads and verifies the file. Use it only with a verified file or
 /// a disposable in-memory store. After an error, the store is incomplete and must not be used.
 pub fn fill(path: &Path, store: &dyn KvStore) -> Result<SnapshotMeta, SnapshotError> {
-    let mut reader = open_reader(path)?;
+    let mut reader = open_for(path, "loading the snapshot")?;
     store.clear()?;
     let (read, batches) = mpsc::sync_channel(BATCHES_AHEAD);
     thread::scope(|scope| {

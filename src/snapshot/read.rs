@@ -1,7 +1,7 @@
 //! Reads and verifies snapshots.
 
 use std::fs::File;
-use std::io::{self, BufReader, Read};
+use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -14,6 +14,7 @@ use super::{SnapshotError, corrupt, io_error};
 use crate::state::command::FEATURE_LEVEL;
 use crate::state::{ContentTally, Record};
 use crate::storage::store::Table;
+use crate::telemetry::Progress;
 
 /// Callback for the table, key and value of a record.
 type Visit<'a> = dyn FnMut(Table, &[u8], &[u8]) + 'a;
@@ -26,6 +27,18 @@ pub struct SnapshotReader<R> {
     meta: SnapshotMeta,
     chunks: u64,
     is_finished: bool,
+    /// Frames were skipped, so the trailer cannot be verified.
+    has_gap: bool,
+    progress: Option<Progress>,
+}
+
+impl<R: Seek> SnapshotReader<R> {
+    /// Continues with the frame at `position`, in a stream that was verified earlier.
+    pub(super) fn skip_to(&mut self, position: u64) -> io::Result<()> {
+        self.meta.bytes = self.input.seek(SeekFrom::Start(position))?;
+        self.has_gap = true;
+        Ok(())
+    }
 }
 
 impl<R: Read> SnapshotReader<R> {
@@ -54,6 +67,8 @@ impl<R: Read> SnapshotReader<R> {
             meta,
             chunks: 0,
             is_finished: false,
+            has_gap: false,
+            progress: None,
         };
         let (kind, head, payload) = reader.read_frame()?;
         let header = HeaderRecord::decode(&payload[..]).map_err(|error| corrupt(format!("header: {error}")))?;
@@ -107,6 +122,9 @@ impl<R: Read> SnapshotReader<R> {
                     self.meta.records += 1;
                 }
                 self.chunks += 1;
+                if let Some(progress) = &mut self.progress {
+                    progress.reach(self.meta.bytes);
+                }
                 Ok(true)
             }
             TRAILER => self.finish(&payload).map(|()| false),
@@ -117,7 +135,8 @@ impl<R: Read> SnapshotReader<R> {
     fn finish(&mut self, payload: &[u8]) -> Result<(), SnapshotError> {
         let trailer = TrailerRecord::decode(payload).map_err(|error| corrupt(format!("trailer: {error}")))?;
         let digest = self.hasher.finalize();
-        if trailer.chunks != self.chunks || trailer.records != self.meta.records || trailer.blake3[..] != digest.as_bytes()[..] {
+        let matches = trailer.chunks == self.chunks && trailer.records == self.meta.records && trailer.blake3[..] == digest.as_bytes()[..];
+        if !matches && !self.has_gap {
             return Err(corrupt("the trailer does not match the content"));
         }
         let mut one = [0];
@@ -175,13 +194,21 @@ fn read_error(source: io::Error) -> SnapshotError {
 
 /// Opens a snapshot file for reading. Verification completes at the end of the file.
 pub fn open_reader(path: &Path) -> Result<SnapshotReader<BufReader<File>>, SnapshotError> {
+    open_for(path, "reading the snapshot")
+}
+
+/// Like [`open_reader`], with the name of the step for progress reports.
+pub fn open_for(path: &Path, step: &'static str) -> Result<SnapshotReader<BufReader<File>>, SnapshotError> {
     let file = File::open(path).map_err(io_error("opening", path))?;
-    SnapshotReader::new(BufReader::with_capacity(1 << 20, file))
+    let size = file.metadata().map_err(io_error("reading", path))?.len();
+    let mut reader = SnapshotReader::new(BufReader::with_capacity(1 << 20, file))?;
+    reader.progress = Some(Progress::new(step, size));
+    Ok(reader)
 }
 
 /// Verifies an entire snapshot file.
 pub fn verify_file(path: &Path) -> Result<SnapshotMeta, SnapshotError> {
-    verify(open_reader(path)?)
+    verify(open_for(path, "verifying the snapshot")?)
 }
 
 /// Verifies an entire snapshot stream.
@@ -192,7 +219,7 @@ pub fn verify(mut reader: SnapshotReader<impl Read>) -> Result<SnapshotMeta, Sna
 
 /// Verifies an entire snapshot file and counts its live keys.
 pub fn tally_file(path: &Path) -> Result<(SnapshotMeta, ContentTally), SnapshotError> {
-    let mut reader = open_reader(path)?;
+    let mut reader = open_for(path, "verifying the keys")?;
     let mut tally = ContentTally::default();
     while let Some(records) = reader.next_records()? {
         for record in &records {

@@ -30,6 +30,7 @@ impl RecordSource for SnapshotView {
 pub struct SnapshotWriter {
     header: HeaderRecord,
     source: Box<dyn RecordSource>,
+    estimated_bytes: u64,
     hasher: blake3::Hasher,
     step: Step,
     chunks: u64,
@@ -46,13 +47,22 @@ enum Step {
 impl SnapshotWriter {
     /// Creates a writer for `view`.
     pub fn new(view: SnapshotView) -> SnapshotWriter {
-        SnapshotWriter::of(HeaderRecord::from(&view), Box::new(view))
+        SnapshotWriter {
+            estimated_bytes: view.estimated_bytes().unwrap_or(0),
+            ..SnapshotWriter::of(HeaderRecord::from(&view), Box::new(view))
+        }
+    }
+
+    /// Returns the estimated size of the stream, or 0 if it is unknown.
+    pub fn estimated_bytes(&self) -> u64 {
+        self.estimated_bytes
     }
 
     fn of(header: HeaderRecord, source: Box<dyn RecordSource>) -> SnapshotWriter {
         SnapshotWriter {
             header,
             source,
+            estimated_bytes: 0,
             hasher: blake3::Hasher::new(),
             step: Step::Header,
             chunks: 0,

@@ -11,6 +11,7 @@ mod audit;
 mod files;
 mod format;
 mod histogram;
+mod progress;
 mod torn_tail;
 
 use std::collections::BTreeSet;
@@ -31,6 +32,7 @@ use files::RotatingFile;
 pub use files::reopen_files;
 use format::{NodeLines, NodeName, ZapLines};
 pub use histogram::{Histogram, HistogramView};
+pub use progress::{Progress, print_progress_with};
 
 /// Target of access log events.
 pub const ACCESS_TARGET: &str = "access";

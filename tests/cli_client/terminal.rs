@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use crate::noise::noise;
 use crate::program::program;
 use crate::support::{Running, Server, TIMEOUT, until};
 
@@ -149,7 +150,7 @@ fn bench_shows_progress() {
 #[test]
 fn backup_shows_progress_with_an_estimated_total() {
     let server = Server::start();
-    let line = |n: u32| format!("{{\"key\":\"k{n}\",\"value\":\"{}\"}}\n", "v".repeat(10_000));
+    let line = |n: u32| format!("{{\"key\":\"k{n}\",\"value\":\"{}\"}}\n", noise(10_000));
     let lines: String = (0..300).map(line).collect();
     let done = server.metcd_with(&["import"], format!("{lines}{{\"end\":true}}\n").as_bytes());
     assert_eq!(done.code, 0, "{}", done.stderr);

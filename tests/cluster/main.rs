@@ -11,6 +11,7 @@ mod common;
 mod gateway;
 mod harness;
 mod identity;
+mod large_snapshots;
 mod load;
 #[path = "../common/noise.rs"]
 mod noise;

@@ -50,7 +50,7 @@ fn times_read(node: &Node) -> usize {
     node.log_text().matches("reloaded the peer TLS secrets").count()
 }
 
-fn write_secrets(path: &Path, secrets: &[&PeerSecret]) {
+pub fn write_secrets(path: &Path, secrets: &[&PeerSecret]) {
     let lines: Vec<String> = secrets.iter().map(|secret| secret.reveal()).collect();
     std::fs::write(path, lines.join("\n")).unwrap();
 }

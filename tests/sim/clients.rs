@@ -141,7 +141,7 @@ impl World {
             let id = self.new_value();
             command.idempotency = Some(Idempotency {
                 key: format!("op-{id}"),
-                fingerprint: Bytes::from(text_of(id)),
+                fingerprint: Bytes::from(format!("v{id}")),
                 max_entries: 100_000,
                 max_bytes: 0,
             });
@@ -544,12 +544,17 @@ fn account(n: u64) -> String {
     format!("b{n}")
 }
 
+/// Some values are large enough to be compressed.
 fn text_of(value: u64) -> String {
-    format!("v{value}")
+    format!("v{value}{}", " ".repeat(if value % 64 == 63 { 2048 } else { 0 }))
 }
 
 fn value_of(text: &str) -> Value {
-    text.strip_prefix('v')?.parse().ok()
+    text.strip_prefix('v')?
+        .trim_end()
+        .parse()
+        .ok()
+        .filter(|value| text == text_of(*value))
 }
 
 fn amount_of(value: &[u8]) -> i64 {

@@ -25,7 +25,9 @@ impl World {
             let leader = world.leader().and_then(|slot| world.machines[slot].process.as_ref());
             leader.is_some_and(|leader| !leader.is_witness && leader.reader.members().iter().any(|member| member.witness))
         });
-        let Some(leader) = self.leader() else { return };
+        let Some(leader) = self.leader().filter(|_| self.violation.is_none()) else {
+            return;
+        };
         self.write_entries(leader, 3);
         match schedule {
             Schedule::LaggingCopy => self.lose_leader_beside_lagging_copy(leader),

@@ -9,6 +9,7 @@ mod costs;
 mod counts;
 mod etcd_format;
 mod formats;
+mod installation;
 mod many_keys;
 mod model;
 mod observed;

@@ -26,7 +26,7 @@ impl Api {
             permit,
             caller: context.caller.clone(),
             revision: view.revision,
-            estimated_bytes: view.logical_bytes(),
+            estimated_bytes: view.estimated_bytes().unwrap_or(view.logical_bytes()),
             writer: Some(SnapshotWriter::new(view)),
         })
     }

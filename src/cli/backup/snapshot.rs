@@ -16,7 +16,8 @@ use crate::cli::io::process::unless_interrupted;
 use crate::client::ByteStream;
 use crate::snapshot::etcd::{EtcdFile, Import, is_etcd_file};
 use crate::snapshot::{SnapshotMeta, tally_file, verify_file};
-use crate::storage::disk::GradualWriter;
+use crate::storage::disk::{GradualWriter, ensure_space, parent_of};
+use crate::telemetry::Progress;
 
 /// `metcd snapshot …`
 #[derive(Debug, Subcommand)]
@@ -58,6 +59,10 @@ pub(crate) async fn save(session: &Session, args: &SaveArgs) -> Result<(), CliEr
 async fn write(session: &Session, file: &Path) -> Result<SnapshotMeta, CliError> {
     let output = AtomicFile::create(file, "specify a regular file")?;
     let mut stream = session.client.snapshot().await?;
+    // The estimate of an older release or of sled is the size before compression, so it cannot justify an error.
+    if let Err(error) = ensure_space(parent_of(output.partial()), stream.estimated_bytes().unwrap_or(0)) {
+        output::warn(&format!("warning: the snapshot may not fit: {error}"));
+    }
     copy(&mut stream, &mut GradualWriter::new(output.file()))
         .await?
         .map_err(|error| output.unwritable(&error))?;
@@ -75,11 +80,15 @@ async fn copy(stream: &mut ByteStream, output: &mut impl Write) -> Result<io::Re
         Some(bytes) => progress("save", Unit::Bytes, bytes),
         None => progress("save", Unit::EstimatedBytes, stream.estimated_bytes().unwrap_or(0)),
     };
+    let mut lines = bar
+        .is_hidden()
+        .then(|| Progress::new("saving the snapshot", bar.length().unwrap_or(0)));
     while let Some(chunk) = stream.next().await? {
         if let Err(error) = output.write_all(&chunk) {
             return Ok(Err(error));
         }
         advance(&bar, chunk.len() as u64);
+        lines.iter_mut().for_each(|lines| lines.reach(bar.position()));
     }
     bar.finish_and_clear();
     Ok(Ok(()))

@@ -136,7 +136,9 @@ impl ApplyThread {
                     self.shared.metrics.apply_turns.begin();
                     let begun = Instant::now();
                     self.garbage = self.applier.state.collect_garbage(self.pacer.step())?;
-                    self.pacer.note_step(begun, Instant::now(), self.garbage);
+                    // The credit of the writes during a pin remains, so that the collection catches up afterwards.
+                    let has_more = self.garbage || self.applier.state.is_garbage_pinned();
+                    self.pacer.note_step(begun, Instant::now(), has_more);
                     if !self.garbage {
                         self.reclaim_space()?;
                     }
@@ -190,7 +192,7 @@ impl ApplyThread {
                 let file = snapshot_files::adopt(&file, &self.snapshot_dir, start.index)?;
                 self.applier.state.begin_replacement();
                 // The file was verified on receipt.
-                snapshot::fill(&file, self.shared.store.as_ref())?;
+                snapshot::consume(&file, self.shared.store.as_ref())?;
                 self.applier.state.reload()?;
                 self.shared.set_installing(false);
                 self.shared.metrics.snapshots_installed.observe(begun.elapsed());

@@ -1,7 +1,7 @@
 //! The pace of garbage collection on the apply thread.
 //!
 //! All members collect garbage at the same time after a compaction. At full speed, they would take processor time from requests. While
-//! commands arrive, the collection therefore pauses between steps, but it still scans twice as many changes as the commands add.
+//! commands arrive, the collection therefore pauses between steps, but it still scans an eighth more changes than the commands add.
 
 use std::time::{Duration, Instant};
 
@@ -12,8 +12,8 @@ const MIN_STEP: usize = 16;
 const STEP_TIME: Duration = Duration::from_millis(1);
 /// Maximum time between two steps. A member without commands for this time does not pause.
 const PAUSE: Duration = Duration::from_millis(20);
-/// Number of changes that are scanned without a pause for each applied change.
-const CREDIT_PER_CHANGE: usize = 2;
+/// For this number of applied changes, one more change is scanned without a pause. Twice the speed would cost a fifth of the write rate.
+const CHANGES_PER_EXTRA: usize = 8;
 
 /// Determines the size and the time of the next step.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ impl GarbagePacer {
 
     /// Records a batch of commands with this number of key changes.
     pub(super) fn note_applied(&mut self, changes: usize, now: Instant) {
-        self.credit = self.credit.saturating_add(CREDIT_PER_CHANGE * changes);
+        self.credit = self.credit.saturating_add(changes + changes.div_ceil(CHANGES_PER_EXTRA));
         self.applied_at = now;
     }
 
@@ -106,7 +106,7 @@ mod tests {
     #[test]
     fn collection_pauses_while_commands_arrive_but_is_faster_than_they_are() {
         assert_eq!(steps_per_second(0, 5), 48, "minimum speed");
-        assert_eq!(steps_per_second(MIN_STEP, 5), 400, "twice the changes of 200 batches");
+        assert_eq!(steps_per_second(MIN_STEP, 5), 225, "an eighth more than the changes of 200 batches");
         assert_eq!(steps_per_second(1, 1000), 981, "full speed after one pause");
         assert_eq!(steps_per_second(1_000_000, 5), 1000, "full speed with large batches");
     }

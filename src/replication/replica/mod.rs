@@ -15,6 +15,7 @@ pub mod applier;
 mod apply_delay;
 mod auth_barrier;
 mod calls;
+mod catch_up;
 mod change;
 mod checkpoint_schedule;
 mod copies;
@@ -318,6 +319,7 @@ impl<F> Replica<F> {
         self.set_now(now_ms);
         self.observed = observed;
         self.withdraw_old_offer();
+        self.follow_catch_up();
         self.maybe_make_checkpoint();
         if self.observed.is_disk_full {
             self.compact_log();

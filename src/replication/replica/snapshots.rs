@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use raft::eraftpb::{Message, MessageType, Snapshot};
 
+use super::catch_up::CatchUp;
 use super::checkpoint_schedule::{CheckpointSchedule, Since};
 use super::{ApplyJob, Checkpoint, CheckpointJob, Fatal, Job, LogJob, Replica};
 use crate::replication::consensus::log::compaction_point;
@@ -33,6 +34,7 @@ struct Installing {
 /// Snapshot and checkpoint state of a member.
 pub(super) struct Snapshots<F> {
     offer: Option<Offer>,
+    catch_up: CatchUp,
     is_view_requested: bool,
     /// A received snapshot that waits for the state machine to become idle.
     arrived: Option<(Message, F)>,
@@ -55,6 +57,7 @@ impl<F> Snapshots<F> {
         }
         Snapshots {
             offer: None,
+            catch_up: CatchUp::default(),
             is_view_requested: false,
             arrived: None,
             received: None,
@@ -90,6 +93,7 @@ impl<F> Replica<F> {
         match &mut self.snapshots.offer {
             Some(offer) if offer.index == index => {
                 offer.streams += 1;
+                self.snapshots.catch_up.begin_transfer(message.to, index, self.ticks);
                 let view = Box::new(offer.view.fork());
                 self.jobs.push(Job::SendSnapshot { message, view });
             }
@@ -108,6 +112,7 @@ impl<F> Replica<F> {
             offer.streams = offer.streams.saturating_sub(1);
             offer.since_tick = self.ticks;
         }
+        self.snapshots.catch_up.end_transfer(to, ok, self.ticks);
         self.core.step(Input::SnapshotSent { to, ok });
     }
 
@@ -145,6 +150,24 @@ impl<F> Replica<F> {
         let is_old = |offer: &Offer| offer.streams == 0 && now - offer.since_tick > kept;
         if self.snapshots.offer.as_ref().is_some_and(is_old) {
             self.withdraw_offer();
+        }
+    }
+
+    /// Ends the retention of entries for the receivers of snapshots. Beyond the size of the state, a new snapshot is cheaper.
+    pub(super) fn follow_catch_up(&mut self) {
+        if self.snapshots.catch_up.is_empty() {
+            return;
+        }
+        let peers = if self.leads() { self.progress() } else { Vec::new() };
+        let (max_bytes, is_disk_full) = (MAX_KEPT_BYTES.max(self.reader.logical_bytes()), self.observed.is_disk_full);
+        let Snapshots { catch_up, log_size, .. } = &mut self.snapshots;
+        let is_affordable = |index| !is_disk_full && log_size.bytes_after(index) <= max_bytes;
+        for peer in catch_up.update(&peers, self.ticks, is_affordable) {
+            tracing::warn!(
+                target: "metcd::replica::snapshots",
+                peer, max_bytes, is_disk_full,
+                "cannot retain the log after the snapshot of a peer, which may need another snapshot. Free disk space or reduce the writes"
+            );
         }
     }
 }
@@ -326,7 +349,7 @@ impl<F> Replica<F> {
         }
     }
 
-    /// Compacts the log up to the last checkpoint, but not beyond an offered snapshot.
+    /// Compacts the log up to the last checkpoint, but not beyond a snapshot that is offered or being installed.
     ///
     /// On a nearly full disk, no entries are retained and lagging followers get a snapshot. Writes may be waiting for that space, and
     /// without writes no later compaction would be triggered. A witness cannot send a snapshot, so it always retains entries.
@@ -334,6 +357,7 @@ impl<F> Replica<F> {
         let snapshots = &mut self.snapshots;
         let index = snapshots.durable_index;
         let offered = snapshots.offer.as_ref().map(|offer| offer.index);
+        let offered = offered.into_iter().chain(snapshots.catch_up.needed_after()).min();
         let (keep_entries, by_bytes) = match self.observed.is_disk_full {
             true if self.core.is_witness(self.options.id) => {
                 (self.options.keep_entries, snapshots.log_size.keep_after(index, MAX_LAG_BYTES))
@@ -544,6 +568,46 @@ mod tests {
         assert!(replica.lacks_many_bytes(2, 3));
         assert!(!replica.lacks_many_bytes(3, 3));
         assert!(!replica.lacks_many_bytes(1, 2), "the large entry is not committed");
+    }
+
+    #[test]
+    fn rule_28_leader_retains_the_entries_for_a_member_that_installs_a_snapshot() {
+        let mut replica = synced_follower();
+        (2..8).for_each(|index| append(&mut replica, index, Vec::new()));
+        for_the_state(&mut replica);
+        replica.step(Event::Applied(ApplyProgress {
+            index: 8,
+            ..ApplyProgress::default()
+        }));
+        replica.core.step(Input::Campaign);
+        for kind in [MessageType::MsgRequestPreVoteResponse, MessageType::MsgRequestVoteResponse] {
+            replica.step(Event::Message(Message {
+                term: 3,
+                ..from_leader(kind)
+            }));
+            for_the_state(&mut replica);
+        }
+        let mut view = State::open(Arc::new(MemoryStore::new())).unwrap().snapshot_view();
+        view.applied.index = 4;
+        replica.offer_snapshot(view);
+        let mut message = Message {
+            to: 2,
+            ..Message::default()
+        };
+        message.mut_snapshot().mut_metadata().index = 4;
+        replica.send_snapshot(message);
+        replica.ticks += 10;
+        replica.handle_sent_snapshot(2, true);
+        let mut start_after = |ticks| {
+            replica.ticks += ticks;
+            replica.withdraw_old_offer();
+            replica.follow_catch_up();
+            replica.handle_checkpoint(Some(Checkpoint { index: 8, bytes: 0 }));
+            drain(&mut replica);
+            replica.view().log_start.index
+        };
+        assert_eq!(start_after(200), 4, "the offer has expired");
+        assert_eq!(start_after(200), 8, "the member counts as down");
     }
 
     #[test]

@@ -114,6 +114,12 @@ impl SnapshotView {
         self.core.meta.logical_bytes()
     }
 
+    /// Estimates the size of the snapshot. Only the store knows the size of its compressed values, and not each engine does.
+    pub fn estimated_bytes(&self) -> Option<u64> {
+        let store = &self.shared.store;
+        store.is_compact().then(|| self.logical_bytes().min(store.bytes()))
+    }
+
     /// Returns the hash of the live keys.
     pub fn hash(&self) -> u128 {
         self.core.meta.hash()

@@ -171,6 +171,22 @@ pub fn free_bytes(path: &Path) -> io::Result<u64> {
     space(path).map(|space| space.free)
 }
 
+/// Fails with `StorageFull` if the disk of `path` is clearly too small for `estimate` bytes, so that a long write fails before it starts.
+/// An estimate can be too high, and a file system can compress, so half of the space is enough to pass.
+pub fn ensure_space(path: &Path, estimate: u64) -> io::Result<()> {
+    let free = free_bytes(path)?;
+    if estimate / 2 <= free.max(HEADROOM_BYTES) {
+        return Ok(());
+    }
+    let what = format!(
+        "about {} MiB are needed, and {} has {} MiB free",
+        estimate >> 20,
+        path.display(),
+        free >> 20
+    );
+    Err(io::Error::new(io::ErrorKind::StorageFull, what))
+}
+
 /// Monitors free space during a large write. A full disk would make log writes fail and stop the member, whereas a snapshot can be retried
 /// later.
 pub struct Headroom {

@@ -192,6 +192,11 @@ pub trait KvStore: Send + Sync + 'static {
     /// Returns the size on disk, or the estimated heap size of the memory engine. Cheap enough for `/status`.
     fn bytes(&self) -> u64;
 
+    /// Whether [`bytes`](Self::bytes) is close to the size of the records, at least some time after a deletion.
+    fn is_compact(&self) -> bool {
+        true
+    }
+
     /// `memory`, `sled` or `rocksdb`: as in the configuration and in `/status`.
     fn backend(&self) -> &'static str;
 }

@@ -11,12 +11,20 @@ use super::{KeyRange, KvStore, Order, StoreError, Table, Visitor, WriteBatch};
 
 /// Page cache size. Smaller than in the server, because tools make a single pass.
 const CACHE_BYTES: u64 = 16 << 20;
+/// From this size, RocksDB is worth its buffers. sled needs several times the disk space, and its memory grows with the store.
+#[cfg(feature = "rocksdb")]
+const LARGE_BYTES: u64 = 128 << 20;
 
 /// A store that is deleted on drop. The field order closes the engine before its files are removed.
-#[derive(Debug)]
 pub struct Scratch {
-    inner: SledStore,
-    _dir: Removed,
+    inner: Box<dyn KvStore>,
+    dir: Removed,
+}
+
+impl std::fmt::Debug for Scratch {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Scratch").field("dir", &self.dir).finish_non_exhaustive()
+    }
 }
 
 /// Removes a directory on drop.
@@ -29,11 +37,22 @@ impl Scratch {
     /// # Errors
     /// Fails if the directory cannot be created or written.
     pub fn create(dir: &Path) -> Result<Arc<Scratch>, StoreError> {
+        Scratch::for_size(dir, 0)
+    }
+
+    /// Like [`create`](Self::create), with the best engine of this build for about `bytes` of records.
+    ///
+    /// # Errors
+    /// As for that function.
+    pub fn for_size(dir: &Path, bytes: u64) -> Result<Arc<Scratch>, StoreError> {
         remove_tree(dir)?;
-        Ok(Arc::new(Scratch {
-            inner: SledStore::open(dir, CACHE_BYTES)?,
-            _dir: Removed(dir.to_owned()),
-        }))
+        let dir = Removed(dir.to_owned());
+        let inner: Box<dyn KvStore> = match bytes {
+            #[cfg(feature = "rocksdb")]
+            LARGE_BYTES.. => Box::new(super::rocksdb::RocksDbStore::open(&dir.0)?),
+            _ => Box::new(SledStore::open(&dir.0, CACHE_BYTES)?),
+        };
+        Ok(Arc::new(Scratch { inner, dir }))
     }
 }
 
@@ -77,6 +96,10 @@ impl KvStore for Scratch {
         self.inner.bytes()
     }
 
+    fn is_compact(&self) -> bool {
+        self.inner.is_compact()
+    }
+
     fn backend(&self) -> &'static str {
         "scratch"
     }
@@ -88,17 +111,20 @@ mod tests {
 
     #[test]
     fn scratch_store_starts_empty_and_is_removed_on_drop() {
-        let parent = tempfile::tempdir().expect("tempdir");
-        let dir = parent.path().join("scratch");
-        std::fs::create_dir(&dir).expect("create");
-        std::fs::write(dir.join("left"), b"over").expect("write");
-        let scratch = Scratch::create(&dir).expect("create");
-        let mut batch = WriteBatch::default();
-        batch.put(Table::Meta, b"k".to_vec(), b"v".to_vec());
-        scratch.write(batch).expect("write");
-        assert_eq!(scratch.get(Table::Meta, b"k").expect("get").as_deref(), Some(&b"v"[..]));
-        assert!(!scratch.survives_crashes() && !scratch.keeps_records() && !dir.join("left").exists());
-        drop(scratch);
-        assert!(!dir.exists());
+        for (bytes, is_rocksdb) in [(0, false), (u64::MAX, cfg!(feature = "rocksdb"))] {
+            let parent = tempfile::tempdir().expect("tempdir");
+            let dir = parent.path().join("scratch");
+            std::fs::create_dir(&dir).expect("create");
+            std::fs::write(dir.join("left"), b"over").expect("write");
+            let scratch = Scratch::for_size(&dir, bytes).expect("create");
+            assert_eq!(scratch.inner.backend() == "rocksdb", is_rocksdb);
+            let mut batch = WriteBatch::default();
+            batch.put(Table::Meta, b"k".to_vec(), b"v".to_vec());
+            scratch.write(batch).expect("write");
+            assert_eq!(scratch.get(Table::Meta, b"k").expect("get").as_deref(), Some(&b"v"[..]));
+            assert!(!scratch.survives_crashes() && !scratch.keeps_records() && !dir.join("left").exists());
+            drop(scratch);
+            assert!(!dir.exists());
+        }
     }
 }

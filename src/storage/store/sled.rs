@@ -383,6 +383,10 @@ impl KvStore for SledStore {
         log + self.blob_bytes.load(Ordering::Relaxed)
     }
 
+    fn is_compact(&self) -> bool {
+        false
+    }
+
     fn backend(&self) -> &'static str {
         "sled"
     }

@@ -20,6 +20,9 @@ use crate::cli::serve::ConfigArgs;
 use crate::config::Config;
 use crate::recovery;
 use crate::snapshot::{self, SnapshotWriter};
+use crate::telemetry::Progress;
+
+const WRITING: &str = "writing the restored state";
 
 /// `metcd backup restore`
 #[derive(Debug, Args)]
@@ -149,7 +152,10 @@ fn to_file(source: &mut Source<'_>, file: &Path, format: Format) -> Result<(), C
     let (output, scratch) = (AtomicFile::create(file, "specify a regular file")?, temporary_directory()?);
     let rebuilt = source.rebuild(scratch.path())?;
     let mut writer = SnapshotWriter::new(rebuilt.state.snapshot_view());
+    let (mut progress, mut written) = (Progress::new(WRITING, writer.estimated_bytes()), 0);
     while let Some(chunk) = writer.next_chunk().map_err(BackupError::from)? {
+        written += chunk.len() as u64;
+        progress.reach(written);
         source.interrupt.check()?;
         output.file().write_all(&chunk).map_err(|error| output.unwritable(&error))?;
     }
@@ -169,7 +175,9 @@ fn to_data_directory(source: &mut Source<'_>, config: &Config, drops_tokens: boo
     let scratch = backup::scratch_directory(&config.node.data_dir).map_err(BackupError::from)?;
     let file = scratch.join("restored.snap");
     let restored = source.rebuild(&scratch).and_then(|Rebuilt { state, point, hash }| {
-        snapshot::write_file(state.snapshot_view(), &file).map_err(BackupError::from)?;
+        let view = state.snapshot_view();
+        let mut progress = Progress::new(WRITING, view.estimated_bytes().unwrap_or(0));
+        snapshot::write_file_paced(view, &file, &mut |bytes| progress.reach(bytes)).map_err(BackupError::from)?;
         drop(state);
         source.interrupt.check()?;
         Ok((

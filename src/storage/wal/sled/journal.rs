@@ -70,7 +70,7 @@ struct Frame {
 
 /// Creates both halves, full of zeros and synced. The caller syncs the directory.
 pub(super) fn create(dir: &Path, half_bytes: u64) -> Result<(), WalError> {
-    let zeros = [0; 16 * BLOCK_BYTES];
+    let zeros = vec![0; 256 * BLOCK_BYTES];
     for path in &paths(dir) {
         let write = || {
             let mut file = File::create(path)?;

@@ -212,6 +212,10 @@ impl PeerService for Service {
         self.node.shared().end_if_outdated(known)
     }
 
+    fn has_stopped(&self) -> bool {
+        self.node.shared().life.is_over()
+    }
+
     fn step(&self, _from: u64, messages: Vec<Message>) -> Result<(), Busy> {
         self.intake.step(messages)
     }

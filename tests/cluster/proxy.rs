@@ -111,8 +111,8 @@ impl Links {
         *self.starved.lock() = ids.iter().copied().collect();
     }
 
-    fn is_starved(&self, to: u64, chunk: &[u8]) -> bool {
-        self.starved.lock().contains(&to) && String::from_utf8_lossy(chunk).contains("metcd-stream:")
+    fn is_starved(&self, to: u64) -> bool {
+        self.starved.lock().contains(&to)
     }
 
     fn delay(&self, (from, to): Link) -> Duration {
@@ -122,7 +122,7 @@ impl Links {
     }
 
     /// Forwards one direction until either side closes.
-    async fn pump(&self, link: Link, from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
+    async fn pump(&self, link: Link, has_appends: bool, from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
         // A link within a site buffers almost nothing, so that a slow receiver still slows down the sender.
         let (sender, mut in_flight) = mpsc::channel(if self.arrival(link).is_some() { 256 } else { 1 });
         let deliver = async move {
@@ -135,14 +135,20 @@ impl Links {
             // The other side may have closed already.
             let _ = to.shutdown().await;
         };
-        tokio::join!(self.take(link, from, sender), deliver);
+        tokio::join!(self.take(link, has_appends, from, sender), deliver);
     }
 
     /// Reads chunks and schedules their arrival.
-    async fn take(&self, link: Link, mut from: impl AsyncRead + Unpin, in_flight: mpsc::Sender<(Option<Instant>, Vec<u8>)>) {
+    async fn take(
+        &self,
+        link: Link,
+        has_appends: bool,
+        mut from: impl AsyncRead + Unpin,
+        in_flight: mpsc::Sender<(Option<Instant>, Vec<u8>)>,
+    ) {
         let mut chunk = vec![0; 64 * 1024];
         while let Ok(count @ 1..) = from.read(&mut chunk).await {
-            if self.is_starved(link.1, &chunk[..count]) {
+            if has_appends && self.is_starved(link.1) {
                 break;
             }
             let delay = self.delay(link);
@@ -179,7 +185,7 @@ impl Links {
         let Ok(mut inbound) = self.accepted(socket).await else { return };
         let mut head = Vec::new();
         let from = loop {
-            if let Some(from) = sender(&head) {
+            if let Some(from) = sender(&head).filter(|_| head.windows(4).any(|end| end == b"\r\n\r\n")) {
                 break from;
             }
             if head.len() > 16 * 1024 || !matches!(inbound.read_buf(&mut head).await, Ok(1..)) {
@@ -190,7 +196,9 @@ impl Links {
         if cut.borrow().contains(&(from, to)) {
             return black_hole(inbound).await;
         }
-        if self.is_starved(to, &head) {
+        // A connection belongs to one stream.
+        let has_appends = String::from_utf8_lossy(&head).contains("metcd-stream:");
+        if has_appends && self.is_starved(to) {
             return;
         }
         wait_until(self.arrival((from, to))).await;
@@ -200,8 +208,8 @@ impl Links {
         }
         let (inbound_read, inbound_write) = split(inbound);
         let (outbound_read, outbound_write) = split(outbound);
-        let there = self.pump((from, to), inbound_read, outbound_write);
-        let back = self.pump((to, from), outbound_read, inbound_write);
+        let there = self.pump((from, to), has_appends, inbound_read, outbound_write);
+        let back = self.pump((to, from), false, outbound_read, inbound_write);
         tokio::select! {
             _ = async { tokio::join!(there, back) } => {}
             _ = cut.wait_for(|cut| cut.contains(&(from, to))) => {}

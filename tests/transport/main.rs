@@ -1,6 +1,7 @@
 //! The transport between real listeners on loopback.
 
 mod addresses;
+mod duplex;
 mod harness;
 mod piggyback;
 #[path = "../common/ports.rs"]

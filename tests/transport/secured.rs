@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
+use crate::duplex::{check_arrival, duplex_batches, keep_busy};
 use crate::harness::*;
 
 /// The keys of a new secret.
@@ -112,4 +113,13 @@ async fn plaintext_is_used_only_if_allowed() {
     let (lenient, _) = transport_over(1, security(&keys(), Some(plain)), peer());
     lenient.send(vec![append(1, 2, 1, 10)]);
     eventually("a plaintext request", || heard.lock().contains(b"POST")).await;
+}
+
+#[tokio::test]
+async fn duplex_requests_use_peer_tls() {
+    let keys = keys();
+    let node = secured_node(2, &keys).await;
+    let (transport, _) = transport_over(1, security(&keys, None), vec![node.peer()]);
+    let sent = keep_busy(&transport, "a duplex request", || duplex_batches(&transport) > 50).await;
+    check_arrival(&node, &transport, sent).await;
 }

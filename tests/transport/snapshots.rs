@@ -214,3 +214,25 @@ async fn rule_28_paused_receiver_applies_backpressure_to_the_source() {
     let read = read.load(SeqCst);
     assert!((1..100).contains(&read), "{read} chunks of 256 KiB");
 }
+
+/// An endless snapshot that is larger than any disk.
+struct Huge;
+
+impl SnapshotSource for Huge {
+    fn next_chunk(&mut self) -> std::io::Result<Option<bytes::Bytes>> {
+        Ok(Some(vec![0].into()))
+    }
+
+    fn estimated_bytes(&self) -> u64 {
+        u64::MAX
+    }
+}
+
+#[tokio::test]
+async fn snapshot_that_cannot_fit_is_rejected_at_its_start() {
+    let node = Node::start(2).await;
+    let (transport, events) = transport(1, long_timeouts(), vec![node.peer()]);
+    transport.send_snapshot(snapshot_message(1, 2, 5), Box::new(Huge));
+    eventually("the rejection", || !events.snapshots.lock().is_empty()).await;
+    assert_eq!((&events.snapshots.lock()[..], node.recorder.files()), (&[(2, false)][..], 0));
+}

@@ -132,6 +132,10 @@ impl SnapshotSource for SnapshotWriter {
     fn next_chunk(&mut self) -> std::io::Result<Option<Bytes>> {
         SnapshotWriter::next_chunk(self).map_err(std::io::Error::other)
     }
+
+    fn estimated_bytes(&self) -> u64 {
+        SnapshotWriter::estimated_bytes(self)
+    }
 }
 
 /// A pending leader request.

@@ -6,12 +6,14 @@ use bytes::Bytes;
 use http::HeaderMap;
 use raft::eraftpb::Message;
 
+use super::duplex::Frames;
 use super::validate;
 use super::wire::{self, Addressing, StreamPosition};
 use crate::replication::consensus::fuzzing::{OWN, PEERS};
 
 /// Returns the messages of a body that pass validation, after rewriting their sender and receiver to valid IDs.
 pub(crate) fn received(body: &[u8]) -> Vec<Message> {
+    frames(body);
     let body = Bytes::copy_from_slice(body);
     let first = wire::decode_first(&body, 1 << 20);
     let Ok(messages) = wire::decode_batch(&body) else {
@@ -33,6 +35,18 @@ pub(crate) fn received(body: &[u8]) -> Vec<Message> {
         }
     }
     admitted
+}
+
+/// Checks that the frames of a duplex request are a prefix of its body.
+fn frames(body: &[u8]) {
+    let (mut frames, mut again) = (Frames::new(1 << 16), Vec::new());
+    for chunk in body.chunks(1 + body.len() % 31) {
+        frames.push(chunk);
+        while let Ok(Some(frame)) = frames.pop() {
+            again.extend_from_slice(&frame.encode());
+        }
+    }
+    assert!(body.starts_with(&again));
 }
 
 fn encode_again(messages: &[Message]) {

@@ -1,6 +1,6 @@
 //! [`PeerServer`], the handler of peer requests, as a service for [`crate::listener`].
 //!
-//! It uses no router, because there are only four paths and `/raft` is the cluster's hot path.
+//! It uses no router, because there are only five paths and `/raft` is the cluster's hot path.
 
 use std::{
     convert::Infallible,
@@ -11,17 +11,17 @@ use std::{
 };
 
 use axum::{
-    body::HttpBody,
-    http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header},
+    body::{Body, HttpBody},
+    http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header, request::Parts},
 };
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http_body_util::Full;
 use reqwest::Url;
 use serde_json::json;
 
 use super::{
     Busy, Identity, OUTDATED, PeerRejection, PeerService, SenderIdentity, Transport, TransportLimits,
+    duplex::{self, Frame},
     queue::StreamKind,
     ride,
     snapshot_in::{ReceiveError, Receiver},
@@ -41,7 +41,15 @@ const UNREACHED_AFTER: Duration = Duration::from_millis(500);
 /// Maximum timeout of a relayed request.
 const MAX_CALL_DEADLINE: Duration = Duration::from_secs(600);
 
-pub(super) type PeerResponse = Response<Full<Bytes>>;
+pub(super) type PeerResponse = Response<Body>;
+
+/// The response to a batch that was queued.
+struct Receipt {
+    /// Piggybacked messages.
+    ride: Bytes,
+    /// The time for which this member has been unable to reach the sender, or 0.
+    unreached_ms: u32,
+}
 
 /// The peer listener's service. Cheap to clone.
 #[derive(Clone)]
@@ -85,29 +93,28 @@ impl Problem {
         Problem::new(StatusCode::NOT_FOUND, UNKNOWN_ROUTE, detail)
     }
 
-    pub(super) fn response(&self) -> PeerResponse {
+    fn document(&self) -> serde_json::Value {
         tracing::debug!(
             target: "metcd::transport::inbound",
             status = self.status.as_u16(), code = self.code, detail = %self.detail,
             "peer request rejected"
         );
-        let Problem {
-            status,
-            code,
-            detail,
-            allow,
-        } = self;
+        let Problem { status, code, detail, .. } = self;
         let title = status.canonical_reason().unwrap_or("Error");
         let mut document = json!({ "type": "about:blank", "title": title, "status": status.as_u16(), "detail": detail, "code": code });
         if *code == UNKNOWN_ROUTE {
             // Signal to a client at the wrong port that its request had no effect.
             document["outcome"] = "not_applied".into();
         }
-        let mut answer = json_response(*status, &document);
+        document
+    }
+
+    pub(super) fn response(&self) -> PeerResponse {
+        let mut answer = json_response(self.status, &self.document());
         answer
             .headers_mut()
             .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
-        if let Some(allow) = allow.as_ref().and_then(|method| HeaderValue::from_str(method.as_str()).ok()) {
+        if let Some(allow) = self.allow.as_ref().and_then(|method| HeaderValue::from_str(method.as_str()).ok()) {
             answer.headers_mut().insert(header::ALLOW, allow);
         }
         answer
@@ -185,14 +192,14 @@ where
 }
 
 impl Inner {
-    async fn answer<B>(&self, request: Request<B>) -> Result<PeerResponse, Problem>
+    async fn answer<B>(self: &Arc<Self>, request: Request<B>) -> Result<PeerResponse, Problem>
     where
         B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Display + Send,
     {
         let (head, body) = request.into_parts();
         let wanted = match head.uri.path() {
-            "/raft" | "/raft/call" | "/raft/snapshot" => Method::POST,
+            "/raft" | "/raft/duplex" | "/raft/call" | "/raft/snapshot" => Method::POST,
             "/raft/members" => Method::GET,
             _ => return Err(Problem::unknown_route()),
         };
@@ -206,13 +213,8 @@ impl Inner {
                 )
             });
         }
-        let addressing =
-            Addressing::parse(&head.headers).ok_or_else(|| Problem::invalid("the metcd-peer header is missing or malformed"))?;
-        if let Some(certificate) = certificate_with_names(&head.extensions) {
-            self.check_certificate(&addressing, certificate)?;
-        }
-        self.check_cluster(&addressing)?;
         if wanted == Method::GET {
+            let addressing = self.check_origin(&head)?;
             // Receiver 0 matches any member.
             if addressing.to != 0 {
                 self.check_receiver(&addressing)?;
@@ -221,20 +223,39 @@ impl Inner {
             // taken.
             return Ok(self.signed(json_response(StatusCode::OK, &self.service.members())));
         }
-        self.check_sender(&addressing)?;
-        self.check_own_boot(&addressing, &head.headers)?;
-        let from = addressing.sender.member;
+        let from = self.admit(&head)?;
         match head.uri.path() {
             "/raft" => self.take_messages(from, &head.headers, body).await,
+            "/raft/duplex" => self.take_duplex(from, head, body),
             "/raft/call" => self.relay(&head.headers, body).await,
             _ => {
                 let ends = (from, self.identity.member);
+                let estimate = wire::number(&head.headers, wire::SNAPSHOT_BYTES).unwrap_or(0);
                 self.snapshots
-                    .receive(&self.service, ends, body, self.limits.snapshot_idle_timeout)
+                    .receive(&self.service, ends, (body, estimate), self.limits.snapshot_idle_timeout)
                     .await?;
                 Ok(empty_response())
             }
         }
+    }
+
+    /// Checks the certificate and the cluster of the sender.
+    fn check_origin<'a>(&self, head: &'a Parts) -> Result<Addressing<'a>, Problem> {
+        let addressing =
+            Addressing::parse(&head.headers).ok_or_else(|| Problem::invalid("the metcd-peer header is missing or malformed"))?;
+        if let Some(certificate) = certificate_with_names(&head.extensions) {
+            self.check_certificate(&addressing, certificate)?;
+        }
+        self.check_cluster(&addressing)?;
+        Ok(addressing)
+    }
+
+    /// Returns the ID of the sender if it can send messages to this member.
+    fn admit(&self, head: &Parts) -> Result<u64, Problem> {
+        let addressing = self.check_origin(head)?;
+        self.check_sender(&addressing)?;
+        self.check_own_boot(&addressing, &head.headers)?;
+        Ok(addressing.sender.member)
     }
 
     /// A CA can also sign certificates of clients and of other members. The certificate must therefore be valid for the registered or the
@@ -313,7 +334,7 @@ impl Inner {
 
     /// Rejects the request and stops this member if the sender has seen a later boot, or a different boot with the same count.
     fn check_own_boot(&self, addressing: &Addressing<'_>, headers: &HeaderMap) -> Result<(), PeerRejection> {
-        if !wire::known_boot(headers).is_some_and(|known| self.service.end_if_outdated(known)) {
+        if !wire::number(headers, wire::RECEIVER_BOOT).is_some_and(|known| self.service.end_if_outdated(known)) {
             return Ok(());
         }
         let detail = format!(
@@ -336,6 +357,47 @@ impl Inner {
         let position = StreamPosition::parse(headers).map_err(Problem::invalid)?;
         // Use a dedicated buffer of the body's size, because the entries reference it for as long as Raft keeps them.
         let body = read_body(body, self.limits.max_body_bytes).await.map_err(body_problem)?;
+        let Receipt { ride, unreached_ms } = self.take_batch(from, position, body).await?;
+        let mut answer = if ride.is_empty() {
+            empty_response()
+        } else {
+            self.messages_response(from, ride.into())
+        };
+        if unreached_ms > 0 {
+            answer.headers_mut().insert(wire::UNREACHED_MS, unreached_ms.into());
+        }
+        Ok(answer)
+    }
+
+    /// Admits the sender again for each batch, because it can be removed during the request.
+    fn take_duplex<B>(self: &Arc<Self>, from: u64, head: Parts, body: B) -> Result<PeerResponse, Problem>
+    where
+        B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
+    {
+        let (inner, stream) = (self.clone(), StreamPosition::parse(&head.headers).map_err(Problem::invalid)?);
+        let take = move |Frame { number, body, .. }: Frame| {
+            if inner.service.has_stopped() {
+                return None;
+            }
+            let (inner, admitted) = (inner.clone(), inner.admit(&head));
+            let position = stream.map(|stream| StreamPosition { seq: number, ..stream });
+            Some(async move {
+                let (status, unreached_ms, body) = match async { inner.take_batch(admitted?, position, body).await }.await {
+                    Ok(receipt) => (StatusCode::OK, receipt.unreached_ms, receipt.ride),
+                    Err(problem) => (problem.status, 0, problem.document().to_string().into()),
+                };
+                Frame {
+                    number,
+                    status: status.as_u16(),
+                    unreached_ms,
+                    body,
+                }
+            })
+        };
+        Ok(self.messages_response(from, duplex::answer(body, take)))
+    }
+
+    async fn take_batch(&self, from: u64, position: Option<StreamPosition>, body: Bytes) -> Result<Receipt, Problem> {
         if let Some(link) = self.transport.as_ref().and_then(|transport| transport.link(from)) {
             link.note_received(body.len());
         }
@@ -345,14 +407,14 @@ impl Inner {
         let step = |messages| self.service.step(from, messages);
         let Some(position) = position else {
             step(messages)?;
-            return Ok(self.answer_messages(from, StreamKind::Control, expects_response).await);
+            return Ok(self.receipt(from, StreamKind::Control, expects_response).await);
         };
         let limits = WindowLimits {
             gap_timeout: self.limits.gap_timeout,
             max_held_bytes: self.limits.max_body_bytes,
         };
         match self.streams.of(from).deliver(position, messages, body.len(), limits, step).await? {
-            Delivered::Stepped => Ok(self.answer_messages(from, StreamKind::Append, expects_response).await),
+            Delivered::Stepped => Ok(self.receipt(from, StreamKind::Append, expects_response).await),
             Delivered::Stale => Err(Problem::new(
                 StatusCode::CONFLICT,
                 "stale_stream",
@@ -361,29 +423,22 @@ impl Inner {
         }
     }
 
-    /// Builds the `200` response to a batch, with piggybacked messages if they are ready in time.
-    async fn answer_messages(&self, from: u64, kind: StreamKind, expects_response: bool) -> PeerResponse {
-        let mut answer = self.answer_with_ride(from, kind, expects_response).await;
-        let fails_for = self.transport.as_ref().and_then(|transport| transport.fails_for(from));
-        if let Some(age) = fails_for.filter(|age| *age >= UNREACHED_AFTER) {
-            let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-            answer.headers_mut().insert(wire::UNREACHED_MS, age_ms.into());
-        }
-        answer
+    /// Waits briefly for messages to piggyback if Raft responds to the batch.
+    async fn receipt(&self, from: u64, kind: StreamKind, expects_response: bool) -> Receipt {
+        let transport = self.transport.as_ref();
+        let ride = match transport.filter(|_| expects_response).and_then(|transport| transport.link(from)) {
+            Some(link) => link.rides.wait(kind).await,
+            None => Bytes::new(),
+        };
+        let fails_for = transport.and_then(|transport| transport.fails_for(from));
+        let age = fails_for.filter(|age| *age >= UNREACHED_AFTER).unwrap_or_default();
+        let unreached_ms = u32::try_from(age.as_millis()).unwrap_or(u32::MAX);
+        Receipt { ride, unreached_ms }
     }
 
-    async fn answer_with_ride(&self, from: u64, kind: StreamKind, expects_response: bool) -> PeerResponse {
-        let link = self
-            .transport
-            .as_ref()
-            .filter(|_| expects_response)
-            .and_then(|transport| transport.link(from));
-        let Some(link) = link else { return empty_response() };
-        let body = link.rides.wait(kind).await;
-        if body.is_empty() {
-            return empty_response();
-        }
-        let mut answer = Response::new(Full::new(body));
+    /// Returns a response with the headers that identify this member as the sender of its messages.
+    fn messages_response(&self, from: u64, body: Body) -> PeerResponse {
+        let mut answer = Response::new(body);
         *answer.headers_mut() = wire::own_headers(&self.identity, from);
         answer
             .headers_mut()
@@ -396,7 +451,7 @@ impl Inner {
         B: HttpBody<Data = Bytes> + Unpin,
         B::Error: Display,
     {
-        let deadline_ms = headers.get(wire::DEADLINE_MS).and_then(|value| value.to_str().ok()?.parse().ok());
+        let deadline_ms = wire::number(headers, wire::DEADLINE_MS);
         let deadline = Duration::from_millis(deadline_ms.ok_or_else(|| Problem::invalid("the metcd-deadline-ms header is missing"))?);
         let body = read_body(body, MAX_CALL_BYTES).await.map_err(body_problem)?;
         let request: LeaderRequest = serde_json::from_slice(&body).map_err(Problem::invalid)?;
@@ -437,7 +492,7 @@ fn body_problem<E: Display>(err: ReadBodyError<E>) -> Problem {
 }
 
 fn empty_response() -> PeerResponse {
-    Response::new(Full::new(Bytes::new()))
+    Response::new(Body::empty())
 }
 
 pub(super) fn json_response(status: StatusCode, value: &impl serde::Serialize) -> PeerResponse {
@@ -446,7 +501,7 @@ pub(super) fn json_response(status: StatusCode, value: &impl serde::Serialize) -
         *failed.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
         return failed;
     };
-    let mut answer = Response::new(Full::new(Bytes::from(body)));
+    let mut answer = Response::new(Body::from(body));
     *answer.status_mut() = status;
     answer
         .headers_mut()

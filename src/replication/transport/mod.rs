@@ -2,7 +2,8 @@
 //!
 //! Sending: [`Transport`] has two [streams](stream) per peer, each with a bounded queue, a task and its own connections. The *control*
 //! stream carries small messages that can be reordered (heartbeats, votes, append responses, read indexes). The *append* stream carries
-//! large messages in order (appends, forwarded proposals). Queued messages are batched into one `POST /raft`.
+//! large messages in order (appends, forwarded proposals). Queued messages are batched into one `POST /raft`. A busy stream
+//! sends many batches in one [`duplex`] request.
 //!
 //! Receiving: [`PeerServer`] is a service for [`crate::listener`]. It checks sender and receiver, decodes and validates the messages,
 //! restores the order of the append stream ([`window`]) and queues the messages for the replica.
@@ -16,6 +17,7 @@
 //! - The result of each snapshot transfer is reported exactly once (rule 28).
 
 mod addresses;
+mod duplex;
 mod error;
 mod first_start;
 pub(crate) mod fuzzing;
@@ -24,6 +26,7 @@ mod inbound;
 mod outbound;
 mod queue;
 mod resolve;
+mod response;
 mod ride;
 pub mod sizes;
 mod snapshot_in;
@@ -149,6 +152,10 @@ pub trait PeerService: Send + Sync + 'static {
     fn foreign_request(&self, _sender: &SenderIdentity<'_>, _to: u64) {}
     /// Stops this member and returns `true` if its data directory predates `known`, a boot ID that a peer has seen.
     fn end_if_outdated(&self, known: u64) -> bool;
+    /// Whether the member takes no more messages. This ends the duplex requests, which would delay the shutdown.
+    fn has_stopped(&self) -> bool {
+        false
+    }
     /// Enqueues validated messages. Their commit indexes have *not* been checked against the log.
     fn step(&self, from: u64, messages: Vec<Message>) -> Result<(), Busy>;
     /// Executes a relayed request if this member is the leader.
@@ -167,4 +174,8 @@ pub trait PeerService: Send + Sync + 'static {
 pub trait SnapshotSource: Send + 'static {
     /// Returns the next chunk, ideally 64 KiB to 1 MiB, or `None` at the end.
     fn next_chunk(&mut self) -> io::Result<Option<Bytes>>;
+    /// Returns the estimated size, or 0 if it is unknown. The receiver checks its disk space with it.
+    fn estimated_bytes(&self) -> u64 {
+        0
+    }
 }

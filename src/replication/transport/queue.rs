@@ -55,6 +55,7 @@ impl StreamKind {
 #[derive(Debug, Default)]
 pub(super) struct Counters {
     pub(super) posts: AtomicU64,
+    pub(super) duplex: AtomicU64,
     pub(super) messages: AtomicU64,
     pub(super) bytes: AtomicU64,
     pub(super) rides: AtomicU64,
@@ -64,8 +65,10 @@ pub(super) struct Counters {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct StreamMetrics {
-    /// Requests sent.
+    /// Batches sent in requests.
     pub posts: u64,
+    /// The part of `posts` that shared a duplex request.
+    pub duplex: u64,
     /// Batches piggybacked on responses.
     pub rides: u64,
     /// Messages sent in requests and responses.
@@ -169,6 +172,7 @@ impl Queue {
     pub(super) fn metrics(&self) -> StreamMetrics {
         StreamMetrics {
             posts: self.counters.posts.load(Relaxed),
+            duplex: self.counters.duplex.load(Relaxed),
             rides: self.counters.rides.load(Relaxed),
             messages: self.counters.messages.load(Relaxed),
             bytes: self.counters.bytes.load(Relaxed),

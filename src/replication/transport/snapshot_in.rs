@@ -18,7 +18,8 @@ use parking_lot::Mutex;
 use raft::eraftpb::Message;
 use tokio::{fs::File, io::AsyncWriteExt as _, sync::Semaphore, time::timeout};
 
-use crate::storage::disk::{Headroom, Unflushed};
+use crate::storage::disk::{Headroom, Unflushed, ensure_space, parent_of};
+use crate::telemetry::Progress;
 
 use super::{
     PeerService, validate,
@@ -74,7 +75,7 @@ impl Receiver {
         &self,
         service: &Arc<dyn PeerService>,
         (from, to): (u64, u64),
-        body: B,
+        (body, estimated_bytes): (B, u64),
         idle_timeout: Duration,
     ) -> Result<(), ReceiveError>
     where
@@ -91,11 +92,12 @@ impl Receiver {
             let what = format!("the disk was full less than {FULL_DISK_BACKOFF:?} ago");
             return Err(io::Error::new(ErrorKind::StorageFull, what).into());
         }
-        let written = write_durably(incoming.path(), rest, &mut chunks).await;
+        let written = write_durably(incoming.path(), estimated_bytes, rest, &mut chunks).await;
         if let Err(ReceiveError::Io(error)) = &written
             && matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
         {
             *self.full.lock() = Some(Instant::now());
+            tracing::warn!(target: "metcd::transport::snapshot_in", %error, "no disk space for the snapshot of the leader: free disk space");
         }
         written?;
         let service = service.clone();
@@ -162,11 +164,13 @@ where
     Err(ReceiveError::Malformed(WireError("the body ends within the message".into())))
 }
 
-async fn write_durably<B>(path: &Path, first: Bytes, chunks: &mut Chunks<B>) -> Result<(), ReceiveError>
+async fn write_durably<B>(path: &Path, estimated_bytes: u64, first: Bytes, chunks: &mut Chunks<B>) -> Result<(), ReceiveError>
 where
     B: HttpBody<Data = Bytes> + Unpin,
     B::Error: std::fmt::Display,
 {
+    ensure_space(parent_of(path), estimated_bytes)?;
+    let (mut progress, mut received) = (Progress::new("receiving a snapshot", estimated_bytes), 0);
     let mut file = File::create(path).await?;
     let mut unflushed = Unflushed::default();
     let mut headroom = Headroom::new(path);
@@ -175,6 +179,8 @@ where
     while let Some(chunk) = chunks.next().await? {
         headroom.check(chunk.len())?;
         file.write_all(&chunk).await?;
+        received += chunk.len() as u64;
+        progress.reach(received);
         if unflushed.add(chunk.len()) {
             file.flush().await?;
             file.sync_data().await?;

@@ -21,8 +21,9 @@ use tokio::{
 
 use super::error::with_sources;
 use super::http::{self, Client};
-use super::stream::{Destination, read_problem};
-use super::wire::{WireError, encode_into};
+use super::response::read_problem;
+use super::stream::Destination;
+use super::wire::{SNAPSHOT_BYTES, WireError, encode_into};
 use super::{PeerEvents, SnapshotSource, TransportLimits};
 
 /// Chunks read ahead of the network.
@@ -101,11 +102,11 @@ pub(super) async fn send(
     url.set_path(&format!("{}/snapshot", url.path()));
     let mut head = Vec::new();
     encode_into(&mut head, message)?;
-    let progress = Arc::new(Progress::default());
+    let (progress, estimate) = (Arc::new(Progress::default()), source.estimated_bytes());
     let body = Body::wrap_stream(stream_of(head.into(), source, progress.clone()));
     let broken = |err: http::Error| SendError::Broken(with_sources(&err));
     let request = client.request(Method::POST, url).headers(destination.headers()).body(body);
-    let request = request.build().map_err(|err| broken(err.into()))?;
+    let request = request.header(SNAPSHOT_BYTES, estimate).build().map_err(|err| broken(err.into()))?;
     let response = tokio::select! {
         response = client.send(request) => response.map_err(broken)?,
         stalled = progress.stall(limits) => return Err(stalled),

@@ -10,9 +10,9 @@ use std::{
     time::Duration,
 };
 
-use axum::http::{HeaderMap, HeaderValue, StatusCode, header::CONTENT_TYPE};
+use axum::http::{HeaderMap, HeaderValue, header::CONTENT_TYPE};
 use bytes::Bytes;
-use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use raft::eraftpb::Message;
 use reqwest::{Method, Request};
@@ -21,11 +21,13 @@ use tokio::time::{Instant, sleep};
 use super::{
     Identity, MEMBER_REMOVED, Peer, PeerEvents, TransportLimits,
     addresses::{PeerAddresses, Turn, WRONG_SERVER_CODES},
+    duplex::Duplex,
     http::Client,
     queue::{Queue, StreamKind, Taken},
+    response::{PeerResponse, SendResult, post},
     ride::{Rides, probes_reachability},
     validate,
-    wire::{self, Addressing, Epoch, RECEIVER_BOOT, StreamPosition, decode_batch, encode_into, own_headers},
+    wire::{Addressing, Epoch, RECEIVER_BOOT, StreamPosition, decode_batch, encode_into, own_headers},
 };
 use crate::telemetry::Histogram;
 
@@ -82,19 +84,13 @@ impl Destination {
     }
 }
 
-/// A request in flight.
+/// A batch in flight.
 #[derive(Clone, Copy)]
 struct Started {
     id: u64,
     at: Instant,
     turn: Turn,
     bytes: usize,
-}
-
-/// Piggybacked messages and the response headers that identify their sender.
-struct PeerResponse {
-    headers: HeaderMap,
-    body: Bytes,
 }
 
 /// The task of a stream.
@@ -104,6 +100,7 @@ struct PeerResponse {
 pub(super) struct PeerStream {
     queue: Arc<Queue>,
     client: Client,
+    duplex: Duplex,
     limits: Arc<TransportLimits>,
     events: Arc<dyn PeerEvents>,
     destination: Destination,
@@ -153,24 +150,6 @@ impl Last {
     }
 }
 
-/// Result of a request.
-enum SendResult {
-    /// The peer queued the messages. The response can carry piggybacked messages.
-    Queued {
-        answer: Option<PeerResponse>,
-        /// Duration for which the peer has been unable to reach this member.
-        unreached: Option<Duration>,
-    },
-    /// The receiver's queue is full.
-    Busy,
-    /// The peer rejected the sender.
-    Refused { code: String, detail: String },
-    /// No process listens on the peer's port.
-    PortClosed(String),
-    /// The peer is unreachable or returned an unexpected error.
-    Failed(String),
-}
-
 impl PeerStream {
     pub(super) fn new(
         queue: Arc<Queue>,
@@ -184,6 +163,7 @@ impl PeerStream {
         PeerStream {
             queue,
             client,
+            duplex: Duplex::new(),
             limits,
             events,
             epoch: destination.next_epoch(),
@@ -217,15 +197,10 @@ impl PeerStream {
                     if let Some(body) = self.encode(&messages, bytes)
                         && let Some(body) = self.ride(body, &messages)
                     {
-                        let (turn, request) = self.request(body);
                         post_id += 1;
-                        in_flight.push(post(post_id, self.epoch, self.client.clone(), request, self.limits.max_body_bytes));
-                        started.push_back(Started {
-                            id: post_id,
-                            at: Instant::now(),
-                            turn,
-                            bytes,
-                        });
+                        let (batch, result) = self.start(post_id, body);
+                        started.push_back(batch);
+                        in_flight.push(result);
                     }
                     continue;
                 }
@@ -253,10 +228,10 @@ impl PeerStream {
                 }
                 () = self.queue.arrived.notified() => {}
                 () = &mut probe, if next_try.is_some() => {
-                    let (turn, request) = self.request(Bytes::new());
                     post_id += 1;
-                    in_flight.push(post(post_id, self.epoch, self.client.clone(), request, self.limits.max_body_bytes));
-                    started.push_back(Started { id: post_id, at: Instant::now(), turn, bytes: 0 });
+                    let (batch, result) = self.start(post_id, Bytes::new());
+                    started.push_back(batch);
+                    in_flight.push(result);
                 }
                 () = &mut watchdog => {
                     let allowed = timeout + self.transfer_time(&started, timeout);
@@ -264,6 +239,7 @@ impl PeerStream {
                     if let Some(Started { at: oldest, turn, .. }) = hangs {
                         // The peer hangs. Dropping the requests closes their connections.
                         in_flight.clear();
+                        self.duplex.abort();
                         started.clear();
                         self.queue.mark_down_since(oldest);
                         self.handle_result(self.epoch, turn, SendResult::Failed(format!("no response within {allowed:.1?}")));
@@ -341,26 +317,48 @@ impl PeerStream {
         Some(body.into())
     }
 
-    fn request(&mut self, body: Bytes) -> (Turn, Request) {
-        self.queue.counters.posts.fetch_add(1, Relaxed);
+    /// Sends a batch in the duplex request or in its own request. The future returns `id`, the epoch and the result.
+    fn start(&mut self, id: u64, body: Bytes) -> (Started, impl Future<Output = (u64, u64, SendResult)> + use<>) {
+        let (at, bytes, epoch, counters) = (Instant::now(), body.len(), self.epoch, &self.queue.counters);
+        let (known_boot, max_bytes) = (self.destination.known_boot.load(Relaxed), self.limits.max_body_bytes);
+        counters.posts.fetch_add(1, Relaxed);
         self.queue.wants_probe.store(false, Relaxed);
+        self.seq += 1;
+        let (turn, result) = match self.duplex.send(self.seq, known_boot, &body) {
+            Some((turn, result)) => {
+                counters.duplex.fetch_add(1, Relaxed);
+                (turn, result.left_future())
+            }
+            None => {
+                let (turn, mut request) = self.request(self.seq);
+                *request.body_mut() = Some(body.into());
+                // The future is large, and would be copied with each batch of a duplex request.
+                (turn, Box::pin(post(self.client.clone(), request, max_bytes)).right_future())
+            }
+        };
+        if self.duplex.note_batch(at) && !self.queue.down.load(Relaxed) {
+            self.duplex.open(self.client.clone(), self.request(0), known_boot, max_bytes);
+        }
+        (Started { id, at, turn, bytes }, result.map(move |result| (id, epoch, result)))
+    }
+
+    /// Returns a request without a body for the batch at position `seq`.
+    fn request(&self, seq: u64) -> (Turn, Request) {
         let (turn, url) = self.destination.addresses.now();
         let mut request = Request::new(Method::POST, url);
         let headers = request.headers_mut();
         *headers = self.destination.headers();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
         if self.queue.kind == StreamKind::Append {
-            self.seq += 1;
             let position = StreamPosition {
                 epoch: Epoch {
                     boot: self.destination.identity.boot,
                     count: self.epoch,
                 },
-                seq: self.seq,
+                seq,
             };
             headers.insert(super::wire::STREAM, position.header());
         }
-        *request.body_mut() = Some(body.into());
         (turn, request)
     }
 
@@ -423,6 +421,7 @@ impl PeerStream {
         if epoch == self.epoch {
             self.epoch = self.destination.next_epoch();
             self.seq = 0;
+            self.duplex.close();
         }
         match outcome {
             SendResult::Queued { .. } => {}
@@ -478,64 +477,6 @@ impl PeerStream {
             );
         }
     }
-}
-
-/// Sends one request without retries.
-async fn post(id: u64, epoch: u64, client: Client, request: Request, max_response_bytes: usize) -> (u64, u64, SendResult) {
-    let outcome = match client.send(request).await {
-        Ok(response) if response.status() == StatusCode::OK => read_messages(response, max_response_bytes).await,
-        Ok(response) if response.status() == StatusCode::TOO_MANY_REQUESTS => SendResult::Busy,
-        Ok(response) if response.status() == StatusCode::PRECONDITION_FAILED => {
-            let (code, detail) = read_problem(response).await;
-            SendResult::Refused { code, detail }
-        }
-        Ok(response) => {
-            let status = response.status();
-            let (code, detail) = read_problem(response).await;
-            SendResult::Failed(format!("{status} {code}: {detail}"))
-        }
-        Err(err) if err.is_connection_refused() => SendResult::PortClosed(super::error::with_sources(&err)),
-        Err(err) => SendResult::Failed(super::error::with_sources(&err)),
-    };
-    (id, epoch, outcome)
-}
-
-/// Reads the piggybacked messages of a `200` response.
-async fn read_messages(mut response: reqwest::Response, max_bytes: usize) -> SendResult {
-    let unreached = wire::unreached(response.headers());
-    let queued = |answer| SendResult::Queued { answer, unreached };
-    if response.content_length() == Some(0) {
-        return queued(None);
-    }
-    let headers = std::mem::take(response.headers_mut());
-    let mut body = Vec::new();
-    loop {
-        match response.chunk().await {
-            Ok(Some(chunk)) if body.len() + chunk.len() <= max_bytes => body.extend_from_slice(&chunk),
-            Ok(Some(_)) => return SendResult::Failed(format!("the response is larger than {max_bytes} bytes")),
-            Ok(None) => break,
-            // The peer has queued the batch. Losing the response body is ordinary message loss.
-            Err(_) => return queued(None),
-        }
-    }
-    queued((!body.is_empty()).then(|| PeerResponse {
-        headers,
-        body: body.into(),
-    }))
-}
-
-/// Returns the code and detail of a problem document, or empty strings. Stops reading after 64 KiB.
-pub(super) async fn read_problem(mut response: reqwest::Response) -> (String, String) {
-    let mut body = Vec::new();
-    while let Ok(Some(chunk)) = response.chunk().await {
-        body.extend_from_slice(&chunk);
-        if body.len() > 64 * 1024 {
-            break;
-        }
-    }
-    let problem: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
-    let text = |name: &str| problem.get(name).and_then(|value| value.as_str()).unwrap_or_default().to_owned();
-    (text("code"), text("detail"))
 }
 
 /// Logs each rejection once per peer and code.

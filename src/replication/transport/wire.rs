@@ -25,6 +25,8 @@ pub(super) const MEMBER: HeaderName = HeaderName::from_static("metcd-member");
 pub(super) const UNREACHED_MS: HeaderName = HeaderName::from_static("metcd-unreached-ms");
 /// Position of an append batch in its stream.
 pub(super) const STREAM: HeaderName = HeaderName::from_static("metcd-stream");
+/// Estimated size of a snapshot.
+pub(super) const SNAPSHOT_BYTES: HeaderName = HeaderName::from_static("metcd-snapshot-bytes-estimate");
 /// Timeout of a relayed request in milliseconds.
 pub(super) const DEADLINE_MS: HeaderName = HeaderName::from_static("metcd-deadline-ms");
 
@@ -54,15 +56,14 @@ pub(super) fn own_headers(own: &Identity, to: u64) -> HeaderMap {
     headers
 }
 
-/// Parses [`RECEIVER_BOOT`]. Returns `None` if the header is missing or invalid.
-pub(super) fn known_boot(headers: &HeaderMap) -> Option<u64> {
-    headers.get(RECEIVER_BOOT)?.to_str().ok()?.parse().ok()
+/// Parses a header with a number. Returns `None` if the header is missing or invalid.
+pub(super) fn number(headers: &HeaderMap, name: HeaderName) -> Option<u64> {
+    headers.get(name)?.to_str().ok()?.parse().ok()
 }
 
 /// Parses [`UNREACHED_MS`].
 pub(super) fn unreached(headers: &HeaderMap) -> Option<Duration> {
-    let text = headers.get(UNREACHED_MS)?.to_str().ok()?;
-    text.parse().ok().map(Duration::from_millis)
+    number(headers, UNREACHED_MS).map(Duration::from_millis)
 }
 
 impl<'a> Addressing<'a> {

@@ -1,0 +1,113 @@
+//! The responses of a peer to a batch.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::{HeaderMap, StatusCode};
+use bytes::Bytes;
+use reqwest::Request;
+
+use super::duplex::Frame;
+use super::error::with_sources;
+use super::http::Client;
+use super::wire;
+
+/// Piggybacked messages and the response headers that identify their sender.
+pub(super) struct PeerResponse {
+    pub(super) headers: Arc<HeaderMap>,
+    pub(super) body: Bytes,
+}
+
+/// Result of a batch.
+pub(super) enum SendResult {
+    /// The peer queued the messages. The response can carry piggybacked messages.
+    Queued {
+        answer: Option<PeerResponse>,
+        /// Duration for which the peer has been unable to reach this member.
+        unreached: Option<Duration>,
+    },
+    /// The receiver's queue is full.
+    Busy,
+    /// The peer rejected the sender.
+    Refused { code: String, detail: String },
+    /// No process listens on the peer's port.
+    PortClosed(String),
+    /// The peer is unreachable or returned an unexpected error.
+    Failed(String),
+}
+
+impl SendResult {
+    fn of_problem(status: u16, (code, detail): (String, String)) -> SendResult {
+        match StatusCode::from_u16(status) {
+            Ok(StatusCode::TOO_MANY_REQUESTS) => SendResult::Busy,
+            Ok(StatusCode::PRECONDITION_FAILED) => SendResult::Refused { code, detail },
+            Ok(_) | Err(_) => SendResult::Failed(format!("{status} {code}: {detail}")),
+        }
+    }
+
+    /// Converts a frame of the duplex response with these headers.
+    pub(super) fn of_frame(frame: Frame, headers: &Arc<HeaderMap>) -> SendResult {
+        if frame.status != StatusCode::OK {
+            return SendResult::of_problem(frame.status, parse_problem(&frame.body));
+        }
+        SendResult::Queued {
+            unreached: (frame.unreached_ms > 0).then(|| Duration::from_millis(frame.unreached_ms.into())),
+            answer: (!frame.body.is_empty()).then(|| PeerResponse {
+                headers: headers.clone(),
+                body: frame.body,
+            }),
+        }
+    }
+}
+
+/// Sends one batch in its own request, without retries.
+pub(super) async fn post(client: Client, request: Request, max_response_bytes: usize) -> SendResult {
+    match client.send(request).await {
+        Ok(response) if response.status() == StatusCode::OK => read_messages(response, max_response_bytes).await,
+        Ok(response) => SendResult::of_problem(response.status().as_u16(), read_problem(response).await),
+        Err(err) if err.is_connection_refused() => SendResult::PortClosed(with_sources(&err)),
+        Err(err) => SendResult::Failed(with_sources(&err)),
+    }
+}
+
+/// Reads the piggybacked messages of a `200` response.
+async fn read_messages(mut response: reqwest::Response, max_bytes: usize) -> SendResult {
+    let unreached = wire::unreached(response.headers());
+    let queued = |answer| SendResult::Queued { answer, unreached };
+    if response.content_length() == Some(0) {
+        return queued(None);
+    }
+    let headers = Arc::new(std::mem::take(response.headers_mut()));
+    let mut body = Vec::new();
+    loop {
+        match response.chunk().await {
+            Ok(Some(chunk)) if body.len() + chunk.len() <= max_bytes => body.extend_from_slice(&chunk),
+            Ok(Some(_)) => return SendResult::Failed(format!("the response is larger than {max_bytes} bytes")),
+            Ok(None) => break,
+            // The peer has queued the batch. Losing the response body is ordinary message loss.
+            Err(_) => return queued(None),
+        }
+    }
+    queued((!body.is_empty()).then(|| PeerResponse {
+        headers,
+        body: body.into(),
+    }))
+}
+
+/// Returns the code and detail of a problem document, or empty strings. Stops reading after 64 KiB.
+pub(super) async fn read_problem(mut response: reqwest::Response) -> (String, String) {
+    let mut body = Vec::new();
+    while let Ok(Some(chunk)) = response.chunk().await {
+        body.extend_from_slice(&chunk);
+        if body.len() > 64 * 1024 {
+            break;
+        }
+    }
+    parse_problem(&body)
+}
+
+fn parse_problem(body: &[u8]) -> (String, String) {
+    let problem: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
+    let text = |name: &str| problem.get(name).and_then(|value| value.as_str()).unwrap_or_default().to_owned();
+    (text("code"), text("detail"))
+}

@@ -1,0 +1,129 @@
+//! A busy stream sends its batches in duplex requests, with the same order and checks as single requests.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+
+use metcd::replication::transport::{MEMBER_REMOVED, Peer, PeerRejection, Transport};
+use raft::eraftpb::MessageType;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+
+use crate::harness::*;
+
+/// Sends numbered appends until the condition is true. Returns their number.
+pub async fn keep_busy(transport: &Transport, what: &str, mut holds: impl FnMut() -> bool) -> u64 {
+    let mut sent = 0;
+    eventually(what, || {
+        // A large batch has its own request.
+        transport.send(vec![append(1, 2, sent, if sent % 7 == 0 { 100_000 } else { 10 })]);
+        sent += 1;
+        holds()
+    })
+    .await;
+    sent
+}
+
+pub fn duplex_batches(transport: &Transport) -> u64 {
+    transport.metrics()[0].append.duplex
+}
+
+/// Checks that each append arrived once, in order and without a failure.
+pub async fn check_arrival(node: &Node, transport: &Transport, sent: u64) {
+    eventually("all appends", || node.recorder.indexes().len() as u64 >= sent).await;
+    assert_eq!(node.recorder.indexes(), (0..sent).collect::<Vec<_>>());
+    assert_eq!(transport.metrics()[0].append.failures, 0);
+}
+
+#[tokio::test]
+async fn order_holds_across_duplex_requests_and_single_requests() {
+    let node = Node::start(2).await;
+    let (transport, _) = transport(1, long_timeouts(), vec![node.peer()]);
+    // More batches than one request can carry at this pace.
+    let sent = keep_busy(&transport, "several duplex requests", || duplex_batches(&transport) > 1200).await;
+    check_arrival(&node, &transport, sent).await;
+}
+
+#[tokio::test]
+async fn results_carry_raft_responses_and_a_blocked_return_path() {
+    let (back, _) = transport(2, long_timeouts(), vec![]);
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let node = Node::answering(listener, 2, long_timeouts(), Some(back.clone()));
+    let (there, events) = transport(1, long_timeouts(), vec![node.peer()]);
+    let url = crate::ports::nowhere();
+    back.set_peers(vec![Peer { id: 1, url, boot: 0 }]);
+    back.send(vec![message(MessageType::MsgPropose, 2, 1, 0)]);
+    let single_batches = || there.metrics()[0].append.posts - duplex_batches(&there);
+    let mut start = (0, 0, 0);
+    eventually("10 results of each kind without a single request", || {
+        there.send(vec![append(1, 2, 4, 10)]);
+        back.send(vec![message(MessageType::MsgAppendResponse, 2, 1, 5)]);
+        let now = (single_batches(), events.answered.lock().len(), events.unreached.lock().len());
+        if now.0 != start.0 {
+            start = now;
+        }
+        now.1 >= start.1 + 10 && now.2 >= start.2 + 10 && duplex_batches(&there) > 10
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn rule_27_sender_is_admitted_again_for_each_batch() {
+    let node = Node::start(2).await;
+    let (transport, events) = transport(1, long_timeouts(), vec![node.peer()]);
+    keep_busy(&transport, "a duplex request", || duplex_batches(&transport) > 0).await;
+    transport.send(vec![append(1, 2, 1 << 40, 10)]);
+    eventually("the last append", || node.recorder.indexes().last() == Some(&(1 << 40))).await;
+    let (code, detail) = (MEMBER_REMOVED, "removed during the request".to_owned());
+    *node.recorder.refusal.lock() = Some(PeerRejection { code, detail });
+    transport.send(vec![append(1, 2, 1 << 41, 10)]);
+    eventually("the notice", || !events.removed.lock().is_empty()).await;
+    assert_eq!(events.removed.lock()[0], "removed during the request");
+    assert_eq!(node.recorder.indexes().last(), Some(&(1 << 40)));
+}
+
+/// Forwards a connection until it has a duplex request. Then sends `response`, and discards the input.
+async fn intercept(client: TcpStream, node: TcpStream, response: &str, is_tried: &AtomicBool) -> std::io::Result<()> {
+    let ((mut requests, mut to_client), (mut responses, mut to_node)) = (client.into_split(), node.into_split());
+    let (mut request, mut reply) = (vec![0; 1 << 16], vec![0; 1 << 16]);
+    loop {
+        tokio::select! {
+            length = requests.read(&mut request) => match &request[..length?] {
+                [] => return Ok(()),
+                chunk if chunk.starts_with(b"POST /raft/duplex") => break,
+                chunk => to_node.write_all(chunk).await?,
+            },
+            length = responses.read(&mut reply) => to_client.write_all(&reply[..length?]).await?,
+        }
+    }
+    to_client.write_all(response.as_bytes()).await?;
+    is_tried.store(true, SeqCst);
+    tokio::io::copy(&mut requests, &mut tokio::io::sink()).await.map(drop)
+}
+
+#[tokio::test]
+async fn older_peers_and_proxies_without_duplex_requests_lose_no_batch() {
+    let older_release = "HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n";
+    let half_duplex = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n";
+    let buffering = "";
+    for response in [older_release, half_duplex, buffering] {
+        let (node, proxy) = (Node::start(2).await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let (url, address) = (format!("http://{}", proxy.local_addr().unwrap()), node.address);
+        let is_tried = Arc::new(AtomicBool::new(false));
+        let tried = is_tried.clone();
+        tokio::spawn(async move {
+            while let (Ok((client, _)), Ok(node)) = (proxy.accept().await, TcpStream::connect(address).await) {
+                let tried = tried.clone();
+                tokio::spawn(async move { intercept(client, node, response, &tried).await });
+            }
+        });
+        let (transport, _) = transport(1, long_timeouts(), vec![Peer { id: 2, url, boot: 0 }]);
+        let mut later = 0;
+        let sent = keep_busy(&transport, "100 appends after the attempt", || {
+            later += u32::from(is_tried.load(SeqCst));
+            later > 100
+        })
+        .await;
+        check_arrival(&node, &transport, sent).await;
+        assert_eq!(duplex_batches(&transport), 0, "{response}");
+    }
+}

@@ -1,7 +1,8 @@
 // Command pods writes and lists large objects as kube-apiserver does, and prints the rate of each phase as JSON.
 //
 // Each write is a transaction that compares the revision of its key. One watch per endpoint receives all events with their previous
-// values. A phase ends when all watches have caught up. A failed request or a wrong value ends the run.
+// values. A phase ends when all watches have caught up. A failed request or a wrong value ends the run. With -steps, standard input
+// controls the writes, and there are no watches.
 package main
 
 import (
@@ -37,6 +38,7 @@ var (
 	objects   = flag.Int("objects", 20000, "number of objects")
 	size      = flag.Int("size", 12000, "bytes per object")
 	isRandom  = flag.Bool("random", false, "use incompressible values, as with encryption at rest")
+	hasSteps  = flag.Bool("steps", false, "read the writes from standard input, see steps.go")
 )
 
 // The managed fields of a pod repeat such names.
@@ -90,6 +92,9 @@ func newLoad(ctx context.Context, fail context.CancelCauseFunc) (*load, error) {
 	for number := range *objects {
 		key := fmt.Sprintf("%snamespace-%d/pod-%08x-%d", prefix, random.IntN(100), random.Uint32(), number)
 		l.keys, l.current[key] = append(l.keys, key), new(int)
+	}
+	if *hasSteps {
+		return l, nil
 	}
 	first, err := client.Put(ctx, "start", "")
 	if err != nil {
@@ -176,6 +181,9 @@ func (l *load) list(ctx context.Context) (int, error) {
 }
 
 func run() error {
+	if *hasSteps {
+		return runSteps()
+	}
 	ctx, stop := context.WithTimeout(context.Background(), timeLimit)
 	defer stop()
 	ctx, fail := context.WithCancelCause(ctx)

@@ -53,6 +53,8 @@ impl Place {
         let started = Command::new("strace")
             .args(["-f", "-y", "-s", "64", "-e", "signal=none"])
             .args(strace)
+            // Without the filter, the member stops at each call even if none is traced.
+            .args(strace.iter().any(|option| option == "trace=none").then_some("--seccomp-bpf"))
             .arg("-o")
             .arg(self.dir.path().join("trace"))
             .arg(METCD)

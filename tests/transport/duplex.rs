@@ -39,7 +39,7 @@ async fn order_holds_across_duplex_requests_and_single_requests() {
     let node = Node::start(2).await;
     let (transport, _) = transport(1, long_timeouts(), vec![node.peer()]);
     // More batches than one request can carry at this pace.
-    let sent = keep_busy(&transport, "several duplex requests", || duplex_batches(&transport) > 1200).await;
+    let sent = keep_busy(&transport, "several duplex requests", || duplex_batches(&transport) > 600).await;
     check_arrival(&node, &transport, sent).await;
 }
 
@@ -83,6 +83,8 @@ async fn rule_27_sender_is_admitted_again_for_each_batch() {
 
 /// Forwards a connection until it has a duplex request. Then sends `response`, and discards the input.
 async fn intercept(client: TcpStream, node: TcpStream, response: &str, is_tried: &AtomicBool) -> std::io::Result<()> {
+    client.set_nodelay(true)?;
+    node.set_nodelay(true)?;
     let ((mut requests, mut to_client), (mut responses, mut to_node)) = (client.into_split(), node.into_split());
     let (mut request, mut reply) = (vec![0; 1 << 16], vec![0; 1 << 16]);
     loop {

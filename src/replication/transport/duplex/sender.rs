@@ -1,6 +1,6 @@
 //! The sending side of a duplex request.
 
-use std::convert::Infallible;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -110,14 +110,20 @@ impl Duplex {
         url.set_path(&format!("{}/duplex", url.path()));
         #[expect(clippy::disallowed_methods, reason = "the in-flight limit of the stream bounds the queue")]
         let (sender, mut chunks) = mpsc::unbounded_channel();
-        let chunks = stream::poll_fn(move |context| chunks.poll_recv(context).map(|chunk| chunk.map(Ok::<Bytes, Infallible>)));
-        *request.body_mut() = Some(Body::wrap_stream(chunks));
         let shared = Arc::new(Mutex::new(Shared {
             body: Some(sender),
             is_ready: false,
             waiting: Vec::new(),
             has_failed: false,
         }));
+        // Without a handshake, the error closes the connection. A peer that has not read the body may close it during the next request.
+        let state = Arc::downgrade(&shared);
+        let end = move || {
+            let is_ready = state.upgrade().is_some_and(|shared| shared.lock().is_ready);
+            (!is_ready).then(|| Err(io::Error::other("the peer did not accept the duplex request")))
+        };
+        let chunks = stream::poll_fn(move |context| chunks.poll_recv(context).map(|chunk| chunk.map(Ok).or_else(&end)));
+        *request.body_mut() = Some(Body::wrap_stream(chunks));
         self.current = Some(Current {
             task: tokio::spawn(run(client, request, shared.clone(), max_body_bytes)).abort_handle(),
             shared,

@@ -1,6 +1,6 @@
 //! `POST /raft/duplex`: one request that carries many batches in order. Its response carries their results at the same time.
 //!
-//! A busy stream uses it, because HTTP costs more than a small batch. Each batch is checked, stepped and answered like a `POST /raft` with
+//! A busy stream uses it, because HTTP costs more than a small batch. Each batch gets the checks and the result of a `POST /raft` with
 //! the same headers. The two kinds of request can therefore alternate, and a peer or proxy without duplex requests needs no setting.
 //!
 //! ```text

@@ -68,14 +68,26 @@ fn decompress(compressed: &[u8]) -> Result<Vec<u8>, StateError> {
     value.ok_or_else(|| StateError::Corrupt("a compressed value cannot be decoded".into()))
 }
 
-/// Recognizes encrypted and compressed data at a fraction of the cost of an attempt. 256 random bytes have about 162 different values, and
-/// text has fewer than 100.
+/// Recognizes encrypted and compressed data, also in Base64 or hexadecimal, at a fraction of the cost of an attempt. In a sample of such
+/// data, all occurring bytes are about equally frequent, and words do not repeat.
 fn looks_random(value: &[u8]) -> bool {
-    let mut seen = [false; 256];
-    for byte in value.iter().step_by((value.len() / 256).max(1)).take(256) {
-        seen[usize::from(*byte)] = true;
+    const SAMPLES: usize = 256;
+    const PAIRS: usize = SAMPLES * (SAMPLES - 1) / 2;
+    let words = value.as_chunks::<8>().0;
+    let step = words.len() / SAMPLES;
+    let Some(middle) = words.get(SAMPLES / 2 * step).filter(|_| step > 0) else {
+        return false;
+    };
+    let (mut counts, mut equal_pairs, mut repeats) = ([0u16; 256], 0, 0);
+    for word in words.iter().step_by(step).take(SAMPLES) {
+        let count = &mut counts[usize::from(word[0])];
+        equal_pairs += usize::from(*count);
+        *count += 1;
+        repeats += usize::from(word == middle);
     }
-    seen.iter().filter(|seen| **seen).count() > 140
+    // Among n equally frequent bytes, one pair in n is equal. Text has at least half as many again.
+    let alphabet = counts.iter().filter(|count| **count > 0).count();
+    repeats == 1 && alphabet >= 16 && equal_pairs * alphabet < PAIRS + PAIRS / 8
 }
 
 /// Returns `None` if the value shrinks by less than an eighth.
@@ -173,7 +185,6 @@ mod tests {
         let noise = (0..MIN_BYTES as u64).flat_map(|n| xxhash_rust::xxh3::xxh3_64(&n.to_le_bytes()).to_le_bytes());
         let noise = Vec::from_iter(noise);
         let letters = Vec::from_iter(noise.iter().map(|byte| b'0' + byte % 64));
-        assert!(looks_random(&noise) && !looks_random(&letters));
         for (value, shrinks) in [
             (vec![7; MIN_BYTES - 1], false),
             (vec![7; MIN_BYTES], true),
@@ -190,6 +201,21 @@ mod tests {
             assert_eq!((put.compressed, put.value.len() < value.len()), (shrinks, shrinks));
             assert!(stored.original_len() == value.len() && stored.original().unwrap() == value);
             assert!(compressed(Body::Put(put.clone())) == Body::Put(put), "nothing is compressed twice");
+        }
+    }
+
+    #[test]
+    fn encoded_random_data_is_skipped_but_encoded_or_periodic_text_is_not() {
+        use base64::prelude::{BASE64_STANDARD, Engine as _};
+        for seed in 0..100u64 {
+            let number = |n: u64| xxhash_rust::xxh3::xxh3_64_with_seed(&n.to_le_bytes(), seed);
+            let noise = Vec::from_iter((0..256 + 20 * seed).flat_map(|n| number(n).to_le_bytes()));
+            let hexadecimal = String::from_iter(noise.iter().map(|byte| format!("{byte:02x}")));
+            let json = String::from_iter((0..60 + seed).map(|n| format!(r#"{{"name":"pod-{}","phase":"Running"}},"#, number(n) % 9999)));
+            let periodic = Vec::from_iter(noise[..16 + seed as usize].iter().cycle().take(noise.len()).copied());
+            let random = [&noise[..], BASE64_STANDARD.encode(&noise).as_bytes(), hexadecimal.as_bytes()].map(looks_random);
+            let others = [json.as_bytes(), BASE64_STANDARD.encode(&json).as_bytes(), &periodic].map(looks_random);
+            assert_eq!((random, others), ([true; 3], [false; 3]), "seed {seed}");
         }
     }
 

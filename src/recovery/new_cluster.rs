@@ -110,7 +110,7 @@ pub(super) fn write_empty(config: &Config, snapshot_dir: &Path, cluster_id: u64,
 pub fn restore(file: &Path, config: &Config, drops_tokens: bool) -> Result<Restored, RecoveryError> {
     let (meta, content) = snapshot::tally_file(file)?;
     require_members(config)?;
-    let (mut state, live) = read_small(file)?;
+    let (mut state, live, bytes) = read_small(file)?;
     if let Some(problem) = wrong_hash(&state, Ok(content.hash())) {
         return Err(RecoveryError::Refused(format!("{}: {problem}: use another backup", file.display())));
     }
@@ -124,6 +124,7 @@ pub fn restore(file: &Path, config: &Config, drops_tokens: bool) -> Result<Resto
     let more = Kept {
         reader: snapshot::open_for(file, "copying the keys")?,
         live,
+        bytes,
     };
     begin(
         state,
@@ -145,16 +146,19 @@ pub(super) fn wrong_hash(state: &State, computed: Result<u128, ReadError>) -> Op
     }
 }
 
-/// Reads the small tables and the last revision row, which has the totals. Also determines the key versions to keep.
-fn read_small(file: &Path) -> Result<(State, LiveVersions), RecoveryError> {
+/// Reads the small tables and the last revision row, which has the totals. Also determines the key versions to keep, and their size.
+fn read_small(file: &Path) -> Result<(State, LiveVersions, u64), RecoveryError> {
     let store = Arc::new(MemoryStore::new());
-    let mut live = LiveVersions::default();
+    let (mut live, mut bytes) = (LiveVersions::default(), 0);
     let mut last_row: Option<Record> = None;
     let mut reader = snapshot::open_for(file, "selecting the keys")?;
     while let Some(records) = reader.next_records()? {
         let mut batch = WriteBatch::default();
         for record in records {
             live.note(&record)?;
+            if live.keeps(&record)? {
+                bytes += (record.key.len() + record.value.len()) as u64;
+            }
             match record.table {
                 Table::Index => {}
                 Table::Revision if last_row.as_ref().is_some_and(|last| last.key >= record.key) => {}
@@ -171,13 +175,14 @@ fn read_small(file: &Path) -> Result<(State, LiveVersions), RecoveryError> {
         batch.put(table, key, value);
     }
     store.write(batch)?;
-    Ok((State::open(store)?, live))
+    Ok((State::open(store)?, live, bytes))
 }
 
 /// Streams the retained records in a second pass over the file.
 pub(super) struct Kept {
     reader: SnapshotReader<BufReader<File>>,
     live: LiveVersions,
+    bytes: u64,
 }
 
 impl RecordSource for Kept {
@@ -195,6 +200,10 @@ impl RecordSource for Kept {
             }
         }
         Ok(None)
+    }
+
+    fn expected_bytes(&self) -> u64 {
+        self.bytes
     }
 }
 

@@ -12,12 +12,17 @@ use super::format::{
 };
 use super::{SnapshotError, SnapshotReader, io_error, open_reader};
 use crate::state::{Record, SnapshotView};
-use crate::storage::disk::{GradualWriter, Headroom, NewFile, parent_of};
+use crate::storage::disk::{GradualWriter, Headroom, NewFile, ensure_space, parent_of};
 
 /// Source of snapshot records.
 pub trait RecordSource: Send {
     /// Returns about `max_bytes` of records, or `None` at the end.
     fn next_records(&mut self, max_bytes: usize) -> Result<Option<Vec<Record>>, SnapshotError>;
+
+    /// Returns the approximate size of all records, or 0 if it is unknown.
+    fn expected_bytes(&self) -> u64 {
+        0
+    }
 }
 
 impl RecordSource for SnapshotView {
@@ -119,8 +124,9 @@ pub fn write_file_paced(view: SnapshotView, path: &Path, pace: &mut dyn FnMut(u6
     write_to(SnapshotWriter::new(view), path, pace)
 }
 
-/// Like [`write_file`], but appends the records of `more`. The header comes from `view`.
+/// Like [`write_file`], but appends the records of `more`. The header comes from `view`. Fails at once if the disk is too small for them.
 pub fn write_file_with(view: SnapshotView, more: impl RecordSource + 'static, path: &Path) -> Result<SnapshotMeta, SnapshotError> {
+    ensure_space(parent_of(path), more.expected_bytes()).map_err(io_error("writing", path))?;
     let header = HeaderRecord::from(&view);
     write_to(SnapshotWriter::of(header, Box::new(Chained { view, more })), path, &mut |_| {})
 }

@@ -1,12 +1,17 @@
-//! A snapshot that RocksDB installs in steps, combined with crashes, a witness, peer TLS, and compressed values.
+//! A snapshot that RocksDB installs in steps, combined with crashes, a witness, peer TLS, compressed values and a recovery.
+//! A restore checks the disk space before it writes.
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use metcd::snapshot::files;
 use metcd::tls::PeerSecret;
+use serde_json::Value;
 
-use crate::harness::{Cluster, SOON, Setup, eventually};
+use crate::harness::{Cluster, SOON, Setup, binary, copy_dir, eventually};
 use crate::noise::noise;
+use crate::program::program;
 use crate::recovery::built;
 use crate::secured::write_secrets;
+use crate::small_disk::SmallDisk;
 
 const VALUES: usize = 20;
 
@@ -47,6 +52,9 @@ async fn member_that_crashes_during_and_after_an_installation_gets_all_values() 
             files::installed_bytes(&files::newest(&directory).ok()??.1).ok()?
         })
         .await;
+        let interrupted = cluster.dir().join("interrupted");
+        cluster.node(2).kill();
+        copy_dir(&cluster.node(2).data_dir, &interrupted);
         for _ in 0..2 {
             cluster.node(2).kill();
             cluster.node(2).start();
@@ -57,5 +65,67 @@ async fn member_that_crashes_during_and_after_an_installation_gets_all_values() 
         }
         cluster.same_content(&[1, 2]).await;
         assert_eq!(files::newest(&directory).unwrap(), None);
+
+        cluster.nodes.iter_mut().for_each(|node| node.kill());
+        let data_dir = cluster.node(2).data_dir.clone();
+        std::fs::remove_dir_all(&data_dir).unwrap();
+        std::fs::rename(&interrupted, &data_dir).unwrap();
+        run(&["recover", "--force-new-cluster", "--data-dir", data_dir.to_str().unwrap()]).unwrap();
+        cluster.node(2).drop_args("--member");
+        cluster.node(2).start();
+        cluster.ready(2).await;
+        for number in 0..VALUES {
+            assert!(cluster.get(2, &format!("k{number}")).await == (200, value(number)), "k{number}");
+        }
     }
+}
+
+/// Returns the messages of a command that fails.
+fn run(args: &[&str]) -> Result<(), String> {
+    let output = program(binary()).args(args).output().unwrap();
+    match output.status.success() {
+        true => Ok(()),
+        false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restore_needs_space_for_the_keys_and_reports_that_before_it_writes() {
+    let cluster = Cluster::start(Setup::of(1)).await;
+    let path = |name: &str| cluster.dir().join(name).display().to_string();
+    let (url, large) = (cluster.url(1), noise(1 << 20));
+    let Some(_disk) = SmallDisk::mount_at(path("disk").into(), 10) else {
+        return;
+    };
+    for number in 0..24 {
+        assert!(cluster.put(1, &format!("k{number}"), &large).await.unwrap().is_success());
+    }
+    let restore = |file: &str| run(&["snapshot", "restore", &path(file), "--data-dir", &path("disk/data")]);
+    run(&["--endpoints", &url, "snapshot", "save", &path("metcd")]).unwrap();
+    let messages = cluster
+        .http
+        .post(format!("{url}/v3/maintenance/snapshot"))
+        .body("{}")
+        .send()
+        .await
+        .unwrap();
+    let blob = |line| BASE64_STANDARD.decode(serde_json::from_str::<Value>(line).unwrap()["result"]["blob"].as_str().unwrap());
+    let messages = messages.text().await.unwrap();
+    std::fs::write(
+        path("etcd"),
+        Vec::from_iter(messages.lines().map(|line| blob(line).unwrap())).concat(),
+    )
+    .unwrap();
+    for file in ["metcd", "etcd"] {
+        let error = restore(file).unwrap_err();
+        assert!(error.contains("about 24 MiB are needed"), "{file}: {error}");
+    }
+
+    // A restore drops the history, so the size of the file does not count.
+    for number in 0..24 {
+        assert!(cluster.put(1, &format!("k{number}"), "small").await.unwrap().is_success());
+    }
+    run(&["--endpoints", &url, "snapshot", "save", &path("history")]).unwrap();
+    assert!(std::fs::metadata(path("history")).unwrap().len() > 24 << 20);
+    restore("history").unwrap();
 }

@@ -10,6 +10,7 @@ use super::bbolt::{Cursor, Database};
 use super::schema::{self, AlarmRecord, LeaseRecord, RoleRecord, UserRecord};
 use super::{EtcdFileError, corrupt};
 use crate::state::HistoryEntry;
+use crate::telemetry::Progress;
 
 /// The newest storage version of etcd 3 that this build reads.
 const NEWEST_MINOR: u32 = 7;
@@ -93,11 +94,13 @@ impl Content {
         })
     }
 
-    /// Returns all versions in revision order.
-    pub(super) fn history(&self) -> Result<History, EtcdFileError> {
+    /// Returns all versions in revision order. `step` names the pass in progress reports.
+    pub(super) fn history(&self, step: &'static str) -> Result<History, EtcdFileError> {
         Ok(History {
             stored: key_bucket(&self.database)?,
             later: self.later.clone().into_iter(),
+            progress: Progress::new(step, self.database.bytes()),
+            read_bytes: 0,
         })
     }
 }
@@ -119,12 +122,18 @@ pub(super) fn corruption_alarm(alarms: &BTreeSet<(i32, u64)>) -> Option<String> 
 pub(super) struct History {
     stored: Cursor,
     later: std::vec::IntoIter<HistoryEntry>,
+    progress: Progress,
+    read_bytes: u64,
 }
 
 impl History {
     pub(super) fn next_entry(&mut self) -> Result<Option<HistoryEntry>, EtcdFileError> {
         match self.stored.next_record()? {
-            Some((key, value)) => schema::decode_entry(&key, value).map(Some),
+            Some((key, value)) => {
+                self.read_bytes += (key.len() + value.len()) as u64;
+                self.progress.reach(self.read_bytes);
+                schema::decode_entry(&key, value).map(Some)
+            }
             None => Ok(self.later.next()),
         }
     }

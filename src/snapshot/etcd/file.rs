@@ -9,6 +9,7 @@ use ring::digest::{Context, SHA256};
 
 use super::bbolt::{Database, Source};
 use super::{CHECKSUM_BYTES, EtcdFileError, corrupt};
+use crate::telemetry::Progress;
 
 /// The size of a database is a multiple of this. The remainder shows whether a checksum follows.
 pub(super) const ALIGNMENT: u64 = 512;
@@ -77,7 +78,9 @@ impl EtcdFile {
 /// Compares the SHA-256 of the first `length` bytes with the bytes that follow.
 fn verify(source: &dyn Source, length: u64) -> Result<(), EtcdFileError> {
     let (mut checksum, mut buffer) = (Context::new(&SHA256), vec![0; length.min(READ_BYTES as u64) as usize]);
+    let mut progress = Progress::new("verifying the snapshot of etcd", length);
     for offset in (0..length).step_by(READ_BYTES) {
+        progress.reach(offset);
         let chunk = &mut buffer[..(length - offset).min(READ_BYTES as u64) as usize];
         source.fill(chunk, offset)?;
         checksum.update(chunk);

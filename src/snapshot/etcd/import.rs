@@ -83,7 +83,7 @@ impl Import {
         warnings.extend(corruption_alarm(&content.alarms).into_iter().chain(file.warnings));
         let mut state = StateImport::new(compacted_revision, keeps_compacted, &accounts)?;
         grant_leases(&content, &mut state, &mut digest);
-        let (by_key, last_revision) = sort_by_key(content.history()?, scratch)?;
+        let (by_key, last_revision, bytes) = sort_by_key(content.history("reading the history of etcd")?, scratch)?;
         let (index, rows) = select_versions(by_key, &mut state, scratch, &mut digest)?;
         let revision = last_revision.max(compacted_revision).max(1);
         for number in [revision, compacted_revision, keeps_compacted.into()] {
@@ -106,8 +106,9 @@ impl Import {
         let records = KeyRecords {
             index,
             rows,
-            entries: content.history()?,
+            entries: content.history("converting the history of etcd")?,
             encoder: RowEncoder::default(),
+            bytes,
         };
         Ok(Import { summary, state, records })
     }
@@ -176,16 +177,17 @@ pub(super) fn long_key(KeyValue { key, mod_revision, .. }: &KeyValue) -> EtcdFil
     ))
 }
 
-/// Returns the versions in index order, and the revision of the last record.
-fn sort_by_key(mut entries: History, scratch: &Path) -> Result<(Sorted, u64), EtcdFileError> {
+/// Returns the versions in index order, the revision of the last record, and the size of the keys and values.
+fn sort_by_key(mut entries: History, scratch: &Path) -> Result<(Sorted, u64, u64), EtcdFileError> {
     let mut sorter = Sorter::new(scratch, RUN_BYTES);
-    let mut last = (0, 0);
+    let (mut last, mut bytes) = ((0, 0), 0);
     while let Some(entry) = entries.next_entry()? {
         let (key, revision) = (&entry.kv.key, entry.kv.mod_revision);
         if (revision, entry.position) <= last {
             return Err(corrupt(format!("two records of revision {revision} have the same position")));
         }
         last = (revision, entry.position);
+        bytes += (key.len() + entry.kv.value.len()) as u64;
         if key.len() > MAX_KEY_BYTES {
             return Err(long_key(&entry.kv));
         }
@@ -193,7 +195,7 @@ fn sort_by_key(mut entries: History, scratch: &Path) -> Result<(Sorted, u64), Et
             sorter.push(&StateImport::version_of(&entry)).map_err(scratch_error(scratch))?;
         }
     }
-    Ok((sorter.finish().map_err(scratch_error(scratch))?, last.0))
+    Ok((sorter.finish().map_err(scratch_error(scratch))?, last.0, bytes))
 }
 
 /// Passes the versions to `state`. Returns the index entries and the row plans of the retained versions.
@@ -242,6 +244,7 @@ pub struct KeyRecords {
     rows: Sorted,
     entries: History,
     encoder: RowEncoder,
+    bytes: u64,
 }
 
 impl KeyRecords {
@@ -273,6 +276,10 @@ impl RecordSource for KeyRecords {
             records.push(record);
         }
         Ok((!records.is_empty()).then_some(records))
+    }
+
+    fn expected_bytes(&self) -> u64 {
+        self.bytes
     }
 }
 

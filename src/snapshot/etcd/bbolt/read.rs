@@ -124,6 +124,11 @@ impl Database {
         Ok(Database { source, meta })
     }
 
+    /// Returns the size of the used pages.
+    pub fn bytes(&self) -> u64 {
+        self.meta.pages.saturating_mul(self.meta.page_bytes)
+    }
+
     /// Returns whether the file has no later transaction. Until then, a writer does not change the pages of this one.
     ///
     /// # Errors

@@ -72,7 +72,7 @@ impl Keys {
     /// Reads the history once.
     pub(super) fn load(content: &Content, needed: Needed) -> Result<Keys, EtcdFileError> {
         let (named, values) = (Spans::union(needed.keys), Spans::union(needed.values));
-        let (mut keys, mut history) = (Keys::default(), content.history()?);
+        let (mut keys, mut history) = (Keys::default(), content.history("preparing the replay of etcd's log")?);
         keys.revision = content.meta.compacted_revision.max(1);
         while let Some(HistoryEntry { mut kv, is_deletion, .. }) = history.next_entry()? {
             keys.revision = keys.revision.max(kv.mod_revision);

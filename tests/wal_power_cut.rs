@@ -42,10 +42,15 @@ mod cluster;
 mod disk;
 #[path = "power_cut/failing.rs"]
 mod failing;
+#[path = "power_cut/installation.rs"]
+mod installation;
 #[path = "common/ports.rs"]
 mod ports;
 #[path = "power_cut/store.rs"]
 mod store;
+#[allow(dead_code, reason = "the installation needs only a node")]
+#[path = "state/support.rs"]
+mod support;
 #[path = "power_cut/workload.rs"]
 mod workload;
 
@@ -130,6 +135,8 @@ fn task_of_a_child_process() {
         return;
     }
     match (task.role, store::backend(&task.engine)) {
+        ("append", _) if task.engine == installation::NAME => installation::append(&task.dir),
+        ("verify", _) if task.engine == installation::NAME => println!("\n{}", installation::verify(&task.dir, task.number)),
         ("append", Some(backend)) => store::append(backend, &task.dir, task.seed, task.sync),
         ("verify", Some(backend)) => println!("\n{}", store::verify(backend, &task.dir, task.seed, task.number)),
         ("append", None) => workload::append(&task.engine, &task.dir, task.seed, task.sync),
@@ -250,7 +257,7 @@ struct Tally {
     refused: u64,
     /// Data was lost without an error.
     silent: u64,
-    /// The journal restored entries that were missing in sled.
+    /// The journal restored entries that were missing in sled, or the installation of a snapshot continued.
     restored: u64,
     unflushed_writes: u64,
     flushes: u64,
@@ -283,7 +290,7 @@ fn verify(task: &Task, dir: &Path, acknowledged: u64, tally: &mut Tally) -> Stri
     };
     let output = task.command(&[]).env("RUST_BACKTRACE", "0").output().unwrap();
     let out = String::from_utf8_lossy(&output.stdout).into_owned();
-    tally.restored += u64::from(out.contains("replayed log entries from the journal"));
+    tally.restored += u64::from(out.contains("replayed log entries from the journal") || out.contains(installation::CONTINUES));
     let verdict = out
         .lines()
         .find(|line| ["whole", "empty", "refused", "silent"].iter().any(|word| line.starts_with(word)));
@@ -323,6 +330,7 @@ fn run(task: &Task) -> i32 {
     let is_cluster = cluster::engines(&task.engine).is_some();
     let (disk_bytes, kill_every, millis) = match is_cluster {
         true => (CLUSTER_DISK_BYTES, 1, 2_000),
+        false if task.engine == installation::NAME => (DISK_BYTES, KILL_EVERY, 1_000),
         false => (DISK_BYTES, KILL_EVERY, 250),
     };
     let started = disk::format(disk_bytes, &task.dir).and_then(|content| Live::start(task, content));
@@ -456,7 +464,7 @@ fn survives_kills(engine: &str, why: &str) {
     let mut floor = 0;
     for kill in 0..8 {
         let mut appender = Appender::start(&task, &dir);
-        appender.wait_for(floor + 1 + random.below(200));
+        appender.wait_for(floor + 1 + random.below(if engine == installation::NAME { 2 } else { 200 }));
         floor = appender.acknowledged();
         drop(appender);
         let verdict = verify(&task, &dir, floor, &mut Tally::default());
@@ -466,7 +474,7 @@ fn survives_kills(engine: &str, why: &str) {
         );
         floor = if verdict.starts_with("whole") { floor } else { 0 };
     }
-    if store::backend(engine).is_some() || cluster::engines(engine).is_some() {
+    if store::backend(engine).is_some() || cluster::engines(engine).is_some() || engine == installation::NAME {
         return;
     }
     let mut wal = workload::open(&task.engine, &place.path().join("counted"), true).unwrap();
@@ -515,6 +523,12 @@ fn store_sled_loses_nothing_in_a_power_cut() {
 #[test]
 fn store_rocksdb_loses_nothing_in_a_power_cut() {
     survives("store-rocksdb");
+}
+
+#[cfg(feature = "rocksdb")]
+#[test]
+fn installation_rocksdb_loses_nothing_in_a_power_cut() {
+    survives(installation::NAME);
 }
 
 #[test]

@@ -7,7 +7,8 @@
 # packaging/docker.toml describes the settings for a cluster.
 # The image contains all storage engines. `--build-arg FEATURES=` omits RocksDB and shortens the build.
 
-FROM rust:1-slim-bookworm AS build
+ARG RUST=1
+FROM rust:${RUST}-slim-bookworm AS build
 ARG FEATURES="rocksdb"
 RUN apt-get update \
     && case "$FEATURES" in *rocksdb*) more="clang libclang-dev" ;; *) more="" ;; esac \

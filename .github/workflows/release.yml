@@ -33,10 +33,11 @@ jobs:
         run: grep -qx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - run: sudo apt-get update && sudo apt-get install -y clang libclang-dev
-      - run: scripts/package
+      - run: CARGO_TARGET_DIR=$PWD/target scripts/package
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.arch }}
+          if-no-files-found: error
           path: |
             target/debian/*.deb
             target/debian/*.tar.gz
@@ -47,7 +48,7 @@ jobs:
         run: |
           image=ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}-$ARCH
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
-          docker build --tag "$image" .
+          docker build --build-arg RUST="$RUSTUP_TOOLCHAIN" --tag "$image" .
           docker push "$image"
 
   publish:
@@ -70,7 +71,11 @@ jobs:
           image=ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
           docker buildx imagetools create --tag "$image" "$image-amd64" "$image-arm64"
-      - run: helm package packaging/helm --destination release
+      - name: Chart with the published image
+        run: |
+          sed -i "s|^  repository: metcd$|  repository: ghcr.io/${GITHUB_REPOSITORY,,}|" packaging/helm/values.yaml
+          grep -q '^  repository: ghcr.io/' packaging/helm/values.yaml
+          helm package packaging/helm --destination release
       - run: sha256sum -- * >../SHA256SUMS && mv ../SHA256SUMS .
         working-directory: release
       - name: Release with its section of the changelog

@@ -1,4 +1,5 @@
-//! Checks paths, configuration and users of the package and the image. `scripts/package --try` tests a real installation.
+//! Checks paths, configuration and users of the package and the image, and the files for Prometheus and Grafana.
+//! `scripts/package --try` tests a real installation.
 
 #![allow(clippy::disallowed_methods, reason = "a process is polled, with a deadline")]
 
@@ -9,6 +10,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+#[path = "common/dashboard.rs"]
+mod dashboard;
 #[path = "common/ports.rs"]
 mod ports;
 #[path = "common/program.rs"]
@@ -425,4 +428,39 @@ fn unit_does_not_restart_after_a_configuration_error() {
         let code = output.status.code().expect("an exit code").to_string();
         assert_eq!(keys["RestartPreventExitStatus"], [code], "{output:?}");
     }
+}
+
+/// promtool cannot read dashboards, so the queries are converted to recording rules. alerts_test.yml has the outages.
+#[test]
+fn promtool_accepts_the_alerts_and_the_dashboard_queries() {
+    let mut recorded = "groups:\n  - name: dashboard\n    rules:\n".to_owned();
+    for (number, text) in dashboard::dashboard().iter().enumerate() {
+        // A JSON string is valid YAML.
+        let text = serde_json::to_string(text).unwrap();
+        recorded.push_str(&format!("      - record: query:{number}\n        expr: {text}\n"));
+    }
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), recorded).unwrap();
+    let alerts = root().join("config/prometheus/alerts.yml");
+    let Ok(checked) = Command::new("promtool")
+        .args(["check", "rules"])
+        .args([file.path(), &alerts])
+        .output()
+    else {
+        // Bypass the test harness, which hides the output of passing tests.
+        let _ = writeln!(
+            std::io::stderr(),
+            "!!! NOT TESTED: config/prometheus and config/grafana with promtool, which is not installed (package prometheus)"
+        );
+        return;
+    };
+    let reported = [checked.stdout, checked.stderr].concat();
+    assert!(checked.status.success(), "{}", String::from_utf8_lossy(&reported));
+    let outages = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/http/alerts_test.yml");
+    let tested = Command::new("promtool").args(["test", "rules", outages]).output().unwrap();
+    assert!(
+        tested.status.success(),
+        "{}",
+        String::from_utf8_lossy(&[tested.stdout, tested.stderr].concat())
+    );
 }

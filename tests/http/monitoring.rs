@@ -1,42 +1,14 @@
 //! Checks that the Prometheus alerts and the Grafana dashboard in `config/` use valid queries and existing metrics.
 
 use std::collections::BTreeSet;
-use std::io::Write as _;
-use std::process::Command;
 
 use serde_json::Value;
 
+use crate::dashboard::{dashboard, fields};
 use crate::observability::{names_in, repository};
 use crate::promql::{is_duration, metrics_of};
 
 const ALERTS: &str = "config/prometheus/alerts.yml";
-
-/// Collects the string values of all fields with this name.
-fn fields(value: &Value, name: &str, found: &mut Vec<String>) {
-    match value {
-        Value::Object(inner) => {
-            found.extend(inner.get(name).and_then(Value::as_str).map(str::to_owned));
-            inner.values().for_each(|field| fields(field, name, found));
-        }
-        Value::Array(elements) => elements.iter().for_each(|element| fields(element, name, found)),
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
-    }
-}
-
-/// Returns the dashboard queries with sample values for the Grafana variables.
-fn dashboard() -> Vec<String> {
-    let dashboard: Value = serde_json::from_str(&repository("config/grafana/metcd.json")).expect("the dashboard is JSON");
-    let mut found = Vec::new();
-    fields(&dashboard, "expr", &mut found);
-    assert!(found.len() > 20, "{found:?}");
-    let fill = |text: &String| {
-        let text = text.replace("$__rate_interval", "5m").replace("$instance", "a:3379|b:3379");
-        text.replace("$job", "metcd")
-    };
-    let filled: Vec<String> = found.iter().map(fill).collect();
-    assert!(filled.iter().all(|text| !text.contains('$')), "another variable: {filled:?}");
-    filled
-}
 
 /// Returns the alerting rules.
 fn rules() -> Vec<Value> {
@@ -116,39 +88,4 @@ fn every_alert_has_valid_fields_a_severity_and_annotations() {
     names.sort_unstable();
     names.dedup();
     assert_eq!(names.len(), rules.len(), "alert names are unique");
-}
-
-/// promtool cannot read dashboards, so the queries are converted to recording rules. alerts_test.yml has the outages.
-#[test]
-fn promtool_accepts_the_alerts_and_the_dashboard_queries() {
-    let mut recorded = "groups:\n  - name: dashboard\n    rules:\n".to_owned();
-    for (number, text) in dashboard().iter().enumerate() {
-        // A JSON string is valid YAML.
-        let text = serde_json::to_string(text).unwrap();
-        recorded.push_str(&format!("      - record: query:{number}\n        expr: {text}\n"));
-    }
-    let file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(file.path(), recorded).unwrap();
-    let alerts = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join(ALERTS);
-    let Ok(checked) = Command::new("promtool")
-        .args(["check", "rules"])
-        .args([file.path(), &alerts])
-        .output()
-    else {
-        // Bypass the test harness, which hides the output of passing tests.
-        let _ = writeln!(
-            std::io::stderr(),
-            "!!! NOT TESTED: config/prometheus and config/grafana with promtool, which is not installed (package prometheus)"
-        );
-        return;
-    };
-    let reported = [checked.stdout, checked.stderr].concat();
-    assert!(checked.status.success(), "{}", String::from_utf8_lossy(&reported));
-    let outages = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/http/alerts_test.yml");
-    let tested = Command::new("promtool").args(["test", "rules", outages]).output().unwrap();
-    assert!(
-        tested.status.success(),
-        "{}",
-        String::from_utf8_lossy(&[tested.stdout, tested.stderr].concat())
-    );
 }

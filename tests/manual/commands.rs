@@ -165,3 +165,19 @@ fn procfile_under_goreman_survives_a_crashed_member() {
     );
     run(&Page::parse("Procfile", &page)).unwrap();
 }
+
+#[test]
+fn secure_procfile_under_goreman_requires_credentials_and_survives_a_crashed_member() {
+    let procfile = std::fs::read_to_string(repository().join("Procfile.secure")).unwrap();
+    let certificates = procfile.lines().find_map(|line| line.strip_prefix("# metcd ")).unwrap();
+    let page = format!(
+        "<!-- needs: goreman -->\n<!-- test: ln -s {}/Procfile.secure .; metcd {certificates} -->\n<!-- background -->\n\
+         ```sh\ngoreman -rpc-server=false -f Procfile.secure start\n```\n\
+         ```sh\nfor member in $local_members; do eventually curl -fK secure/curlrc https://$member/readyz; done\n\
+         curl -K secure/curlrc -XPUT https://127.0.0.1:3379/hello -d world\nscripts/cluster kill 2\n\
+         test \"$(curl -K secure/curlrc https://127.0.0.1:5379/hello)\" = world\n\
+         test $(curl --cacert secure/ca.pem -o /dev/null -w '%{{http_code}}' https://127.0.0.1:5379/hello) = 401\nscripts/cluster down\n```",
+        repository().display()
+    );
+    run(&Page::parse("Procfile.secure", &page)).unwrap();
+}

@@ -44,6 +44,7 @@ fn the_same_seed_has_the_same_history() {
     for seed in [3, 10] {
         let first = run(Settings::new(seed));
         let second = run(Settings::new(seed));
+        assert_eq!(first.violation, None, "seed {seed}");
         assert_eq!(first.trace_hash, second.trace_hash, "seed {seed}");
         assert_eq!(first.stats.events, second.stats.events, "seed {seed}");
     }

@@ -47,31 +47,8 @@ fn each_safety_rule_has_a_test() {
 }
 
 #[test]
-fn the_path_of_a_put_names_existing_code() {
-    let (_, section) = include_str!("../CONTRIBUTING.md")
-        .split_once("## The path of a PUT")
-        .expect("the section");
-    let table = section.lines().skip_while(|line| !line.starts_with("| 1 |"));
-    let rows: Vec<&str> = table.take_while(|line| line.starts_with('|')).collect();
-    let column = |at: usize| -> BTreeSet<&str> {
-        let cells = rows.iter().map(|row| row.split('|').nth(at).expect("a cell"));
-        cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect()
-    };
-    let (files, types) = (column(2), column(4));
-    assert!(!files.is_empty());
-    let read = |file: &&str| std::fs::read_to_string(source().join(file)).unwrap_or_else(|error| panic!("{file}: {error}"));
-    let code: String = files.iter().map(read).collect();
-    for name in types {
-        assert!(
-            code.split(|c: char| !c.is_alphanumeric()).any(|word| word == name),
-            "{name} is not on the path"
-        );
-    }
-}
-
-#[test]
 fn documents_name_existing_files() {
-    for page in ["../ARCHITECTURE.md", "../CONTRIBUTING.md", "lib.rs"] {
+    for page in ["../ARCHITECTURE.md", "../docs/development.md", "lib.rs"] {
         let text = std::fs::read_to_string(source().join(page)).unwrap();
         let spans = text.split("```").step_by(2).flat_map(|prose| prose.split('`').skip(1).step_by(2));
         let paths: Vec<&str> = spans

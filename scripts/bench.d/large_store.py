@@ -14,6 +14,7 @@ from typing import Any
 
 import generator
 from clusters import Metcd, free_ports, get
+from flushes import written_bytes
 from generator import Result
 
 OBJECT_BYTES = 12_000
@@ -92,13 +93,15 @@ def disk_gb(directory: str) -> float:
 
 
 def command(cluster: LargeStore, name: str, *arguments: str) -> Result:
-    """Returns the duration and the peak memory of a command of metcd."""
+    """Returns the duration, the peak memory and the work of a command of metcd."""
     begun = time.monotonic()
     with subprocess.Popen([cluster.options.bin, "--endpoints", cluster.leader(), *arguments], stdout=subprocess.DEVNULL) as process:
         _, status, usage = os.wait4(process.pid, 0)
     if status:
         raise SystemExit(f"metcd {' '.join(arguments)} failed")
-    return {f"{name}_s": time.monotonic() - begun, f"{name}_mb": usage.ru_maxrss * 1024 / 1e6}
+    result = {"s": time.monotonic() - begun, "mb": usage.ru_maxrss * 1024 / 1e6, "cpu_s": usage.ru_utime + usage.ru_stime}
+    result |= {"read_gb": usage.ru_inblock * 512 / 1e9, "written_gb": usage.ru_oublock * 512 / 1e9}
+    return {f"{name}_{key}": value for key, value in result.items()}
 
 
 def fill(cluster: LargeStore, load: Load, objects: int) -> Result:
@@ -123,6 +126,7 @@ def join(cluster: LargeStore, load: Load) -> Result:
         cluster.start(1)
         seconds = wait_until(has_caught_up)
     result = {"join_s": seconds, "join_mb": cluster.peak_rss(1) / 1e6, "join_elections": cluster.status()["term"] - term}
+    result["join_written_gb"] = written_bytes(cluster, 1) / 1e9
     result["join_disk_ratio"] = max(sizes) / disk_gb(cluster.path("data0"))
     cluster.kill(1)
     get(cluster.leader() + "/members/2", 30, method="DELETE")

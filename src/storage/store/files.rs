@@ -9,7 +9,7 @@
 //! *Invariants*
 //! - Clearing a store starts a new generation. The new directory is complete before `STORE` names it, and the old directory is removed
 //!   afterwards. A crash leaves one of the two intact.
-//! - `fence` is the durability record: the number of the last synced batch. Each batch also stores its number in the engine. If RocksDB
+//! - `fence` is the durability record: the number of the last synced batch. The engine also stores that number. If RocksDB
 //!   recovers to a lower number, it has lost acknowledged data and opening fails (rule 11).
 //! - sled can be inconsistent after a power failure, so it uses `CLEAN` instead. The marker is written after the final sync and durably
 //!   removed before the engine is reopened. A store without it is discarded.

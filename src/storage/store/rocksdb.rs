@@ -5,8 +5,10 @@
 //! prefix of the batches.
 //!
 //! *Invariants*
-//! - Each batch stores its number under the key `0`, and the durability record is updated after a flush. Opening fails if the engine
-//!   recovers to an older batch.
+//! - A sync makes the number of the newest batch durable under the key `0`, and then updates the durability record. Opening fails if the
+//!   engine recovers to an older batch.
+//! - The records of a snapshot arrive in key order, so RocksDB can move their files between its levels without rewriting them. A file that
+//!   also had the key `0` would overlap all others. Only a batch that changes the first table therefore contains its number.
 //! - Blocks are checksummed (XXH3) and verified on every read. With paranoid checks, corruption causes an error instead of missing data
 //!   (rule 8).
 
@@ -33,8 +35,15 @@ pub struct RocksDbStore {
     files: StoreDir,
     /// Replaced when the store is cleared.
     db: RwLock<DB>,
-    /// Serialises writers; holds the number of the newest batch.
-    newest_batch: Mutex<u64>,
+    /// Serialises writers.
+    batches: Mutex<BatchNumbers>,
+}
+
+#[derive(Default)]
+struct BatchNumbers {
+    newest: u64,
+    /// The value of [`BATCH_KEY`].
+    stored: u64,
 }
 
 impl RocksDbStore {
@@ -47,8 +56,38 @@ impl RocksDbStore {
         Ok(RocksDbStore {
             files,
             db: RwLock::new(db),
-            newest_batch: Mutex::new(batch),
+            batches: Mutex::new(BatchNumbers {
+                newest: batch,
+                stored: batch,
+            }),
         })
+    }
+
+    fn write_numbered(&self, mut changes: rocksdb::WriteBatch, stores_number: bool) -> Result<(), StoreError> {
+        let mut batches = self.batches.lock();
+        let newest = batches.newest + 1;
+        if stores_number {
+            changes.put(BATCH_KEY, newest.to_le_bytes());
+        }
+        let mut unlogged = WriteOptions::default();
+        unlogged.disable_wal(true);
+        self.db.read().write_opt(changes, &unlogged).map_err(failed)?;
+        let stored = if stores_number { newest } else { batches.stored };
+        *batches = BatchNumbers { newest, stored };
+        Ok(())
+    }
+
+    /// Flushes the memtable, and updates the durability record. Returns whether the record covers all earlier batches.
+    fn flush(&self) -> Result<bool, StoreError> {
+        let batches = self.batches.lock();
+        let db = self.db.read();
+        let BatchNumbers { newest, stored } = *batches;
+        drop(batches);
+        let mut wait = FlushOptions::default();
+        wait.set_wait(true);
+        db.flush_opt(&wait).map_err(failed)?;
+        self.files.update_durability_record(stored)?;
+        Ok(stored == newest)
     }
 }
 
@@ -141,8 +180,6 @@ impl KvStore for RocksDbStore {
 
     fn write(&self, batch: WriteBatch) -> Result<(), StoreError> {
         check_keys(&batch)?;
-        let mut newest = self.newest_batch.lock();
-        let number = *newest + 1;
         let mut changes = rocksdb::WriteBatch::default();
         for op in &batch.ops {
             match op {
@@ -150,23 +187,15 @@ impl KvStore for RocksDbStore {
                 Op::Delete { table, key } => changes.delete(tagged(*table, key)),
             }
         }
-        changes.put(BATCH_KEY, number.to_le_bytes());
-        let mut unlogged = WriteOptions::default();
-        unlogged.disable_wal(true);
-        self.db.read().write_opt(changes, &unlogged).map_err(failed)?;
-        *newest = number;
-        Ok(())
+        self.write_numbered(changes, batch.ops.iter().any(|op| op.table() == Table::Meta))
     }
 
     fn sync(&self) -> Result<(), StoreError> {
-        let newest = self.newest_batch.lock();
-        let db = self.db.read();
-        let batch = *newest;
-        drop(newest);
-        let mut wait = FlushOptions::default();
-        wait.set_wait(true);
-        db.flush_opt(&wait).map_err(failed)?;
-        self.files.update_durability_record(batch)
+        if !self.flush()? {
+            self.write_numbered(rocksdb::WriteBatch::default(), true)?;
+            self.flush()?;
+        }
+        Ok(())
     }
 
     fn survives_crashes(&self) -> bool {
@@ -178,12 +207,12 @@ impl KvStore for RocksDbStore {
     }
 
     fn clear(&self) -> Result<(), StoreError> {
-        let mut newest = self.newest_batch.lock();
+        let mut batches = self.batches.lock();
         let mut db = self.db.write();
         let next = open_db(&self.files.prepare_next()?)?;
         self.files.switch_to_next()?;
         drop(std::mem::replace(&mut *db, next));
-        *newest = 0;
+        *batches = BatchNumbers::default();
         self.files.remove_other_generations()
     }
 
@@ -230,5 +259,46 @@ fn failed(error: rocksdb::Error) -> StoreError {
         StoreError::Corrupt(format!("rocksdb: {error}"))
     } else {
         StoreError::Engine(format!("rocksdb: {error}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn write(store: &RocksDbStore, table: Table) {
+        let mut batch = WriteBatch::default();
+        batch.put(table, b"k".to_vec(), b"v".to_vec());
+        store.write(batch).and_then(|()| store.sync()).unwrap();
+    }
+
+    #[test]
+    fn files_with_the_history_of_a_snapshot_overlap_no_other_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = RocksDbStore::open(dir.path()).unwrap();
+        write(&store, Table::Meta);
+        write(&store, Table::Revision);
+        let files = store.db.read().live_files().unwrap();
+        let mut tags = Vec::from_iter(
+            files
+                .into_iter()
+                .map(|file| [file.start_key, file.end_key].map(|key| key.unwrap()[0])),
+        );
+        tags.sort_unstable();
+        assert_eq!(tags, [[0, 0], [0, Table::Meta as u8], [Table::Revision as u8; 2]]);
+    }
+
+    #[test]
+    fn loss_of_a_synced_batch_is_detected_in_each_table() {
+        for table in [Table::Meta, Table::Revision] {
+            let (dir, older) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+            let engine = RocksDbStore::open(dir.path()).unwrap().files.current();
+            crate::storage::wal::inspect::copy_tree(&engine, &older.path().join("copy")).unwrap();
+            write(&RocksDbStore::open(dir.path()).unwrap(), table);
+            assert!(RocksDbStore::open(dir.path()).unwrap().get(table, b"k").unwrap().is_some());
+            std::fs::remove_dir_all(&engine).unwrap();
+            std::fs::rename(older.path().join("copy"), &engine).unwrap();
+            assert!(RocksDbStore::open(dir.path()).is_err(), "{table:?}");
+        }
     }
 }

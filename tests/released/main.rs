@@ -34,7 +34,7 @@ const WITNESS_RELEASES: &[&str] = &["94e306c"];
 
 /// The releases whose data was created by a program with RocksDB.
 #[cfg(feature = "rocksdb")]
-const ROCKSDB_RELEASES: &[&str] = &["570a4ed"];
+const ROCKSDB_RELEASES: &[&str] = &["570a4ed", "94e306c"];
 
 fn fixture(release: &str, name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))

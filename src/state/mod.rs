@@ -45,6 +45,7 @@ use self::core::Core;
 pub use self::error::StateError;
 use self::log::command::{FEATURE_LEVEL, HashReport, MemberRecord, MembershipChange};
 use self::log::outcome::{CommandError, CommandResult, ConflictCode, Success};
+pub(crate) use self::log::probe;
 pub use self::log::run::run_length;
 pub use self::log::{LogPosition, ProposalId, command, compression, facts, level, outcome};
 use self::mvcc::counts::Counts;

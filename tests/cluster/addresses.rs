@@ -233,6 +233,29 @@ async fn cluster_restarts_after_all_addresses_change() {
     assert!(cluster.put(3, "k", "after").await.unwrap().is_success());
 }
 
+/// Members that forget their new addresses cannot elect the leader that would tell them the commit index.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn acknowledged_peer_url_is_used_after_a_crash_without_a_leader() {
+    for (wal, store) in [("sled", "memory"), ("raft-engine", "sled")] {
+        let mut cluster = Cluster::start(Setup::of(3).engines(wal, store)).await;
+        let url = nowhere();
+        let (status, response) = cluster.call(Method::PATCH, 1, "/members/3", Some(json!({ "peer_url": url }))).await;
+        assert_eq!(status, 200, "{response}");
+        for id in cluster.ids() {
+            cluster.node(id).kill();
+        }
+        let start = cluster.node(1).log_text().len();
+        cluster.node(1).start();
+        let line = eventually("member 3 to be reported as unreachable", SOON, async || {
+            let log = cluster.node(1).log_text();
+            let is_report = |line: &&str| line.contains("peer is unreachable") && line.contains("peer=3");
+            log[start..].lines().find(is_report).map(str::to_owned)
+        })
+        .await;
+        assert!(line.contains(&url), "{wal}, {store}, {url}: {line}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_can_swap_addresses_and_move_one_at_a_time() {
     let mut cluster = Cluster::start(Setup::of(3)).await;

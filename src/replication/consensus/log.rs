@@ -7,6 +7,7 @@ use protobuf::Message as _;
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 
+use crate::state::probe;
 use crate::storage::wal::LogStart;
 
 /// A request for entries that are no longer cached.
@@ -191,10 +192,10 @@ impl LogCache {
         *self.snapshot.borrow_mut() = snapshot;
     }
 
-    /// Whether a configuration change is among the cached entries in (after, upto].
+    /// Whether a configuration change or a new peer URL is among the cached entries in (after, upto].
     pub(super) fn changes_conf_within(&self, after: u64, upto: u64) -> bool {
         let mut entries = self.cached_after(after).take_while(|entry| entry.index <= upto);
-        entries.any(|entry| entry.get_entry_type() != EntryType::EntryNormal)
+        entries.any(|entry| entry.get_entry_type() != EntryType::EntryNormal || probe::sets_peer_url(entry))
     }
 
     /// Returns the position before the first entry.

@@ -7,7 +7,8 @@
 //!   releases these messages.
 //! - No other method of the Raft node is called between `ready()` and `advance_append_async`.
 //! - A committed configuration change is applied, and its commit acknowledged, only after the commit index is durable locally. Other commit
-//!   indexes can be relearned after a crash, but the quorum of the old configuration may no longer exist.
+//!   indexes can be relearned after a crash, but the quorum of the old configuration may no longer exist. The same applies to a new
+//!   peer URL, without which the quorum may be unreachable.
 //! - At most one ReadIndex round is in flight, and each round has a unique context (rule 17). raft-rs 0.7 returns a stale index for a
 //!   repeated context.
 

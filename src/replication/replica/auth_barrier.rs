@@ -3,11 +3,10 @@
 //! A change can be acknowledged as soon as a quorum has stored it. A member of that quorum learns the commit index later, and loses it in a
 //! crash. The member must therefore treat each authentication change in its log as possibly acknowledged.
 
-use prost::Message as _;
-use raft::eraftpb::{Entry, EntryType};
+use raft::eraftpb::Entry;
 
-use crate::state::StateReader;
 use crate::state::auth::command::{AuthChange, AuthCommand};
+use crate::state::{StateReader, probe};
 
 /// The log position of an authentication change. Requests that arrive after the change was appended wait until the state has passed it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -47,29 +46,13 @@ impl AuthBarrier {
     }
 }
 
-/// A subset of the fields of `EntryPayload`. The decoder skips all other commands without an allocation.
-#[derive(prost::Message)]
-struct AuthProbe {
-    /// Protobuf merges the elements of a repeated field if the field is declared as a single message.
-    #[prost(message, optional, tag = "5")]
-    commands: Option<MergedCommands>,
-}
-
-#[derive(prost::Message)]
-struct MergedCommands {
-    #[prost(message, repeated, tag = "21")]
-    auth: Vec<AuthCommand>,
-}
-
 /// Whether the entry must be durable locally before it is applied. A restart could otherwise undo an authentication change.
 pub(super) fn needs_sync(entry: &Entry) -> bool {
     changes_auth(entry, is_login_activity)
 }
 
 fn changes_auth(entry: &Entry, is_exempt: fn(&AuthCommand) -> bool) -> bool {
-    // The state machine reports an entry that cannot be decoded.
-    let commands = || AuthProbe::decode(&entry.data[..]).ok()?.commands;
-    entry.get_entry_type() == EntryType::EntryNormal && commands().is_some_and(|commands| !commands.auth.iter().all(is_exempt))
+    !probe::auth_commands(entry).iter().all(is_exempt)
 }
 
 /// Logins and their renewals are frequent and change no permission.
@@ -80,6 +63,8 @@ fn is_login_activity(command: &AuthCommand) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use prost::Message as _;
+
     use super::*;
     use crate::state::auth::command::CreateToken;
     use crate::state::command::{Body, Command, EntryPayload, Put};

@@ -179,10 +179,14 @@ fn log_has_the_fields_of_etcd_in_each_output_and_rotates() {
     running.signal("TERM");
     assert!(running.end().success());
     let log = member.read("etcd.out");
-    assert_eq!(
-        (member.read("stdout"), member.read("stderr").contains("ready to serve")),
-        (log.clone(), false)
-    );
+    // Concurrent lines can have another order in each output.
+    let sorted = |text: &str| {
+        let mut lines = Vec::from_iter(text.lines().map(str::to_owned));
+        lines.sort();
+        lines
+    };
+    assert_eq!(sorted(&member.read("stdout")), sorted(&log));
+    assert!(!member.read("stderr").contains("ready to serve"));
     for text in [
         "ready to serve client requests",
         r#""quota-backend-bytes":2147483648"#,

@@ -2,7 +2,7 @@
 
 use std::error::Error;
 use std::fs;
-use std::path::Path;
+use std::path::PathBuf;
 
 use prost::Message as _;
 
@@ -16,10 +16,11 @@ const FILES: [&str; 6] = [
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR"));
+    // Read at run time, because checkouts that share a target directory also share this program.
+    let folder = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").ok_or("CARGO_MANIFEST_DIR is not set: use `cargo run`")?);
     let target = folder.join("../src/etcd_proto");
     let made = tempfile::tempdir()?;
-    let descriptors = protox::Compiler::new([folder])?
+    let descriptors = protox::Compiler::new([&folder])?
         .include_imports(true)
         .open_files(FILES)?
         .file_descriptor_set();

@@ -14,6 +14,18 @@ die() {
     exit 1
 }
 
+# Prints a process and its descendants, and kills them.
+kill_tree() {
+    local pids=("$1") index
+    for ((index = 0; index < ${#pids[@]}; index++)); do
+        # A stopped process cannot replace its children.
+        kill -STOP "${pids[index]}" 2>/dev/null
+        mapfile -t -O "${#pids[@]}" pids < <(pgrep -P "${pids[index]}")
+    done
+    ps -o pid,ppid,etime,args -p "${pids[*]}" | cut -c 1-200
+    kill -KILL "${pids[@]}" 2>/dev/null
+}
+
 # Succeeds if libclang, which generates RocksDB's bindings, is installed.
 has_libclang() {
     compgen -G '/usr/lib/llvm-*/lib/libclang*.so*' >/dev/null || compgen -G '/usr/lib/*/libclang*.so*' >/dev/null || [ -n "${LIBCLANG_PATH:-}" ]

@@ -117,6 +117,9 @@ def main() -> int:
         for result in pool.imap_unordered(partial(perform, options, arguments.verbose), seeds):
             print(result.report, flush=True)
             results.append(result)
+        # The end of the block sends SIGTERM. A worker that has just been forked loses that signal, and would wait forever.
+        pool.close()
+        pool.join()
     failed = sorted(result.seed for result in results if result.oracles)
     for oracle, count in Counter(oracle for result in results for oracle in result.oracles).most_common():
         print(f"{oracle}: {count} seeds: {' '.join(str(result.seed) for result in results if oracle in result.oracles)}")

@@ -1,0 +1,111 @@
+//! Checks that the scripts which run the tests report every result, and never wait without a limit.
+
+use std::fs;
+use std::path::Path;
+use std::process::Stdio;
+
+#[path = "common/program.rs"]
+mod program;
+
+use program::{Running, program, signal, until, wait_for};
+
+/// The working directory of a finished script.
+struct Finished(tempfile::TempDir);
+
+impl Finished {
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.0.path().join(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
+    }
+
+    fn pid(&self) -> u32 {
+        self.read("pid").trim().parse().unwrap()
+    }
+
+    /// Returns the result and the name of each step.
+    fn results(&self) -> Vec<String> {
+        let result = |line: &str| {
+            let words: Vec<_> = line.split_whitespace().collect();
+            format!("{} {}", words[0], words[3].trim_end_matches(':'))
+        };
+        self.read("summary").lines().map(result).collect()
+    }
+}
+
+/// Runs bash code with the function `step`. `$scripts` is the directory of the scripts under test.
+fn run(code: &str) -> Finished {
+    let work = tempfile::tempdir().unwrap();
+    let code = format!("set -uo pipefail; exec >out 2>err; . \"$scripts/../lib.sh\"; . \"$scripts/step.sh\"\n{code}");
+    let child = program("bash")
+        .args(["-c", &code])
+        .env_clear()
+        .env("PATH", std::env::var_os("PATH").unwrap())
+        .env("work", work.path())
+        .env("scripts", Path::new("scripts/test.d").canonicalize().unwrap())
+        .current_dir(work.path())
+        .stdin(Stdio::null())
+        .spawn();
+    let mut bash = Running(child.unwrap());
+    let status = wait_for("the script ends", || bash.0.try_wait().unwrap());
+    let finished = Finished(work);
+    assert!(status.success(), "{status}: {}", finished.read("err"));
+    finished
+}
+
+/// A killed process can remain a zombie, if its new parent does not collect it.
+fn is_running(pid: u32) -> bool {
+    fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| !stat.contains(") Z "))
+}
+
+#[test]
+fn step_reports_its_status_its_output_and_skipped_tests() {
+    let finished = run(r#"
+        step first sh -c 'echo result; echo "!!! NOT TESTED: a tool" >&2; echo >&2; printf unfinished >&2'
+        step second sh -c 'exit 3'
+        step third exit 0
+    "#);
+    assert_eq!(finished.results(), ["ok first", "FAILED second", "ok third"]);
+    assert!(finished.read("out").contains("\nresult\n"));
+    assert_eq!(finished.read("err"), "!!! NOT TESTED: a tool\n\nunfinished\n");
+    assert_eq!(finished.read("not-tested"), "!!! NOT TESTED: a tool\n");
+}
+
+#[test]
+fn step_ends_although_its_command_left_a_process() {
+    let finished = run("step leak sh -c 'sleep 300 & echo $! >pid'");
+    assert!(signal(finished.pid(), "KILL"));
+    assert_eq!(finished.results(), ["ok leak"]);
+}
+
+#[test]
+fn time_limit_kills_and_names_all_processes_of_a_step() {
+    // The clock of the step passes the limit once the grandchild exists.
+    let finished = run(r#"
+        trap 'SECONDS=100000' USR1
+        step hang sh -c "setsid sleep 301 & echo \$! >pid; trap '' TERM; kill -USR1 $$; while echo waiting >&2; do sleep 0.1; done"
+        step next true
+    "#);
+    assert_eq!(finished.results(), ["FAILED hang", "ok next"]);
+    let errors = finished.read("err");
+    assert!(
+        errors.contains("the step hang exceeded its time limit") && errors.contains(&format!("{} ", finished.pid())),
+        "{errors}"
+    );
+    until("the grandchild is killed", || !is_running(finished.pid()));
+}
+
+#[test]
+fn silent_step_reaches_its_time_limit() {
+    let finished = run("METCD_STEP_LIMIT=1 step silent sleep 300");
+    assert_eq!(finished.results(), ["FAILED silent"]);
+}
+
+#[test]
+fn runner_kills_the_descendants_of_a_test_over_its_limit() {
+    let finished = run(r#"
+        program='sh -c "sleep 302 & echo \$! >pid; echo test slow has been running; wait"; true'
+        METCD_TEST_LIMIT=-1 step tests "$scripts/run" sh -c "$program"
+    "#);
+    assert_eq!(finished.results(), ["FAILED tests"]);
+    assert!(finished.read("out").contains("test slow exceeded its time limit"));
+    until("the grandchild is killed", || !is_running(finished.pid()));
+}

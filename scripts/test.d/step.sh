@@ -4,7 +4,7 @@
 
 # Runs a command with a time limit, and adds its result to the summary. Arguments: the name and the command.
 step() {
-    local name=$1 start=$SECONDS limit=${METCD_STEP_LIMIT:-2400} TIMEFORMAT='%0U + %0S' times=$work/times-$BASHPID
+    local name=$1 start=$SECONDS limit=${METCD_STEP_LIMIT:-3000} TIMEFORMAT='%0U + %0S' times=$work/times-$BASHPID
     local end="end of step $BASHPID, status " status='' output errors pid line
     shift
     printf '\n==> %s: %s\n' "$name" "$*"

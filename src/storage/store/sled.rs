@@ -329,6 +329,9 @@ impl KvStore for SledStore {
             SledStore::plan(&engine, op, number, &mut tree)?;
         }
         tree.insert(BATCH_KEY, seal(BATCH_KEY, number, &[]));
+        // Waits until the previous batch is written. Each batch queues two writes for sled's seven threads. If writes occupy all threads,
+        // a queued truncation never runs, and sled waits for it with a lock that those writes need.
+        engine.db.flush().map_err(failed)?;
         engine.db.apply_batch(tree).map_err(failed)?;
         writer.newest_batch = number;
         Ok(())
@@ -521,6 +524,18 @@ mod tests {
         write(&store, 0..8, 12, 1 << 19);
         store.sync().unwrap();
         assert_eq!(blobs(&store), 0);
+    }
+
+    #[test]
+    fn only_the_newest_batch_waits_for_the_threads_of_sled() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(dir.path());
+        // All batches fit into the first segment, so no padding counts.
+        for _ in 0..20 {
+            (0..25).for_each(|_| write(&store, 0..1, 12, 1000));
+            let unwritten = store.engine.read().db.flush().unwrap();
+            assert!(unwritten < 4000, "{unwritten} bytes");
+        }
     }
 
     fn open(dir: &Path) -> SledStore {

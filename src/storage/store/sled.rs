@@ -329,7 +329,7 @@ impl KvStore for SledStore {
             SledStore::plan(&engine, op, number, &mut tree)?;
         }
         tree.insert(BATCH_KEY, seal(BATCH_KEY, number, &[]));
-        // Waits until the previous batch is written. Each batch queues two writes for sled's seven threads. If writes occupy all threads,
+        // Waits until the previous batch is written. Each batch queues writes for sled's seven threads. If writes occupy all threads,
         // a queued truncation never runs, and sled waits for it with a lock that those writes need.
         engine.db.flush().map_err(failed)?;
         engine.db.apply_batch(tree).map_err(failed)?;

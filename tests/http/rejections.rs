@@ -94,6 +94,17 @@ fn the_audit_log_names_the_user_of_a_wrong_password() {
     assert_eq!(routes, ["/v1/auth/login", "/{key}", "/v3/{call}", AUTHENTICATE]);
 }
 
+/// On a busy machine, a thread of low priority can need longer for one hash than the request timeout.
+#[test]
+#[cfg(target_os = "linux")]
+fn occasional_password_hashes_keep_the_priority_of_the_member() {
+    let fixture = Fixture::start();
+    let login = json!({"user": "alice", "password": PASSWORD});
+    assert_eq!(fixture.server.post("/v1/auth/login", &login).status, 201);
+    let values = fixture.server.nice_values();
+    assert_eq!(values.len(), 1, "{values:?}");
+}
+
 #[test]
 fn guesses_of_a_cached_password_are_limited_and_recorded() {
     let mut fixture = Fixture::start();

@@ -98,7 +98,7 @@ impl Server {
             .arg("--data-dir")
             .arg(data.path().join("d"))
             .args(["--listen-client", &client])
-            // Password hashing has low priority, and the machine may be busy.
+            // Frequent password hashes have low priority, and the machine may be busy.
             .args(["--set", "limits.request_timeout=30s"]);
         if !settings.iter().any(|setting| setting.starts_with("wal.sync=")) {
             command.args(["--set", "wal.sync=false"]);
@@ -132,6 +132,16 @@ impl Server {
     /// Kills the process and keeps its data directory.
     pub fn kill(&mut self) {
         self.process.kill();
+    }
+
+    /// Returns the distinct nice values of the threads of the server.
+    #[cfg(target_os = "linux")]
+    pub fn nice_values(&self) -> std::collections::BTreeSet<i32> {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", self.process.0.id())).unwrap();
+        let stats = threads.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("stat")).ok());
+        // The name is the second field and can contain spaces. The nice value is the 19th field.
+        let nice = |stat: String| stat.rsplit_once(") ").unwrap().1.split(' ').nth(16).unwrap().parse().unwrap();
+        stats.map(nice).collect()
     }
 
     pub fn data_dir(&self) -> std::path::PathBuf {

@@ -1,8 +1,9 @@
-//! Password hashing and verification. Argon2 is slow by design, so it runs on one low-priority thread behind a [`FairQueue`]. Concurrent
-//! checks of the same credentials share one hash, because the connections of a client often authenticate at the same time.
+//! Password hashing and verification. Argon2 is slow by design, so one hash runs at a time, behind a [`FairQueue`]. Concurrent checks of
+//! the same credentials share one hash, because the connections of a client often authenticate at the same time.
 
 mod bcrypt;
 mod cache;
+mod priority;
 mod queue;
 
 use std::collections::HashMap;
@@ -20,6 +21,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use self::cache::Cache;
+use self::priority::Allowance;
 use self::queue::{FairQueue, Source};
 use super::context::Context;
 use super::error::{FailedRequest, RequestError};
@@ -28,9 +30,6 @@ use crate::state::auth::reader::KnownPassword;
 
 /// Longer passwords add cost and no security.
 pub(super) const MAX_PASSWORD_BYTES: usize = 1024;
-/// The nice value of the hashing thread.
-#[cfg(target_os = "linux")]
-const PRIORITY: i32 = 10;
 
 /// Resolves to whether a password is correct.
 type Verdict = oneshot::Receiver<bool>;
@@ -202,11 +201,11 @@ impl Passwords {
         let (wake, woken) = sync_channel(1);
         let queue = self.queue.clone();
         let begun = std::thread::Builder::new().name("passwords".into()).spawn(move || {
-            // On Linux this affects only the calling thread. A failure is harmless.
-            #[cfg(target_os = "linux")]
-            let _ = rustix::process::nice(PRIORITY);
+            let mut allowance = Allowance::new(std::time::Instant::now());
             for () in woken {
-                std::iter::from_fn(|| queue.lock().pop()).filter(Job::is_awaited).for_each(Job::run);
+                for job in std::iter::from_fn(|| queue.lock().pop()).filter(Job::is_awaited) {
+                    allowance.run(std::time::Instant::now(), || job.run());
+                }
             }
         });
         if let Err(cause) = begun {

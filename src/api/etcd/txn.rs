@@ -8,7 +8,7 @@ use super::changes::changes_each_key_once;
 use super::header::{pair, signed};
 use super::proto::etcdserverpb::compare::{CompareResult, CompareTarget as Target, TargetUnion};
 use super::proto::etcdserverpb::request_op::Request as Op;
-use super::proto::etcdserverpb::response_op::Response as ResponseFrames;
+use super::proto::etcdserverpb::response_op::Response as OpResponse;
 use super::proto::etcdserverpb::{
     Compare as EtcdCompare, DeleteRangeResponse, PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp,
     TxnRequest, TxnResponse as EtcdTxnResponse,
@@ -129,7 +129,7 @@ fn answer_level(result: TxnResult, seen: &mut u64, revision: u64) -> EtcdTxnResp
     }
 }
 
-fn answer_one(response: TxnResponse, seen: &mut u64, revision: u64) -> ResponseFrames {
+fn answer_one(response: TxnResponse, seen: &mut u64, revision: u64) -> OpResponse {
     let is_change = response.has_changed();
     // A nested transaction advances the revision at its own first change.
     if is_change && !matches!(response, TxnResponse::Txn { .. }) {
@@ -140,24 +140,24 @@ fn answer_one(response: TxnResponse, seen: &mut u64, revision: u64) -> ResponseF
         ..ResponseHeader::default()
     });
     match response {
-        TxnResponse::Put { prev, .. } => ResponseFrames::ResponsePut(PutResponse {
+        TxnResponse::Put { prev, .. } => OpResponse::ResponsePut(PutResponse {
             header,
             prev_kv: prev.map(pair),
         }),
-        TxnResponse::Get { kvs, count, more } => ResponseFrames::ResponseRange(RangeResponse {
+        TxnResponse::Get { kvs, count, more } => OpResponse::ResponseRange(RangeResponse {
             header,
             kvs: kvs.into_iter().map(pair).collect(),
             more,
             count: signed(count),
         }),
-        TxnResponse::Delete { deleted, prev } => ResponseFrames::ResponseDeleteRange(DeleteRangeResponse {
+        TxnResponse::Delete { deleted, prev } => OpResponse::ResponseDeleteRange(DeleteRangeResponse {
             header,
             deleted: signed(deleted),
             prev_kvs: prev.into_iter().map(pair).collect(),
         }),
         TxnResponse::Txn { succeeded, responses } => {
             let nested = answer_level(TxnResult { succeeded, responses }, seen, revision);
-            ResponseFrames::ResponseTxn(EtcdTxnResponse {
+            OpResponse::ResponseTxn(EtcdTxnResponse {
                 header: Some(ResponseHeader::default()),
                 ..nested
             })

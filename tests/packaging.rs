@@ -4,7 +4,7 @@
 #![allow(clippy::disallowed_methods, reason = "a process is polled, with a deadline")]
 
 use std::collections::BTreeMap;
-use std::io::{Read as _, Write as _};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -136,9 +136,22 @@ fn a_secure_member_starts_as_the_service_and_in_the_image() {
         let member = format!("1=https://127.0.0.1:{}", peer);
         let made = metcd(&format!("cert new {} --member {member}", files.display())).status();
         assert!(made.expect("runs").success());
-        let _member = Running(metcd(&command).spawn().expect("starts"));
+        // The test harness shows these messages only after a failure.
+        let (log, output) = std::io::pipe().expect("a pipe");
+        let mut member = Running(metcd(&command).stderr(output).spawn().expect("starts"));
+        std::thread::spawn(|| {
+            BufReader::new(log)
+                .lines()
+                .map_while(Result::ok)
+                .for_each(|line| println!("{line}"))
+        });
         let mut health = metcd(&format!("health --ready --local={INSTALLED}/metcd.toml"));
-        until(&format!("{command}: not ready"), || health.status().expect("runs").success());
+        until(&format!("{command}: not ready"), || {
+            assert_eq!(member.0.try_wait().expect("a state"), None, "{command}: the member exited");
+            let checked = health.stderr(Stdio::piped()).output().expect("runs");
+            print!("{}", String::from_utf8_lossy(&checked.stderr));
+            checked.status.success()
+        });
         let token = std::fs::read_to_string(files.join("root.token")).expect("a token");
         let mut list = metcd(&format!(
             "--cacert {INSTALLED}/ca.pem --endpoints https://127.0.0.1:{client} --timeout 60s user list"

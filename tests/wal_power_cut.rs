@@ -328,6 +328,9 @@ impl Live {
 fn run(task: &Task) -> i32 {
     // A cluster has fixed ports, so it must stop before each verification.
     let is_cluster = cluster::engines(&task.engine).is_some();
+    if is_cluster {
+        cluster::reserve_ports(&task.dir);
+    }
     let (disk_bytes, kill_every, millis) = match is_cluster {
         true => (CLUSTER_DISK_BYTES, 1, 2_000),
         false if task.engine == installation::NAME => (DISK_BYTES, KILL_EVERY, 1_000),

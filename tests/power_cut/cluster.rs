@@ -62,16 +62,15 @@ fn place(dir: &Path) -> PathBuf {
     dir.ancestors().nth(2).unwrap_or(dir).to_owned()
 }
 
-/// Returns the run's ports. They are stored in a file because the member records refer to them.
+/// Chooses the ports of a run, which the member records refer to. The caller must outlive the run, because its exit releases the ports.
+pub fn reserve_ports(place: &Path) {
+    let ports = free_ports::<{ 2 * MEMBERS }>().map(|port| port.to_string());
+    fs::write(place.join("ports"), ports.join(" ")).unwrap();
+}
+
 fn ports(dir: &Path) -> Vec<u16> {
-    let file = place(dir).join("ports");
-    if let Ok(text) = fs::read_to_string(&file) {
-        return text.split(' ').map(|port| port.parse().unwrap()).collect();
-    }
-    let ports = free_ports::<{ 2 * MEMBERS }>().to_vec();
-    let text: Vec<String> = ports.iter().map(u16::to_string).collect();
-    fs::write(&file, text.join(" ")).unwrap();
-    ports
+    let text = fs::read_to_string(place(dir).join("ports")).unwrap();
+    text.split(' ').map(|port| port.parse().unwrap()).collect()
 }
 
 impl Cluster {

@@ -136,7 +136,7 @@ async fn foreign_objects_and_a_short_outage_do_not_affect_a_restore() {
         Store::simulated(Content::default()).await,
         Store::simulated(Content::default()).await,
     );
-    {
+    let mut foreign = {
         let cluster = Cluster::start(other.configure(Setup::of(1))).await;
         for _ in 0..2 {
             for number in 0..10 {
@@ -145,13 +145,19 @@ async fn foreign_objects_and_a_short_outage_do_not_affect_a_restore() {
             caught_up(&cluster).await;
             other.bucket().objects.retain(|name, _| !name.starts_with("full/"));
         }
-        eventually("a late full backup", SOON, async || other.bucket().names("full/").pop()).await;
-    }
+        // The retention deletes the changes before a verified full backup.
+        let late_objects = async || {
+            put(&cluster, "other", "late").await;
+            let bucket = other.bucket();
+            let has_both = !bucket.names("full/").is_empty() && !bucket.names("changes/").is_empty();
+            has_both.then(|| bucket.objects.clone())
+        };
+        eventually("a late full backup, and changes", SOON, late_objects).await
+    };
     let mut cluster = Cluster::start(store.configure(Setup::of(1))).await;
     put(&cluster, "k", "v").await;
     caught_up(&cluster).await;
     cluster.node(1).kill();
-    let mut foreign = other.bucket().objects.clone();
     foreign.retain(|name, _| !name.starts_with("owner/"));
     foreign.extend(["changes//a", "full/../b", "owner/c"].map(|name| (name.to_owned(), "text".into())));
     store.bucket().objects.extend(foreign.clone());

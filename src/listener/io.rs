@@ -21,10 +21,10 @@ use super::timeouts::NO_TIMEOUT;
 use super::tls::{Socket, tcp};
 use super::{ServeLimits, problem};
 
-/// Size at which a batch of HTTP/2 writes is sent.
-const GATHERED_BYTES: usize = 64 << 10;
-/// Writes of this size do not benefit from batching.
-const LARGE_BYTES: usize = 16 << 10;
+/// Size at which a batch of HTTP/2 writes is sent. Clients accept frames of 16 KiB, and a system call for each costs more than a copy.
+const GATHERED_BYTES: usize = 256 << 10;
+/// A batch that grows beyond this size gets its final capacity at once.
+const LARGE_BYTES: usize = 32 << 10;
 
 /// Time after which unacknowledged data closes a connection. Keepalive probes are not sent while data is in flight, such as the
 /// progress notifications of a watch, and the kernel's default is about 15 minutes. Linux also applies it to a full receive window.
@@ -123,8 +123,8 @@ impl Watched {
         if !self.activity.http2.is_set() {
             return None;
         }
-        let bytes = bufs.iter().map(|buf| buf.len()).sum();
-        if self.gathered.is_empty() && bytes >= LARGE_BYTES {
+        let bytes: usize = bufs.iter().map(|buf| buf.len()).sum();
+        if self.gathered.is_empty() && bytes >= GATHERED_BYTES {
             return None;
         }
         if self.gathered.len() >= GATHERED_BYTES {
@@ -133,6 +133,10 @@ impl Watched {
                 Poll::Ready(Err(error)) => return Some(Poll::Ready(Err(error))),
                 Poll::Pending => return Some(Poll::Pending),
             }
+        }
+        let len = self.gathered.len();
+        if len + bytes > LARGE_BYTES.max(self.gathered.capacity()) {
+            self.gathered.reserve_exact(GATHERED_BYTES - len + bytes.max(LARGE_BYTES));
         }
         bufs.iter().for_each(|buf| self.gathered.extend_from_slice(buf));
         self.activity.has_gathered.set(true);

@@ -2,11 +2,17 @@
 
 use std::io::{Read as _, Write as _};
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use http_body_util::{BodyExt as _, Full};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use prost_reflect::DescriptorPool;
+use prost::Message as _;
+use prost_reflect::{DescriptorPool, DynamicMessage};
 
 use super::support::{Server, TIMEOUT, wait_until};
+
+fn descriptors() -> DescriptorPool {
+    DescriptorPool::decode(&include_bytes!("../../src/etcd_proto/descriptors.bin")[..]).unwrap()
+}
 
 /// Makes a gRPC call. Returns the framed response messages and the status.
 pub fn grpc(server: &Server, path: &str, message: &[u8]) -> (Vec<u8>, String) {
@@ -52,6 +58,34 @@ fn http_and_etcd_apis_share_their_keys() {
     // A duplicate field is ambiguous.
     let twice = server.send("POST", "/v3/kv/range", &[], br#"{"key":"YQ==","key":"Yg=="}"#);
     assert_eq!(twice.status, 400);
+}
+
+#[test]
+fn large_range_is_one_canonical_message_over_grpc_and_json() {
+    let server = Server::start();
+    let sizes = (0..60).map(|at| [12_000, 0, 70, 300_000, 9_000, 12_000][at % 6]);
+    let values = Vec::from_iter(sizes.enumerate().map(|(at, size)| format!("{at:02}").repeat(size / 2)));
+    for (at, value) in values.iter().enumerate() {
+        server.put(&format!("/{at:02}"), value);
+    }
+    // All keys, with a limit of 50.
+    let (framed, status) = grpc(&server, "/etcdserverpb.KV/Range", b"\x0a\x01\0\x12\x01\0\x18\x32");
+    let (prefix, message) = framed.split_at(5);
+    assert_eq!((&status[..], prefix), ("0", &(message.len() as u64).to_be_bytes()[3..]));
+    let sent = format!("etcd_network_client_grpc_sent_bytes_total {}\n", framed.len());
+    assert!(server.get("/metrics").text().contains(&sent), "{sent}");
+    let descriptor = descriptors().get_message_by_name("etcdserverpb.RangeResponse").unwrap();
+    let response = DynamicMessage::decode(descriptor, message).unwrap();
+    assert!(response.encode_to_vec() == message, "the bytes differ from a single encoding");
+
+    let over_json = server.send("POST", "/v3/kv/range", &[], br#"{"key":"AA==","range_end":"AA==","limit":"50"}"#);
+    for page in [serde_json::to_value(&response).unwrap(), over_json.json()] {
+        let summary = serde_json::json!([page["header"]["revision"], page["more"], page["count"]]);
+        assert_eq!(summary, serde_json::json!(["61", true, "60"]));
+        let value = |kv: &serde_json::Value| BASE64_STANDARD.decode(kv["value"].as_str().unwrap_or_default()).unwrap();
+        let listed = page["kvs"].as_array().unwrap().iter().map(value);
+        assert!(listed.eq(values[..50].iter().map(String::as_bytes)));
+    }
 }
 
 #[test]
@@ -165,7 +199,7 @@ fn calls_need_a_token_if_authentication_is_enabled() {
         "/etcdserverpb.Auth/Authenticate",
         "/etcdserverpb.Watch/Watch",
     ];
-    let descriptions = DescriptorPool::decode(&include_bytes!("../../src/etcd_proto/descriptors.bin")[..]).unwrap();
+    let descriptions = descriptors();
     let methods: Vec<_> = descriptions
         .services()
         .flat_map(|service| service.methods().collect::<Vec<_>>())

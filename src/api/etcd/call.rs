@@ -117,7 +117,7 @@ impl Bounds {
         let is_bounded = self.timeout.is_some() || self.needs_leader;
         Ok(match response {
             ResponseFrames::Many(frames) if is_bounded => ResponseFrames::Many(until(frames, self.over(api.clone())).boxed()),
-            ResponseFrames::Many(_) | ResponseFrames::One(_) => response,
+            ResponseFrames::Many(_) | ResponseFrames::One(_) | ResponseFrames::Large(_) => response,
         })
     }
 

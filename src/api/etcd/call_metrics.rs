@@ -219,6 +219,10 @@ impl Call {
                 self.sent(frame.len());
                 self.code = Code::Ok;
             }
+            Ok(ResponseFrames::Large(ref pieces)) => {
+                self.sent(pieces.len);
+                self.code = Code::Ok;
+            }
             Err(ref status) => self.code = status.code,
         }
         response

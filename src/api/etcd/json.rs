@@ -125,8 +125,10 @@ impl Etcd {
             codec::read(&descriptor, &body)
         };
         let messages = futures_util::stream::once(message).boxed();
-        let ResponseFrames::One(frame) = self.answer(&call.name, head, messages).await? else {
-            return Err(Status::internal("a unary method returned a stream"));
+        let frame = match self.answer(&call.name, head, messages).await? {
+            ResponseFrames::One(frame) => frame,
+            ResponseFrames::Large(pieces) => pieces.into_contiguous(),
+            ResponseFrames::Many(_) => return Err(Status::internal("a unary method returned a stream")),
         };
         let authenticated = authenticated_by(&call.name, &frame);
         let descriptor = call.answer.clone();

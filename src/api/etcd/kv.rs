@@ -5,7 +5,7 @@ use prost::Message;
 
 use super::call::RpcCall;
 use super::header::{pair, signed};
-use super::message::Stream;
+use super::message::{Pieces, ResponseFrames, Stream, frame};
 use super::proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
     RangeStreamResponse, TxnRequest, TxnResponse,
@@ -15,8 +15,10 @@ use super::write::{delete, put};
 use super::{Front, error, range, txn};
 use crate::api::{RangePage, RangeQuery, RangeStream};
 
-/// Maximum size of a streamed message that contains more than one key.
+/// Maximum size of a streamed message that contains more than one key. It is below the default receive limit of clients.
 const CHUNK_BYTES: usize = 1 << 20;
+/// A range response above this size is encoded in pieces, which are still in the CPU's cache when they are sent.
+const PIECE_BYTES: usize = 128 << 10;
 
 impl Front {
     pub(super) async fn range(&self, call: &RpcCall, request: RangeRequest) -> Result<RangeResponse, Status> {
@@ -38,7 +40,11 @@ impl Front {
     pub(super) async fn range_stream(&self, call: &RpcCall, request: RangeRequest) -> Result<Stream<RangeStreamResponse>, Status> {
         range::check(&request)?;
         if range::is_sorted(&request) {
-            return Ok(stream::iter(split_range(self.range(call, request).await?).into_iter().map(Ok)).boxed());
+            let chunks = split_range(self.range(call, request).await?, CHUNK_BYTES);
+            let message = |chunk| RangeStreamResponse {
+                range_response: Some(chunk),
+            };
+            return Ok(stream::iter(chunks).map(message).map(Ok).boxed());
         }
         if !range::is_plain(&request) {
             return Err(Status::unimplemented(
@@ -159,13 +165,25 @@ impl Pages {
     }
 }
 
-/// Splits a complete range response into messages below the default receive limit of clients.
-fn split_range(mut whole: RangeResponse) -> Vec<RangeStreamResponse> {
+/// Frames the response of a unary range call.
+pub(super) fn frame_range(mut response: RangeResponse) -> ResponseFrames {
+    if response.kvs.len() < 2 || response.encoded_len() <= PIECE_BYTES {
+        return ResponseFrames::One(frame(&response));
+    }
+    // The header stays the first field, as in a message that is encoded at once.
+    let header = response.header.take();
+    let mut parts = split_range(response, PIECE_BYTES);
+    parts[0].header = header;
+    ResponseFrames::Large(Pieces::of(parts))
+}
+
+/// Splits a response into at least one chunk. Only a single key exceeds `max_bytes`. The last chunk has the other fields.
+fn split_range(mut whole: RangeResponse, max_bytes: usize) -> Vec<RangeResponse> {
     let mut chunks = Vec::new();
     let (mut kvs, mut bytes) = (Vec::new(), 0);
     for pair in std::mem::take(&mut whole.kvs) {
         let more = pair.encoded_len();
-        if bytes + more > CHUNK_BYTES && !kvs.is_empty() {
+        if bytes + more > max_bytes && !kvs.is_empty() {
             chunks.push(RangeResponse {
                 kvs: std::mem::take(&mut kvs),
                 ..RangeResponse::default()
@@ -176,10 +194,7 @@ fn split_range(mut whole: RangeResponse) -> Vec<RangeStreamResponse> {
         bytes += more;
     }
     chunks.push(RangeResponse { kvs, ..whole });
-    let message = |chunk| RangeStreamResponse {
-        range_response: Some(chunk),
-    };
-    chunks.into_iter().map(message).collect()
+    chunks
 }
 
 /// Returns the page's revision and the response without its header. Runs on the thread that read the page.

@@ -22,7 +22,33 @@ pub(super) type Stream<T> = BoxStream<'static, Result<T, Status>>;
 /// The framed response of a call.
 pub(super) enum ResponseFrames {
     One(Bytes),
+    Large(Pieces),
     Many(Stream<Framed>),
+}
+
+/// One large message with its prefix. Each piece is encoded when the connection can send it, so the message is never in memory twice.
+pub(super) struct Pieces {
+    /// The size of all pieces.
+    pub(super) len: usize,
+    pub(super) pieces: Box<dyn Iterator<Item = Bytes> + Send>,
+}
+
+impl Pieces {
+    /// Frames the message that has the fields of all `parts`. Protobuf merges messages that follow each other.
+    pub(super) fn of<T: Message + 'static>(parts: Vec<T>) -> Pieces {
+        let length = parts.iter().map(Message::encoded_len).sum();
+        let parts = parts.into_iter().map(|part| part.encode_to_vec().into());
+        Pieces {
+            len: FRAME_HEAD + length,
+            pieces: Box::new(std::iter::once(frame_with(&(), &[], length)).chain(parts)),
+        }
+    }
+
+    pub(super) fn into_contiguous(self) -> Bytes {
+        let mut frame = BytesMut::with_capacity(self.len);
+        self.pieces.for_each(|piece| frame.extend_from_slice(&piece));
+        frame.freeze()
+    }
 }
 
 /// A message of a stream, with its prefix.

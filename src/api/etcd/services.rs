@@ -8,6 +8,7 @@ use prost::Message;
 
 use super::call::{Bounds, Head};
 use super::call_metrics::Call;
+use super::kv::frame_range;
 use super::message::{ResponseFrames, Stream, decode, decode_all, encode_all, frame};
 use super::status::{Code, Status};
 use super::{Etcd, Front, error, health, maintenance};
@@ -170,7 +171,7 @@ impl Front {
             counted,
         };
         match name {
-            "etcdserverpb.KV/Range" => one(messages, |request| front.range(call, request)).await,
+            "etcdserverpb.KV/Range" => Ok(frame_range(front.range(call, first(messages).await?).await?)),
             "etcdserverpb.KV/RangeStream" => Ok(encode_all(front.range_stream(call, first(messages).await?).await?)),
             "etcdserverpb.KV/Put" => one(messages, |request| front.put(call, request)).await,
             "etcdserverpb.KV/DeleteRange" => one(messages, |request| front.delete_range(call, request)).await,

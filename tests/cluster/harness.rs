@@ -177,7 +177,7 @@ impl Node {
     }
 
     pub fn pause(&self) {
-        self.signal("STOP");
+        self.child.as_ref().expect("the member was started").pause();
     }
 
     pub fn resume(&self) {

@@ -90,6 +90,16 @@ impl Running {
         assert!(signal(self.0.id(), name), "kill -{name} {}", self.0.id());
     }
 
+    /// Sends SIGSTOP and waits for its effect. All threads keep running until one of them receives the signal.
+    pub fn pause(&self) {
+        self.signal("STOP");
+        until("the process does not stop", || {
+            let threads = std::fs::read_dir(format!("/proc/{}/task", self.0.id())).unwrap();
+            let mut states = threads.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("stat")).ok());
+            states.any(|state| state.contains(") T ") || state.contains(") Z "))
+        });
+    }
+
     /// Sends SIGKILL and waits for the exit.
     pub fn kill(&mut self) {
         // The process may have exited.

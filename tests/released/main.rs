@@ -27,14 +27,14 @@ use serde_json::{Value, json};
 use harness::{Cluster, SOON, Setup, eventually};
 
 /// One release per data format, oldest first.
-const RELEASES: &[&str] = &["570a4ed", "d0d86a6", "94e306c"];
+const RELEASES: &[&str] = &["570a4ed", "d0d86a6", "94e306c", "9eb1860"];
 
 /// The releases with a witness and a continuous backup.
-const WITNESS_RELEASES: &[&str] = &["94e306c"];
+const WITNESS_RELEASES: &[&str] = &["94e306c", "9eb1860"];
 
 /// The releases whose data was created by a program with RocksDB.
 #[cfg(feature = "rocksdb")]
-const ROCKSDB_RELEASES: &[&str] = &["570a4ed", "94e306c"];
+const ROCKSDB_RELEASES: &[&str] = &["570a4ed", "94e306c", "9eb1860"];
 
 fn fixture(release: &str, name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -372,6 +372,28 @@ async fn a_witness_is_opened_and_sends_the_writes_that_a_member_lacks() {
         assert!(cluster.put(1, "new", "1").await.unwrap().is_success());
         cluster.same_content(&[1, 2]).await;
     }
+}
+
+#[tokio::test]
+async fn a_converted_directory_of_etcd_is_opened_and_reverted() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path().join("etcd");
+    extract("9eb1860", "converted", &dir);
+    let dir = dir.to_str().unwrap();
+    let [url, peer_url] = [(); 2].map(|()| format!("http://127.0.0.1:{}", ports::free_port()));
+    let mut serve = program::program(program::METCD);
+    serve.args(["etcd", "--data-dir", dir, "--listen-peer-urls", &peer_url, "--log-level", "error"]);
+    serve.args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
+    let server = program::Running(serve.spawn().unwrap());
+    let client = metcd::client::Client::new([&url]).unwrap();
+    for (key, value) in [("before", "from etcd"), ("after", "from metcd")] {
+        let found = eventually(key, SOON, async || client.get(key.as_bytes()).await.ok()).await;
+        assert_eq!(found.unwrap().value, value.as_bytes());
+    }
+    drop(server);
+    metcd(&["etcd", "revert", "--data-dir", dir]);
+    let status: Value = serde_json::from_slice(&metcd(&["snapshot", "status", dir, "-o", "json"]).stdout).unwrap();
+    assert_eq!(status["keys"], 2, "{status}");
 }
 
 #[tokio::test]

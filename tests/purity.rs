@@ -61,6 +61,10 @@ const WALL_CLOCKS: &[&str] = &[
 /// Files that are allowed to read the wall clock, with the purpose.
 const WALL_CLOCK_USERS: &[(&str, &str)] = &[
     ("telemetry/files.rs", "log file names and rotation"),
+    (
+        "../clients/rust/src/session.rs",
+        "the age of an idle session, including a suspension of the machine",
+    ),
     ("listener/date.rs", "the Date header"),
     ("cli/keys/holder.rs", "the acquisition time of a lock, for messages"),
     (
@@ -139,7 +143,7 @@ fn only_listed_files_read_the_wall_clock() {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut files = Vec::new();
     rust_files(&source, &mut files);
-    rust_files(&source.with_file_name("clients/rust/src"), &mut files);
+    rust_files(&source.join("../clients/rust/src"), &mut files);
     assert!(
         files.len() > 100 && files.iter().any(|file| file.ends_with("kept_lease.rs")),
         "{files:?}"

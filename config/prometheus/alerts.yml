@@ -111,6 +111,13 @@ groups:
           summary: "metcd on {{ $labels.instance }} rejects requests with 429"
           description: "The detail field of the response names the table or queue that is full."
 
+      - alert: MetcdLimitExhausted
+        expr: increase(metcd_limit_rejections_total[5m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "the limit {{ $labels.limit }} rejects requests on {{ $labels.instance }}"
+          description: "The log of the member names the setting and the remedy."
+
       - alert: MetcdDiskFull
         expr: metcd_disk_full == 1
         labels: { severity: critical }

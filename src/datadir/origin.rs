@@ -33,7 +33,7 @@ pub struct Founding {
     /// A hash of the initial members and of the cluster name or the backup. Separate clusters can have the same fingerprint.
     #[serde(with = "hex_always")]
     pub fingerprint: u64,
-    /// The feature level of the first state. A restored cluster has the level of its backup instead.
+    /// The feature level of the first state. A restored cluster has the level of its backup, and this selects the rules for its counters.
     pub level: u32,
     /// Wall-clock time. It selects the first revision after a restore, and the cluster that stops serving if two clusters list one address.
     pub created_ms: u64,

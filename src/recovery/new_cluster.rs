@@ -22,28 +22,39 @@ use crate::datadir::DataDir;
 use crate::datadir::origin::{self, EtcdPast, Founding};
 use crate::datadir::unbound::{self, RestoredState, Unbound};
 use crate::snapshot::{self, RecordSource, SnapshotError, SnapshotReader, files};
-use crate::state::command::MemberRecord;
+use crate::state::command::{FEATURE_LEVEL, MemberRecord};
 use crate::state::reader::ReadError;
-use crate::state::{LiveVersions, Record, State};
+use crate::state::{LiveVersions, Record, State, level};
 use crate::storage::disk::create_dir_durably;
 use crate::storage::store::{KvStore as _, MemoryStore, Table, WriteBatch};
 
 /// Exceeds the number of revisions that a cluster can plausibly create after a backup.
 pub const REVISION_JUMP: u64 = 1_000_000_000;
 
-/// Returns the first revision of a cluster that is restored at the time `time_ms`. It is at least `minimum`.
-///
-/// A restore cannot know the earlier restores of its backup, so the result follows a clock that advances by 100,000 revisions per second.
-/// It stays below 10^14, which the JSON libraries of Lua still print exactly.
-fn first_revision(minimum: u64, time_ms: u64) -> u64 {
+/// Converts a wall-clock time to a revision. This clock advances by 100,000 revisions per second, and stays below 10^14, which the JSON
+/// libraries of Lua still print exactly.
+fn revision_clock(time_ms: u64) -> u64 {
     /// 2026-01-01T00:00:00Z
     const EPOCH_MS: u64 = 1_767_225_600_000;
     /// About 16 years.
     const PERIOD_MS: u64 = 500_000_000_000;
-    /// If the clock is below the minimum, it is raised in steps that keep the results of two restores apart.
+    time_ms.abs_diff(EPOCH_MS) % PERIOD_MS * 100
+}
+
+/// Returns the first revision of a cluster that is restored at the time `time_ms` from a backup with the revision `saved`. All initial
+/// members support `level`.
+///
+/// A restore cannot know the earlier restores, so the result follows [`revision_clock`].
+fn first_revision(saved: u64, time_ms: u64, level: u32) -> u64 {
+    /// If the clock is too low, it is raised in steps that keep the results of two restores apart.
     const STEP: u64 = 100_000_000_000;
-    let clock = time_ms.abs_diff(EPOCH_MS) % PERIOD_MS * 100;
-    clock + minimum.saturating_sub(clock).next_multiple_of(STEP)
+    let clock = revision_clock(time_ms);
+    // A revision this high comes from a restore, and its cluster has stayed behind the clock since then. A further jump would get ahead of
+    // the clock, and thus of the next restore.
+    if level >= level::FIFTH && saved >= STEP && saved < clock {
+        return clock;
+    }
+    clock + (saved + REVISION_JUMP).saturating_sub(clock).next_multiple_of(STEP)
 }
 
 /// The result of a restore or recovery.
@@ -54,7 +65,7 @@ pub struct Restored {
     /// Whether the cluster has one member.
     pub is_single: bool,
     pub id: u64,
-    /// The new revision. Several members raise it at their first start, unless the file is from etcd.
+    /// The new revision. Several members agree on another one at their first start, unless the file is from etcd.
     pub revision: u64,
     /// Whether authentication is enabled in the restored state.
     pub is_auth_enabled: bool,
@@ -82,12 +93,15 @@ pub fn create(config: &Config, data_dir: &DataDir, cluster_id: u64, founding: Op
             .unbound()?
             .and_then(|unbound| unbound.restored)
             .is_some_and(|restored| restored.jumps);
-        let revision = |minimum| {
-            founding
-                .filter(|_| jumps)
-                .map_or(minimum, |founding| first_revision(minimum, founding.created_ms))
+        let of_file = |source| RecoveryError::of_state_file(file.clone(), source);
+        // Each member has restored the file, and therefore supports its level.
+        let file_level = snapshot::open_reader(&file).map_err(of_file)?.feature_level();
+        let level = founding.map_or(0, |founding| founding.level).max(file_level);
+        let revision = |restored: u64| match founding {
+            Some(founding) if jumps => first_revision(restored.saturating_sub(REVISION_JUMP), founding.created_ms, level),
+            Some(_) | None => restored,
         };
-        return snapshot::set_identity(&file, cluster_id, revision).map_err(|source| RecoveryError::of_state_file(file, source));
+        return snapshot::set_identity_at_level(&file, cluster_id, level, revision).map_err(of_file);
     }
     // The members of a cluster of an older release publish their levels later.
     write_empty(config, &snapshot_dir, cluster_id, founding.map_or(0, |founding| founding.level))
@@ -279,7 +293,7 @@ pub(super) fn begin(
         .map_or(0, |since| since.as_millis() as u64);
     // Several members are restored at different times.
     let jump = match is_single {
-        true => first_revision(revision + REVISION_JUMP, now_ms) - revision,
+        true => first_revision(revision, now_ms, FEATURE_LEVEL) - revision,
         false => REVISION_JUMP,
     };
     state.force_new_cluster(cluster_id, &initial_members(config), jump)?;
@@ -344,20 +358,42 @@ pub(super) fn write_member(
 mod tests {
     use super::*;
 
+    const NOW_MS: u64 = 1_800_000_000_000;
+    const DAY_MS: u64 = 86_400_000;
+
     #[test]
     fn a_later_restore_starts_above_the_revisions_of_an_earlier_one() {
-        let (now_ms, day_ms) = (1_800_000_000_000, 86_400_000);
-        let restored = first_revision(REVISION_JUMP, now_ms);
-        // A backup of a new cluster, of a cluster that was just restored, and of a cluster with a wrong clock.
-        for minimum in [0, restored, 3 * restored].map(|revision| revision + 7 + REVISION_JUMP) {
-            for time_ms in [0, now_ms, now_ms + day_ms] {
-                let (first, second) = (first_revision(minimum, time_ms), first_revision(minimum, time_ms + 1000));
-                assert!(
-                    first.min(second) >= minimum && first.abs_diff(second) >= 100_000,
-                    "{first} {second}"
-                );
+        let restored = first_revision(0, NOW_MS, FEATURE_LEVEL);
+        // A backup of a new cluster, of a restored cluster, and of a cluster with a wrong clock.
+        for saved in [7, restored + 7, 3 * restored] {
+            for time_ms in [0, NOW_MS + 1000, NOW_MS + DAY_MS] {
+                let first = first_revision(saved, time_ms, FEATURE_LEVEL);
+                let second = first_revision(saved, time_ms + 1000, FEATURE_LEVEL);
+                assert!(first.min(second) > saved && first.abs_diff(second) >= 100_000, "{first} {second}");
                 assert!(first < 10u64.pow(14) && (second > first || time_ms == 0), "{first} {second}");
             }
         }
+    }
+
+    #[test]
+    fn revisions_rise_with_each_restore_of_any_earlier_backup() {
+        for pause_ms in [1_000, 3_600_000, DAY_MS] {
+            let mut backups = vec![7];
+            let mut highest = 7;
+            for round in 0..30 {
+                let saved = backups[if round % 3 == 2 { round / 2 } else { round }];
+                let first = first_revision(saved, NOW_MS + round as u64 * pause_ms, FEATURE_LEVEL);
+                assert!(first > highest, "restore {round} starts at {first}, after {highest}");
+                backups.push(first + 5);
+                // 50,000 writes per second.
+                highest = first + 50 * pause_ms;
+            }
+        }
+    }
+
+    #[test]
+    fn restore_with_an_older_member_has_the_revision_of_that_release() {
+        let saved = revision_clock(NOW_MS);
+        assert_eq!(first_revision(saved, NOW_MS + 1, level::FOURTH), saved + 100_000_000_100);
     }
 }

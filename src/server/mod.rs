@@ -360,6 +360,11 @@ async fn start(
     let administration = administration(&config, data_dir.path(), first_token, &node);
     let api = Api::new(node.clone(), config.clone(), administration);
     spawn_while_running(&shared, api.clone().take_samples());
+    let connections = clients.stats();
+    spawn_while_running(
+        &shared,
+        api.clone().count_rejected_connections(move || connections.view().turned_away),
+    );
     clients.route_to(router::Service::new(
         api.clone(),
         config.clone(),

@@ -12,6 +12,9 @@ pub const MAGIC: &[u8; 8] = b"metcdsnp";
 /// Target size of a chunk. A single large record can exceed it.
 pub const CHUNK_BYTES: usize = 256 << 10;
 
+/// The last feature level that changed the frames or added a table. All releases since then can verify the checksums of a snapshot.
+pub(super) const FRAMING_LEVEL: u32 = crate::state::level::SECOND;
+
 pub(super) const HEADER: u8 = 1;
 pub(super) const CHUNK: u8 = 2;
 pub(super) const TRAILER: u8 = 3;
@@ -21,7 +24,7 @@ pub(super) const MAX_FRAME: usize = 1 << 30;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct HeaderRecord {
-    /// The feature level.
+    /// The feature level of the records, or [`FRAMING_LEVEL`] if `level` is set.
     #[prost(uint32, tag = "1")]
     pub(super) version: u32,
     #[prost(uint64, tag = "2")]
@@ -44,6 +47,9 @@ pub(super) struct HeaderRecord {
     pub(super) learners_next: Vec<u64>,
     #[prost(bool, tag = "11")]
     pub(super) auto_leave: bool,
+    /// The feature level of the records in a download, otherwise 0.
+    #[prost(uint32, tag = "12")]
+    pub(super) level: u32,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -89,6 +95,7 @@ impl From<&SnapshotView> for HeaderRecord {
             voters_outgoing: conf.voters_outgoing.clone(),
             learners_next: conf.learners_next.clone(),
             auto_leave: conf.auto_leave,
+            level: 0,
         }
     }
 }

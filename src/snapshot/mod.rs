@@ -10,6 +10,7 @@
 //!
 //! *Invariants*
 //! - The format version is the feature level of the state, so an older release can read the snapshot until the level is raised.
+//! - The framing does not change with the level, so a client of any release can verify a download.
 //! - Each frame is verified when read, and the trailer verifies the entire stream. No data may follow the trailer (rule 8).
 //! - [`install`] verifies the entire file first. A truncated or altered file leaves the store unchanged.
 //! - Readers and writers buffer only a few chunks. A chunk holds about [`CHUNK_BYTES`], or one larger record.
@@ -32,8 +33,8 @@ pub use consume::consume;
 pub use error::SnapshotError;
 use error::{corrupt, io_error};
 pub use format::{CHUNK_BYTES, MAGIC, SnapshotMeta};
-pub use read::{SnapshotReader, open_for, open_reader, tally_file, verify, verify_file};
-pub use write::{RecordSource, SnapshotWriter, set_identity, write_file, write_file_paced, write_file_with};
+pub use read::{SnapshotReader, open_for, open_reader, tally_file, verify, verify_checksums, verify_file};
+pub use write::{RecordSource, SnapshotWriter, set_identity, set_identity_at_level, write_file, write_file_paced, write_file_with};
 
 use crate::storage::store::{KvStore, WriteBatch};
 

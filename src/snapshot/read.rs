@@ -71,10 +71,11 @@ impl<R: Read> SnapshotReader<R> {
             progress: None,
         };
         let (kind, head, payload) = reader.read_frame()?;
-        let header = HeaderRecord::decode(&payload[..]).map_err(|error| corrupt(format!("header: {error}")))?;
+        let mut header = HeaderRecord::decode(&payload[..]).map_err(|error| corrupt(format!("header: {error}")))?;
         if kind != HEADER {
             return Err(corrupt("the header is missing"));
         }
+        header.version = header.version.max(std::mem::take(&mut header.level));
         if header.version > own {
             let found = header.version;
             return Err(SnapshotError::TooNew { found, own });
@@ -86,6 +87,11 @@ impl<R: Read> SnapshotReader<R> {
             ..header.into()
         };
         Ok(reader)
+    }
+
+    /// Returns the feature level of the records.
+    pub fn feature_level(&self) -> u32 {
+        self.header.version
     }
 
     /// Returns the snapshot metadata.
@@ -122,18 +128,14 @@ impl<R: Read> SnapshotReader<R> {
                     self.meta.records += 1;
                 }
                 self.chunks += 1;
-                if let Some(progress) = &mut self.progress {
-                    progress.reach(self.meta.bytes);
-                }
                 Ok(true)
             }
-            TRAILER => self.finish(&payload).map(|()| false),
+            TRAILER => self.finish(&decode_trailer(&payload)?).map(|()| false),
             other => Err(corrupt(format!("unknown frame type {other}"))),
         }
     }
 
-    fn finish(&mut self, payload: &[u8]) -> Result<(), SnapshotError> {
-        let trailer = TrailerRecord::decode(payload).map_err(|error| corrupt(format!("trailer: {error}")))?;
+    fn finish(&mut self, trailer: &TrailerRecord) -> Result<(), SnapshotError> {
         let digest = self.hasher.finalize();
         let matches = trailer.chunks == self.chunks && trailer.records == self.meta.records && trailer.blake3[..] == digest.as_bytes()[..];
         if !matches && !self.has_gap {
@@ -178,6 +180,9 @@ impl<R: Read> SnapshotReader<R> {
             return Err(corrupt("a frame fails its checksum"));
         }
         self.meta.bytes += (FRAME_HEAD + length) as u64;
+        if let Some(progress) = &mut self.progress {
+            progress.reach(self.meta.bytes);
+        }
         Ok((kind, head, payload))
     }
 }
@@ -199,9 +204,13 @@ pub fn open_reader(path: &Path) -> Result<SnapshotReader<BufReader<File>>, Snaps
 
 /// Like [`open_reader`], with the name of the step for progress reports.
 pub fn open_for(path: &Path, step: &'static str) -> Result<SnapshotReader<BufReader<File>>, SnapshotError> {
+    open_as(path, step, FEATURE_LEVEL)
+}
+
+fn open_as(path: &Path, step: &'static str, own: u32) -> Result<SnapshotReader<BufReader<File>>, SnapshotError> {
     let file = File::open(path).map_err(io_error("opening", path))?;
     let size = file.metadata().map_err(io_error("reading", path))?.len();
-    let mut reader = SnapshotReader::new(BufReader::with_capacity(1 << 20, file))?;
+    let mut reader = SnapshotReader::new_as(BufReader::with_capacity(1 << 20, file), own)?;
     reader.progress = Some(Progress::new(step, size));
     Ok(reader)
 }
@@ -209,6 +218,27 @@ pub fn open_for(path: &Path, step: &'static str) -> Result<SnapshotReader<BufRea
 /// Verifies an entire snapshot file.
 pub fn verify_file(path: &Path) -> Result<SnapshotMeta, SnapshotError> {
     verify(open_for(path, "verifying the snapshot")?)
+}
+
+/// Verifies the checksums of a snapshot file of any feature level. It does not decode the records.
+pub fn verify_checksums(path: &Path) -> Result<SnapshotMeta, SnapshotError> {
+    let mut reader = open_as(path, "verifying the snapshot", u32::MAX)?;
+    loop {
+        let (kind, head, payload) = reader.read_frame()?;
+        if kind == TRAILER {
+            // The digest covers all frames, so their numbers need no check.
+            let trailer = decode_trailer(&payload)?;
+            reader.chunks = trailer.chunks;
+            reader.meta.records = trailer.records;
+            reader.finish(&trailer)?;
+            return Ok(reader.meta);
+        }
+        reader.hash(&head, &payload);
+    }
+}
+
+fn decode_trailer(payload: &[u8]) -> Result<TrailerRecord, SnapshotError> {
+    TrailerRecord::decode(payload).map_err(|error| corrupt(format!("trailer: {error}")))
 }
 
 /// Verifies an entire snapshot stream.

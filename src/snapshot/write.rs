@@ -8,10 +8,11 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use super::format::{
-    CHUNK, CHUNK_BYTES, FRAME_HEAD, HEADER, HeaderRecord, MAGIC, SnapshotMeta, TRAILER, TrailerRecord, push_frame, push_record,
+    CHUNK, CHUNK_BYTES, FRAME_HEAD, FRAMING_LEVEL, HEADER, HeaderRecord, MAGIC, SnapshotMeta, TRAILER, TrailerRecord, push_frame,
+    push_record,
 };
 use super::{SnapshotError, SnapshotReader, io_error, open_reader};
-use crate::state::{Record, SnapshotView};
+use crate::state::{Record, SnapshotView, level};
 use crate::storage::disk::{GradualWriter, Headroom, NewFile, ensure_space, parent_of};
 
 /// Source of snapshot records.
@@ -56,6 +57,17 @@ impl SnapshotWriter {
             estimated_bytes: view.estimated_bytes().unwrap_or(0),
             ..SnapshotWriter::of(HeaderRecord::from(&view), Box::new(view))
         }
+    }
+
+    /// Creates a writer for a client. Before 0.4.0, `metcd snapshot save` discards a file whose version exceeds its own level, although it
+    /// verifies only the framing. Those releases still reject a newer state in a restore, by its meta record.
+    pub fn for_download(view: SnapshotView) -> SnapshotWriter {
+        let mut writer = SnapshotWriter::new(view);
+        if writer.header.version > FRAMING_LEVEL {
+            writer.header.level = writer.header.version;
+            writer.header.version = FRAMING_LEVEL;
+        }
+        writer
     }
 
     /// Returns the estimated size of the stream, or 0 if it is unknown.
@@ -134,12 +146,17 @@ pub fn write_file_with(view: SnapshotView, more: impl RecordSource + 'static, pa
 /// Replaces a snapshot file atomically with a copy that has another cluster ID. The file must be from a restore, without history.
 /// `raise` maps its revision to that of the copy. A file that already has this cluster ID is not changed.
 pub fn set_identity(path: &Path, cluster_id: u64, raise: impl Fn(u64) -> u64) -> Result<(), SnapshotError> {
+    set_identity_at_level(path, cluster_id, level::FIRST, raise)
+}
+
+/// Like [`set_identity`], for initial members that all support `level`.
+pub fn set_identity_at_level(path: &Path, cluster_id: u64, level: u32, raise: impl Fn(u64) -> u64) -> Result<(), SnapshotError> {
     let reader = open_reader(path)?;
     if reader.meta().cluster_id == cluster_id {
         return Ok(());
     }
     let mut header = reader.header.clone();
-    let jump_to = Some(raise(header.revision)).filter(|revision| *revision > header.revision);
+    let jump_to = Some(raise(header.revision)).filter(|revision| *revision != header.revision);
     header.cluster_id = cluster_id;
     if let Some(revision) = jump_to {
         (header.revision, header.compacted_revision) = (revision, revision);
@@ -151,6 +168,7 @@ pub fn set_identity(path: &Path, cluster_id: u64, raise: impl Fn(u64) -> u64) ->
                 reader,
                 cluster_id,
                 jump_to,
+                separates: level >= level::FIFTH,
             }),
         ),
         path,
@@ -163,6 +181,7 @@ struct Renamed {
     reader: SnapshotReader<BufReader<File>>,
     cluster_id: u64,
     jump_to: Option<u64>,
+    separates: bool,
 }
 
 impl RecordSource for Renamed {
@@ -170,6 +189,9 @@ impl RecordSource for Renamed {
         let mut records = self.reader.next_records()?;
         for record in records.iter_mut().flatten() {
             record.set_identity(self.cluster_id, self.jump_to)?;
+            if self.separates {
+                record.separate()?;
+            }
         }
         Ok(records)
     }

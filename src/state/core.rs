@@ -7,15 +7,17 @@ use super::auth::{Auth, Moment};
 use super::error::StateError;
 use super::log::auth_command::{AuthCommand, CallerId};
 use super::log::command::{MemberRecord, MemberRole, MembershipChange, Stamp};
-use super::log::level::is_whole;
+use super::log::level::{FIFTH, is_whole};
 use super::log::outcome::{CommandError, CommandResult, Success};
+use super::mvcc::rows;
 use super::tables::divergence::{Due, HASH_REPORT_INTERVAL, Reports};
 use super::tables::idempotency::IdempotencyTable;
 use super::tables::lease::Leases;
 use super::tables::member::{self, Members};
-use super::tables::meta::{MetaRecord, Samples};
+use super::tables::meta::MetaRecord;
 use super::tables::migrate;
 use super::tables::quota::Quotas;
+use super::tables::samples::Samples;
 use super::tables::session::Sessions;
 use crate::storage::store::KvStore;
 
@@ -44,6 +46,10 @@ pub(super) struct Core {
 impl Core {
     pub(super) fn load(store: &dyn KvStore, own_level: u32) -> Result<Core, StateError> {
         let meta = MetaRecord::load(store, own_level)?;
+        let mut samples = Samples::load(store)?;
+        if meta.feature_level < FIFTH {
+            samples.fill_gaps(meta.compacted_revision, &|revision| rows::time_of_day(store, revision))?;
+        }
         Ok(Core {
             auth: Auth::load(store, meta.since_2.as_ref().and_then(|since_2| since_2.auth))?,
             own_level,
@@ -51,7 +57,7 @@ impl Core {
             last_revision: u64::MAX,
             tables: migrate::bring_up_to_date(store, meta.feature_level, migrate::STEPS)?,
             meta,
-            samples: Samples::load(store)?,
+            samples,
             sessions: Sessions::load(store)?,
             leases: Leases::load(store)?,
             idempotency: IdempotencyTable::load(store)?,
@@ -83,6 +89,22 @@ impl Core {
         let level = self.members.common_feature_level();
         if level > self.meta.feature_level {
             self.meta.reach(level);
+            if level >= FIFTH {
+                self.meta.use_own_lease_ids();
+                self.meta.correct_size();
+            }
+        }
+    }
+
+    /// Completes the first state of a cluster that inherits data. Several members must have equal states, also with an older release among
+    /// them, so they do this at their first start instead.
+    pub(super) fn separate_if_single(&mut self) {
+        if self.members.present.len() > 1 {
+            return;
+        }
+        self.meta.separate();
+        if let Some(auth) = self.meta.since_2.as_ref().and_then(|since_2| since_2.auth) {
+            self.auth.meta = auth;
         }
     }
 

@@ -18,8 +18,9 @@ use super::tables::divergence::Reports;
 use super::tables::idempotency;
 use super::tables::lease::Leases;
 use super::tables::member::Members;
-use super::tables::meta::{MetaRecord, Samples};
+use super::tables::meta::MetaRecord;
 use super::tables::quota::Quotas;
+use super::tables::samples::Samples;
 use super::watch::hub::{Group, Hub};
 use crate::storage::store::KvStore;
 

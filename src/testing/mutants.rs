@@ -66,6 +66,8 @@ mod switch {
         DeleteAgain,
         /// The idempotency table does not detect duplicate transactions.
         TxnAgain,
+        /// A delayed duplicate of an earlier write of a client session is applied.
+        ApplyConfirmedAgain,
         /// A snapshot lacks the sessions.
         SnapshotWithoutSessions,
         /// A snapshot lacks the idempotency records.
@@ -86,8 +88,10 @@ mod switch {
         ExpireOnFollowers,
         /// A clock jump counts as elapsed time.
         TrustLeaps,
-        /// A new leader does not reset leases to their full TTL.
+        /// A new leader halves the TTL of leases.
         ShortLeases,
+        /// A renewal is acknowledged although the lease keeps its recorded expiry.
+        KeepRecordedExpiry,
         /// A lease is renewed after its expiry was proposed.
         RenewExpiring,
         /// A renewal is acknowledged but has no effect.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use metcd_client::CompareOp::{Equal, Greater, Less, NotEqual};
 use metcd_client::{Client, ClientError, Compare, Health, KeyValue, ListOptions, Op, OpResponse, RaftRole, Range, Txn};
 
-use crate::support::Server;
+use crate::support::{SOON, Server};
 
 fn client(servers: &[Server]) -> Client {
     let urls = servers.iter().map(|server| &server.url);
@@ -142,4 +142,23 @@ async fn status_and_health_report_a_full_store() {
     let health = client.member_health().await.unwrap();
     assert!(health.writes_refused.is_some() || health.store_warning.is_some(), "{health:?}");
     assert_eq!(status.writes_refused.is_some(), health.writes_refused.is_some());
+}
+
+#[tokio::test]
+async fn writes_of_many_clients_need_few_idempotency_records() {
+    let server = Server::start_with(&["--set", "idempotency.max_entries=1"]);
+    for _ in 0..50 {
+        let client = Client::new([&server.url]).unwrap().with_timeout(SOON);
+        let puts = (0..4).map(|_| client.put(b"k", "v"));
+        futures_util::future::try_join_all(puts).await.unwrap();
+    }
+    assert_eq!(server.ok(&["put", "k", "v"]).trim(), "revision 202");
+    let metrics = std::process::Command::new("curl")
+        .arg(format!("{}/metrics", server.url))
+        .output()
+        .unwrap();
+    let metrics = String::from_utf8(metrics.stdout).unwrap();
+    let sessions = metrics.lines().find_map(|line| line.strip_prefix("metcd_idempotency_sessions "));
+    // Other tests of this process share the sessions.
+    assert!((5..100).contains(&sessions.unwrap().parse::<u64>().unwrap()), "{sessions:?}");
 }

@@ -45,6 +45,7 @@ mod locks;
 mod lost_members;
 mod membership;
 mod mixed;
+mod old_commands;
 mod peer_certificates;
 mod proposal_shares;
 mod quarantine;

@@ -1,4 +1,4 @@
-//! Restores from pipes, and restores into a configuration that requires authentication.
+//! Restores from pipes, into a configuration that requires authentication, and under clients that keep their IDs.
 
 use std::process::Command;
 
@@ -118,4 +118,34 @@ async fn backup_with_disabled_authentication_is_never_open_with_a_root_token_fil
     let prefix = log.split_whitespace().find(|word| word.starts_with("mct_")).unwrap();
     let request = cluster.http.get(format!("{url}/k")).bearer_auth(format!("{prefix}{secret}"));
     assert_eq!(request.send().await.unwrap().text().await.unwrap(), "v");
+}
+
+#[tokio::test]
+async fn restored_clusters_repeat_no_lease_id_and_no_revision() {
+    let mut cluster = Cluster::prepare(Setup::of(3)).await;
+    // This backup keeps its level until all restored members run.
+    cluster.node(1).add_env("METCD__CLUSTER__FEATURE_LEVEL", "4");
+    standalone(&mut cluster, 1, "v").await;
+    let mut files = vec![back_up(&mut cluster, "original")];
+    cluster
+        .node(1)
+        .add_env("METCD__CLUSTER__FEATURE_LEVEL", metcd::state::command::FEATURE_LEVEL.to_string());
+    let mut leases = std::collections::BTreeSet::from([1]);
+    let mut revisions = Vec::new();
+    for (ids, file) in [(&[1, 2, 3][..], 0), (&[1, 2, 3], 1), (&[1], 2), (&[1], 0), (&[1, 2, 3], 0)] {
+        for id in cluster.ids() {
+            wipe(&mut cluster, id);
+        }
+        for &id in ids {
+            restore(&mut cluster, id, &files[file], ids);
+            start_with(&mut cluster, id, ids);
+        }
+        cluster.ready(1).await;
+        let client = metcd::client::Client::new([cluster.url(1)]).unwrap().with_timeout(SOON);
+        let id: u64 = client.grant_lease(SOON).await.unwrap().id.parse().unwrap();
+        assert!(leases.insert(id) && id < 10u64.pow(14), "{id} after {leases:?}");
+        revisions.push(client.put(b"k", "v").await.unwrap().revision);
+        assert!(revisions.is_sorted_by(|earlier, later| earlier < later), "{revisions:?}");
+        files.push(back_up(&mut cluster, &format!("backup{}", files.len())));
+    }
 }

@@ -134,7 +134,7 @@ async fn compared(cluster: &Cluster, load: &Load) {
 }
 
 /// Starts three members of the older release. Returns the cluster, the older program and this build.
-async fn start_old(has_witness: bool) -> (Cluster, OsString, OsString) {
+pub async fn start_old(has_witness: bool) -> (Cluster, OsString, OsString) {
     let old = std::env::var_os("METCD_OLD").expect("METCD_OLD names the older program");
     let (wal, store) = match std::env::var("METCD_UPGRADE_ENGINES").as_deref() {
         Ok("raft-engine") => ("raft-engine", "sled"),

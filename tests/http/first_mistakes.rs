@@ -29,7 +29,7 @@ fn follow(server: &Server, named: &str) -> Answer {
 #[test]
 fn the_named_request_works() {
     let server = Server::start();
-    assert_eq!(send(&server, "POST /v1/leases", r#"{"ttl":"10m"}"#).status, 201);
+    assert_eq!(send(&server, "POST /v1/leases", r#"{"id":"1","ttl":"10m"}"#).status, 201);
     assert_eq!(server.put("/config/a", "1").status, 201);
     assert_eq!(server.put("/v1/kv/status/a", "1").status, 201);
     let (list, grant) = ("GET /v1/kv?prefix=config/", r#"curl -X POST /v1/leases -d '{"ttl":30}'"#);

@@ -16,6 +16,7 @@ mod browsing;
 mod caching;
 mod conventions;
 mod etcd;
+mod exhausted;
 mod first_mistakes;
 mod history;
 mod keys;

@@ -31,6 +31,8 @@ pub struct Client {
     bank: Vec<(u64, i64)>,
     leases: Vec<u64>,
     last_revision: u64,
+    /// The last completed write with an idempotency key, and its result.
+    completed: Option<(Request, CommandResult)>,
     /// Finished operations.
     pub done: u64,
     /// The client sends one write and then stops.
@@ -101,6 +103,8 @@ enum Intent {
     /// Repeats a completed request with its idempotency key. It must return the same result and have no effect.
     Again {
         first: Box<CommandResult>,
+        /// The session of the client has sent a later write, so the request can be rejected instead.
+        is_confirmed: bool,
     },
 }
 
@@ -140,7 +144,10 @@ impl World {
         {
             let id = self.new_value();
             command.idempotency = Some(Idempotency {
-                key: format!("op-{id}"),
+                key: match client % 2 {
+                    0 => format!("op-{id}"),
+                    _ => format!("metcd-session:{client:032x}:{id}"),
+                },
                 fingerprint: Bytes::from(format!("v{id}")),
                 max_entries: 100_000,
                 max_bytes: 0,
@@ -457,10 +464,18 @@ impl World {
             if pending.is_retried && outcome.replayed {
                 *self.stats.replays.entry(pending.intent.kind()).or_default() += 1;
             }
-            // Simulates a proxy that duplicates a completed request.
-            if is_remembered(&outcome) && !self.is_healed && self.rng.chance(100) {
-                let first = Box::new(outcome);
-                return self.ask(client, Intent::Again { first }, pending.request, 5 * SECOND);
+            if is_remembered(&outcome) && !matches!(pending.intent, Intent::Again { .. }) {
+                let latest = (pending.request, outcome);
+                let earlier = self.clients[client].completed.replace(latest.clone());
+                // Simulates a proxy that duplicates a completed request, at once or after the next write.
+                if !self.is_healed && self.rng.chance(150) {
+                    let ((request, first), is_confirmed) = match earlier {
+                        Some(earlier) if self.rng.chance(400) => (earlier, client % 2 == 1),
+                        _ => (latest, false),
+                    };
+                    let first = Box::new(first);
+                    return self.ask(client, Intent::Again { first, is_confirmed }, request, 5 * SECOND);
+                }
             }
         }
         let at = self.now + self.rng.skewed(MS, self.plan.think);

@@ -156,7 +156,7 @@ fn with_long_values(mut steps: Vec<Step>) -> Vec<Step> {
                 }
             }
             Body::Delete(_) | Body::DeleteRange(_) | Body::LeaseGrant(_) | Body::LeaseRevoke(_) | Body::LeaseExpire(_) => {}
-            Body::SetQuota(_) => {}
+            Body::SetQuota(_) | Body::LeaseExpiries(_) => {}
             Body::Compact(_) | Body::Evict(_) | Body::MemberUpdate(_) | Body::HashReport(_) | Body::Auth(_) | Body::RevisionJump(_) => {}
         }
     }

@@ -124,7 +124,7 @@ const JOBS: &[Job] = &[
         c.run(APP, delete_prefix(b"seen/"));
         assert_eq!(c.deliver(), c.size(Watches));
     }),
-    ("grant of a lease", &[], |c| c.run(APP, grant())),
+    ("grant of a lease", &[], |c| c.run(APP, grant(0))),
     ("list of leases", &[Leases], |c| {
         assert!(c.node.reader().leases().len() > c.size(Leases))
     }),
@@ -268,7 +268,7 @@ impl Cluster {
     }
 
     fn add_keys(&mut self) {
-        self.run_all(ROOT, (0..self.size(Leases)).map(|_| grant()));
+        self.run_all(ROOT, (1..=self.size(Leases) as u64).map(grant));
         for (prefix, lease) in [("key", 0), ("quiet", 0), ("seen", 0), ("held", LARGE_LEASE)] {
             let puts = (0..self.size(Keys)).map(|n| TxnOpBody::Put(leased(format!("{prefix}/{n:05}").as_bytes(), lease)));
             self.run(ROOT, txn(puts));
@@ -389,8 +389,8 @@ fn leased(key: &[u8], lease: u64) -> Put {
     Put { lease, ..put(key, b"v") }
 }
 
-fn grant() -> Body {
-    Body::LeaseGrant(LeaseGrant { ttl_ms: 60_000, id: 0 })
+fn grant(id: u64) -> Body {
+    Body::LeaseGrant(LeaseGrant { ttl_ms: 60_000, id })
 }
 
 fn txn(operations: impl IntoIterator<Item = TxnOpBody>) -> Body {

@@ -109,11 +109,12 @@ fn random_command(random: &mut StdRng, revision: u64) -> Body {
 fn assert_same_content(one: &Node, other: &Node, seed: u64) {
     let content = |node: &Node| {
         let reader = node.reader();
-        let tables = [Table::Index, Table::Lease, Table::LeaseKey];
+        // The format of etcd has no expiries, so the records of leases differ.
+        let tables = [Table::Index, Table::LeaseKey];
         let records: Vec<_> = node.records().into_iter().filter(|record| tables.contains(&record.table)).collect();
         let hash = reader.hash(None).unwrap();
         assert_eq!(reader.recompute_hash(hash.0).unwrap(), hash.1, "seed {seed}");
-        (reader.compacted_revision(), hash, reader.logical_bytes(), records)
+        (reader.compacted_revision(), hash, reader.logical_bytes(), reader.leases(), records)
     };
     assert_eq!(content(one), content(other), "seed {seed}");
     assert!(history(one) == history(other), "seed {seed}");
@@ -173,10 +174,11 @@ fn lease_ttl_is_rounded_up_and_the_lease_of_one_key_becomes_ordinary() {
         node.run(Body::LeaseGrant(LeaseGrant { ttl_ms: 1, id }));
     }
     let reader = import(export(&node)).unwrap().1.reader();
+    let assigned = crate::model::lease_base(FEATURE_LEVEL) + 1;
     let lease = |id| reader.lease(id).map(|lease| (lease.ttl_ms, lease.owned));
     assert_eq!(
-        (lease(1), lease(4999), reader.lease_count()),
+        (lease(assigned), lease(4999), reader.lease_count()),
         (Some((2000, false)), Some((1000, false)), 4999)
     );
-    assert_eq!(reader.lease_keys(1).unwrap(), ["a"]);
+    assert_eq!(reader.lease_keys(assigned).unwrap(), ["a"]);
 }

@@ -39,10 +39,19 @@ pub struct Model {
 
 const OVERHEAD: u64 = 64;
 
+/// Returns the number from which the cluster of the tests counts its lease IDs. The formula is part of the replicated format.
+pub fn lease_base(level: u32) -> u64 {
+    if level < 5 {
+        return 0;
+    }
+    10u64.pow(12) + xxhash_rust::xxh3::xxh3_64(&crate::support::CLUSTER.to_be_bytes()) % (98 * 10u64.pow(12))
+}
+
 impl Model {
     pub fn new(level: u32) -> Model {
         Model {
             level,
+            last_lease: lease_base(level),
             at: vec![Keys::new(), Keys::new()],
             ..Model::default()
         }
@@ -293,7 +302,7 @@ impl Model {
                 self.idempotency.retain(|_, (_, stamp_ms, _)| *stamp_ms > evict.up_to_stamp);
                 Ok(Success::Done)
             }
-            Body::MemberUpdate(_) | Body::HashReport(_) | Body::Auth(_) | Body::SetQuota(_) => Ok(Success::Done),
+            Body::MemberUpdate(_) | Body::HashReport(_) | Body::Auth(_) | Body::SetQuota(_) | Body::LeaseExpiries(_) => Ok(Success::Done),
         }
     }
 

@@ -255,7 +255,10 @@ pub fn log_of(steps: &[Step], first_index: u64, model: &mut Model) -> Vec<(Entry
         for (body, idempotency) in &step.commands {
             let new = Command {
                 idempotency: idempotency.clone(),
-                ..command(proposed.len() as u64 + 1, body.clone())
+                ..command(
+                    proposed.len() as u64 + 1,
+                    with_lease_base(body.clone(), crate::model::lease_base(model.level)),
+                )
             };
             let outcome = model.run(&new, TERM, time_ms);
             expected.push(Expected::Fresh(outcome.clone()));
@@ -586,4 +589,27 @@ fn duplicate_proposal_replays_the_stored_result() {
             }
         )
     );
+}
+
+/// Adds `base` to the generated lease IDs, so that they name the leases that the cluster assigns.
+#[allow(clippy::wildcard_enum_match_arm, reason = "the other commands name no lease")]
+fn with_lease_base(mut body: Body, base: u64) -> Body {
+    fn of_txn(txn: &mut Txn) -> Vec<&mut u64> {
+        let ids = txn.then.iter_mut().chain(&mut txn.or_else).flat_map(|op| match &mut op.body {
+            Some(TxnOpBody::Put(put)) => vec![&mut put.lease],
+            Some(TxnOpBody::Txn(txn)) => of_txn(txn),
+            _ => Vec::new(),
+        });
+        ids.collect()
+    }
+    let ids = match &mut body {
+        Body::Put(Put { lease: id, .. })
+        | Body::LeaseGrant(LeaseGrant { id, .. })
+        | Body::LeaseRevoke(LeaseRevoke { id })
+        | Body::LeaseExpire(LeaseExpire { id, .. }) => vec![id],
+        Body::Txn(txn) => of_txn(txn),
+        _ => Vec::new(),
+    };
+    ids.into_iter().filter(|id| **id != 0).for_each(|id| *id += base);
+    body
 }

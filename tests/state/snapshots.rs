@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use metcd::snapshot::{SnapshotError, SnapshotReader, SnapshotWriter, fill, install, verify_file, write_file};
 use metcd::state::auth::command::{AuthChange, AuthCommand, PutUser};
-use metcd::state::command::{Body, Compact, LeaseGrant, Put};
+use metcd::state::command::{Body, Compact, FEATURE_LEVEL, LeaseGrant, Put};
 use metcd::state::{Record, State};
 use metcd::storage::store::{KvStore, MemoryStore, Table};
 
@@ -181,4 +181,25 @@ fn writing_a_snapshot_leaves_no_temporary_file() {
         .map(|entry| entry.unwrap().file_name())
         .collect();
     assert_eq!(names, ["snapshot"]);
+}
+
+#[test]
+fn download_of_a_newer_level_is_verified_but_not_loaded() {
+    let node = Node::at_level(FEATURE_LEVEL + 1);
+    let mut writer = SnapshotWriter::for_download(node.state.snapshot_view());
+    let bytes: Vec<u8> = std::iter::from_fn(|| writer.next_chunk().unwrap()).flatten().collect();
+    // The first field of the header, which releases before 0.4.0 compare with their own level.
+    assert_eq!(bytes[17..19], [8, 2]);
+    assert!(matches!(read(&bytes), Err(SnapshotError::TooNew { found, .. }) if found == FEATURE_LEVEL + 1));
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let verify = |bytes: &[u8]| {
+        std::fs::write(file.path(), bytes).unwrap();
+        metcd::snapshot::verify_checksums(file.path())
+    };
+    assert_eq!(verify(&bytes).unwrap().bytes, bytes.len() as u64);
+    for at in 0..bytes.len() {
+        let mut changed = bytes.clone();
+        changed[at] ^= 1;
+        assert!(verify(&changed).is_err() && verify(&bytes[..at]).is_err(), "byte {at}");
+    }
 }

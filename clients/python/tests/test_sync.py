@@ -106,3 +106,23 @@ def test_fork_and_exit_without_close(cluster: Cluster, p: str) -> None:
 def test_first_mistake_names_its_remedy(mistake: Any, advice: str) -> None:
     with metcd.Client() as db, pytest.raises((TypeError, AttributeError), match=advice):
         mistake(db)
+
+
+def test_writes_share_a_session_except_after_a_fork() -> None:
+    program = """
+import os
+from metcd import _session
+_session._MAX_IDLE = float("inf")
+def show():
+    with _session.idempotency_key() as key:
+        print(key, flush=True)
+show()
+if os.fork():
+    os.wait()
+show()
+"""
+    output = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True, timeout=PATIENCE).stdout
+    first, child, second = (key.split(":") for key in output.split())
+    assert (first[0], first[2]) == ("metcd-session", "1")
+    assert second == [*first[:2], "2"]
+    assert child[1] != first[1]

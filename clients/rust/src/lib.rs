@@ -81,6 +81,7 @@ mod local_copy;
 mod lock;
 mod request;
 mod scan;
+mod session;
 mod socket;
 mod status;
 mod stream;

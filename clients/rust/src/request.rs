@@ -1,6 +1,7 @@
 //! Request execution: deadlines, retries and failover.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::connection::{Failure, read_whole};
 use super::encode::{Target, millis};
 use super::error::{ClientError, Outcome, Problem};
+use super::session::SessionWrite;
 use super::{Client, json};
 
 /// Default of the server's `limits.max_timeout`.
@@ -47,6 +49,8 @@ pub(super) struct ClientRequest {
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
     repeat: Repeat,
+    /// The source of the idempotency key.
+    session: Option<Arc<SessionWrite>>,
     /// Whether the route accepts `?timeout=`.
     timed: bool,
     /// Long poll duration, added to the timeout.
@@ -61,6 +65,7 @@ impl ClientRequest {
             headers: HeaderMap::new(),
             body: Bytes::new(),
             repeat: Repeat::Harmless,
+            session: None,
             timed: true,
             wait: Duration::ZERO,
         }
@@ -70,9 +75,7 @@ impl ClientRequest {
     pub(super) fn keyed(method: Method, target: Target, body: impl Into<Bytes>) -> ClientRequest {
         let mut call = ClientRequest::once(method, target, body);
         call.repeat = Repeat::Keyed;
-        if let Ok(key) = HeaderValue::try_from(format!("{:032x}", rand::rng().random::<u128>())) {
-            call.headers.insert(IDEMPOTENCY_KEY, key);
-        }
+        call.session = Some(Arc::new(SessionWrite::begin()));
         call
     }
 
@@ -318,8 +321,11 @@ impl Client {
             self.endpoints.takes_timeout(endpoint),
         );
         let mut headers = call.headers.clone();
-        if !self.sends_idempotency_keys {
-            headers.remove(IDEMPOTENCY_KEY);
+        if self.sends_idempotency_keys
+            && let Some(session) = &call.session
+            && let Ok(key) = HeaderValue::try_from(session.key())
+        {
+            headers.insert(IDEMPOTENCY_KEY, key);
         }
         if let Some(authorization) = &self.authorization {
             headers.insert(header::AUTHORIZATION, authorization.clone());

@@ -173,7 +173,7 @@ async fn lost_put_is_retried_with_the_same_idempotency_key() {
     let (lost, sent) = (losing.requests(), good.requests());
     assert_eq!(key_of(&lost[0]), key_of(&sent[0]));
     assert_ne!(key_of(&sent[0]), key_of(&sent[1]));
-    assert_eq!(key_of(&sent[0]).len(), 32);
+    assert!(key_of(&sent[0]).starts_with("metcd-session:"));
 }
 
 #[tokio::test]

@@ -100,7 +100,9 @@ fn of_rejection(rejection: &RequestError) -> String {
             compacted_revision.saturating_add(1)
         ),
         RequestError::State(CommandError::IdempotencyKeyReused) => {
-            "this `Idempotency-Key` was already used for a different request: use a new key for each request".to_owned()
+            "this `Idempotency-Key` was already used for a different request, or its session has sent a later write: use a new key for \
+             each request"
+                .to_owned()
         }
         RequestError::State(CommandError::IdempotencyTableFull) => {
             "too many idempotency keys are stored (`idempotency.max_entries`): retry later".to_owned()

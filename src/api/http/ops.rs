@@ -82,6 +82,7 @@ pub(super) async fn status(call: &mut HttpCall<'_>) -> Reply {
         "store": {"backend": call.app.config.store.backend.name(), "bytes": status.store_bytes, "max_bytes": call.app.config.limits.max_store_bytes},
         "writes_refused": call.app.api.quota_error(),
         "store_warning": call.app.api.store_warning(),
+        "exhausted_limits": super::probes::describe_limits(&call.app.api.exhausted_limits()),
         "wal": {
             "engine": node.wal_engine,
             "bytes": node.wal_bytes,

@@ -13,7 +13,7 @@ use super::error::{ApiError, Problem};
 use super::params::Params;
 use super::respond;
 use super::route::Route;
-use crate::api::{Api, Caller, NodeStatus, RequestError, Role, Unavailable};
+use crate::api::{Api, Caller, Limit, NodeStatus, RequestError, Role, Unavailable};
 
 /// A readiness check of etcd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,7 +83,7 @@ pub(crate) fn during_startup(route: Route, query: Option<&str>) -> Option<Respon
         return Some(ok());
     }
     let is_liveness = route == Route::Health && Params::parse(query).and_then(|mut params| params.flag("serializable")) == Ok(true);
-    is_liveness.then(|| healthy(None, None))
+    is_liveness.then(|| respond::ok(&json!({"health": true})))
 }
 
 /// `GET /livez` and `GET /livez/{check}`
@@ -174,7 +174,7 @@ pub(super) async fn health(call: &mut HttpCall<'_>) -> Reply {
         Ok(())
     };
     let rejection = match checked {
-        Ok(()) => return Ok(healthy(api.quota_error(), api.store_warning())),
+        Ok(()) => return Ok(healthy(api)),
         // 504 would suggest a gateway problem to a probe.
         Err(timeout @ RequestError::Unavailable(Unavailable::Timeout(_))) => RequestError::not_ready(Problem::Refused(timeout).detail()),
         Err(rejection) => rejection,
@@ -186,14 +186,26 @@ pub(super) async fn health(call: &mut HttpCall<'_>) -> Reply {
 }
 
 /// A member that is out of space still serves reads, so it is healthy even without `?exclude=NOSPACE`.
-fn healthy(quota_error: Option<String>, store_warning: Option<String>) -> Response {
+fn healthy(api: &Api) -> Response {
     let mut body = json!({"health": true});
-    for (field, text) in [("writes_refused", quota_error), ("store_warning", store_warning)] {
+    for (field, text) in [("writes_refused", api.quota_error()), ("store_warning", api.store_warning())] {
         if let Some(text) = text {
             body[field] = text.into();
         }
     }
+    // Like a full store, this limit fails writes on all members. The other limits concern one member or one user.
+    if api.exhausted_limits().contains(&Limit::Idempotency) {
+        body["exhausted_limits"] = describe_limits(&[Limit::Idempotency]);
+    }
     respond::ok(&body)
+}
+
+/// Returns the field `exhausted_limits` of `/health` and `/status`.
+pub(super) fn describe_limits(limits: &[Limit]) -> serde_json::Value {
+    limits
+        .iter()
+        .map(|limit| json!({"limit": limit.name(), "detail": limit.detail()}))
+        .collect()
 }
 
 fn ok() -> Response {

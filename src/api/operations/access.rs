@@ -19,6 +19,7 @@ use tokio::time::{Instant, timeout_at};
 use super::activity::Activity;
 use super::context::{Caller, Context, IdempotencyKey, WriteResult, Written};
 use super::error::{FailedRequest, RequestError};
+use super::exhausted::Rejections;
 use super::node::Node;
 use super::passwords::{Algorithm, Passwords};
 use super::permits::{Permit, Permits};
@@ -29,7 +30,7 @@ use crate::state::auth::command::CallerId;
 use crate::state::auth::reader::KnownPassword;
 use crate::state::auth::share::{Consumer, MIN_SHARE, Tier};
 use crate::state::auth::{AuthError, Credentials};
-use crate::state::command::{Body, Idempotency, KeySpan, Txn};
+use crate::state::command::{Body, CompareTarget, Idempotency, KeySpan, Txn, TxnOpBody};
 use crate::state::outcome::{self, Success};
 use crate::state::reader::ReadError;
 use crate::state::{SnapshotView, StateReader, facts, level};
@@ -91,8 +92,25 @@ impl Request<'_> {
     }
 }
 
-/// Size limit of all idempotency records. At the limit, new idempotency keys are rejected.
+/// Size limit of the idempotency records of plain keys, and of those of sessions. At the limit, new idempotency keys are rejected.
 const MAX_IDEMPOTENCY_BYTES: u64 = 256 << 20;
+
+/// Minimum number of idempotency records above the limit that only releases can use.
+const MIN_RELEASE_RESERVE: u64 = 500_000;
+
+/// Returns whether the command revokes a lease, or deletes one key on the condition of its creation, as the release of a lock does.
+fn is_release(body: &Body) -> bool {
+    let Body::Txn(txn) = body else {
+        return matches!(body, Body::LeaseRevoke(_));
+    };
+    let ([compare], [operation], []) = (&txn.compare[..], &txn.then[..], &txn.or_else[..]) else {
+        return false;
+    };
+    let Some(TxnOpBody::Delete(delete)) = &operation.body else {
+        return false;
+    };
+    compare.target() == CompareTarget::CreateRevision && delete.span == KeySpan::single(&compare.key) && !delete.want_prev
+}
 
 /// Time after the start during which a member waits for its peers to publish their feature levels.
 const SETTLES_WITHIN: Duration = Duration::from_secs(5);
@@ -105,6 +123,7 @@ pub(super) struct AuthorizedNode {
     node: Node,
     passwords: Passwords,
     pub(super) activity: Activity,
+    pub(super) rejections: Rejections,
     /// `idempotency.max_entries`
     max_idempotency_entries: u64,
     failed_proposals: AtomicU64,
@@ -181,6 +200,7 @@ impl AuthorizedNode {
             activity: Activity::default(),
             max_idempotency_entries,
             failed_proposals: AtomicU64::new(0),
+            rejections: Rejections::default(),
             proposals: Permits::default(),
             started: Instant::now(),
             is_settled: AtomicBool::new(false),
@@ -202,6 +222,11 @@ impl AuthorizedNode {
     pub(super) fn authorized_node(&self, caller: &Caller, request: Request<'_>) -> Result<&Node, FailedRequest> {
         self.authorize(caller, request)?;
         Ok(&self.node)
+    }
+
+    /// Returns the cluster's feature level according to the local state.
+    pub(super) fn feature_level(&self) -> u32 {
+        self.node.reader().feature_level()
     }
 
     /// Returns whether authentication is enabled.
@@ -326,22 +351,37 @@ impl AuthorizedNode {
             }
         }
         let reader = self.node.reader();
-        let idempotency = idempotency.map(|named| Idempotency {
-            // Authentication may have been disabled since the first attempt.
-            key: reader.stored_result_key(&named.key, &named.fingerprint).unwrap_or(named.key),
-            fingerprint: named.fingerprint,
-            max_entries: self.max_idempotency_entries,
-            max_bytes: MAX_IDEMPOTENCY_BYTES,
+        let idempotency = idempotency.map(|named| {
+            let mut max_entries = self.max_idempotency_entries;
+            let mut max_bytes = MAX_IDEMPOTENCY_BYTES;
+            // Other clients wait for a release. It still needs its record, because a duplicate could release a later acquisition.
+            if is_release(&body) {
+                max_entries += max_entries.max(MIN_RELEASE_RESERVE);
+                max_bytes *= 2;
+            }
+            Idempotency {
+                // Authentication may have been disabled since the first attempt.
+                key: reader.stored_result_key(&named.key, &named.fingerprint).unwrap_or(named.key),
+                fingerprint: named.fingerprint,
+                max_entries,
+                max_bytes,
+            }
         });
         // A lagging member may propose without a caller although authentication is enabled. It has caught up when the command is rejected,
         // and retries with the caller.
         let again = (caller.is_none() && context.caller != Caller::Anonymous).then(|| (body.clone(), idempotency.clone()));
-        let mut outcome = self.submit(context, caller, body, idempotency).await?;
+        let mut outcome = self
+            .submit(context, caller, body, idempotency)
+            .await
+            .map_err(|error| self.counted(error.into()))?;
         if let (Some((body, idempotency)), Err(CommandError::Auth(AuthError::NoCredentials | AuthError::Denied(_)))) =
             (again, &outcome.result)
         {
             caller = self.admit(context, Request::Command(&body)).await?;
-            outcome = self.submit(context, caller, body, idempotency).await?;
+            outcome = self
+                .submit(context, caller, body, idempotency)
+                .await
+                .map_err(|error| self.counted(error.into()))?;
         }
         match outcome.result {
             Ok(result) => Ok(WriteResult {
@@ -349,12 +389,18 @@ impl AuthorizedNode {
                 replayed: outcome.replayed,
                 result,
             }),
-            Err(rejection) => Err(FailedRequest {
+            Err(rejection) => Err(self.counted(FailedRequest {
                 rejection: rejection.into(),
                 revision: Some(outcome.revision),
                 replayed: outcome.replayed,
-            }),
+            })),
         }
+    }
+
+    /// Counts the error if an exhausted limit has caused it.
+    fn counted(&self, failed: FailedRequest) -> FailedRequest {
+        self.rejections.note(&failed.rejection);
+        failed
     }
 
     /// Charges a proposal to its user if the queue is at least half full. Below that, writes take no lock here.
@@ -550,7 +596,8 @@ impl AuthorizedNode {
         given: &str,
     ) -> Result<Option<KnownPassword>, FailedRequest> {
         let known = self.node.reader().password_of(user);
-        let is_right = self.passwords.compare(user, given, known.as_ref(), context).await?;
+        let compared = self.passwords.compare(user, given, known.as_ref(), context).await;
+        let is_right = compared.map_err(|failed| self.counted(failed))?;
         Ok(known.filter(|_| is_right))
     }
 

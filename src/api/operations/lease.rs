@@ -14,7 +14,8 @@ use crate::state::StateReader;
 use crate::state::auth::AuthError;
 use crate::state::auth::share::Tier;
 use crate::state::command::{Body, LeaseGrant, LeaseRevoke};
-use crate::state::lease::MAX_ATOMIC_KEYS;
+use crate::state::lease::{ASSIGNED_IDS, MAX_ATOMIC_KEYS};
+use crate::state::level;
 use crate::state::outcome::{LeaseGrantResult, Success};
 use crate::state::reader::LeaseInfo;
 
@@ -51,10 +52,14 @@ impl Api {
     pub async fn grant_lease(
         &self,
         context: &Context<'_>,
-        grant: LeaseGrant,
+        mut grant: LeaseGrant,
         idempotency: Option<IdempotencyKey>,
     ) -> Written<LeaseGrantResult> {
         self.check_lease_limit(context, idempotency.as_ref()).await?;
+        // Below this level, the counter of a new or restored cluster can repeat the IDs of its predecessor.
+        if grant.id == 0 && self.0.access.feature_level() < level::FIFTH {
+            grant.id = rand::random_range(ASSIGNED_IDS);
+        }
         self.write(context, Body::LeaseGrant(grant), idempotency, Success::into_lease_grant)
             .await
     }
@@ -89,7 +94,7 @@ impl Api {
         }
         // This member may not have applied a revocation, or the first attempt of a retry.
         access.catch_up(context.deadline).await?;
-        Ok(check()?)
+        Ok(check().inspect_err(|error| access.rejections.note(error))?)
     }
 
     /// Revokes a lease and returns the number of deleted keys.

@@ -46,6 +46,10 @@ pub struct MemberMetrics {
     pub deletes: u64,
     /// Stored idempotency keys.
     pub idempotency_keys: usize,
+    /// Client sessions.
+    pub idempotency_sessions: usize,
+    /// Size of the records of keys and sessions.
+    pub idempotency_bytes: u64,
     /// Plaintext peer connections during a migration to or from TLS.
     pub plain_peer_connections: usize,
     /// Send queues by peer.
@@ -77,6 +81,8 @@ impl Api {
             is_refusing_writes: shared.quota.is_refused(),
             quota_rejections: shared.prefix_quotas.rejections.load(Ordering::Relaxed),
             idempotency_keys: node.reader().idempotency_len(),
+            idempotency_sessions: node.reader().idempotency_sessions(),
+            idempotency_bytes: node.reader().idempotency_bytes(),
             plain_peer_connections: node.plain_peer_connections(),
             peers: node.peer_queues(),
         })

@@ -18,6 +18,7 @@ mod backup;
 mod context;
 mod error;
 mod etcd_backup;
+mod exhausted;
 mod history;
 mod kv;
 mod lease;
@@ -55,6 +56,7 @@ pub use self::backup::Backup;
 pub use self::context::{Authenticated, Caller, ClaimedUser, Consistency, Context, IdempotencyKey, WriteResult, Written};
 pub use self::error::{FailedRequest, Outcome, RequestError};
 pub use self::etcd_backup::{EtcdBackup, EtcdBackupError};
+pub use self::exhausted::Limit;
 pub use self::kv::{GetResult, MAX_KEY_BYTES, check_key, check_key_size};
 pub use self::lease::{Lease, Leases, MAX_TTL};
 pub use self::lock::{Acquired, Claim, Dialect, EntryId, Fence, Lock, LockError, LockPage, Queue, Tenure};
@@ -188,7 +190,8 @@ impl Api {
         let max = self.0.config.limits.max_watchers;
         let permit = permits
             .acquire(consumer, others.in_use(), max)
-            .ok_or(RequestError::TooManyWatchers { max })?;
+            .ok_or(RequestError::TooManyWatchers { max })
+            .inspect_err(|error| self.0.access.rejections.note(error))?;
         Ok(WatchPermit {
             api: self.clone(),
             _permit: permit,

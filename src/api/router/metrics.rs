@@ -143,6 +143,7 @@ impl Collector for Scrape {
         encode_build(front, &mut encoder)?;
         encode_requests(&front.metrics, &mut encoder)?;
         encode_durations(&front.metrics, &mut encoder)?;
+        encode_rejections(front, &mut encoder)?;
         encode_node(metrics, &mut encoder)?;
         encode_peers(status, &mut encoder)?;
         encode_queues(&metrics.peers, &mut encoder)?;
@@ -239,6 +240,15 @@ fn encode_node(metrics: &MemberMetrics, encoder: &mut DescriptorEncoder<'_>) -> 
         ("install", &metrics.snapshots_installed),
     ] {
         histogram.encode(family.encode_family(&[("kind", kind)])?)?;
+    }
+    Ok(())
+}
+
+fn encode_rejections(front: &Frontend, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+    let help = "Number of requests that an exhausted limit rejected";
+    let mut family = encoder.encode_descriptor("limit_rejections", help, None, MetricType::Counter)?;
+    for (limit, count) in front.api.limit_rejections() {
+        ConstCounter::new(count).encode(family.encode_family(&[("limit", limit.name())])?)?;
     }
     Ok(())
 }
@@ -400,6 +410,16 @@ impl Scrape {
                 "idempotency_entries",
                 "Number of stored idempotency keys",
                 metrics.idempotency_keys as u64,
+            ),
+            (
+                "idempotency_sessions",
+                "Number of client sessions",
+                metrics.idempotency_sessions as u64,
+            ),
+            (
+                "idempotency_bytes",
+                "Size of the records of idempotency keys and client sessions",
+                metrics.idempotency_bytes,
             ),
             (
                 "idempotency_limit_entries",

@@ -97,6 +97,11 @@ pub(crate) async fn status(session: &Session) -> Result<(), CliError> {
     warn_of_conflicts(&seen);
     warn_of_witness_outage(&seen);
     let reports = seen.iter().filter_map(|seen| Some((&seen.url, seen.status.as_ref().ok()?)));
+    for (url, status) in reports.clone() {
+        for detail in exhausted_limits(status, "detail") {
+            output::warn(&format!("warning: {url}: {detail}"));
+        }
+    }
     let mut fullest = reports.filter_map(|(url, status)| Some((url, store_problem(status)?, status["writes_refused"].is_string())));
     if let Some((url, problem, _)) = fullest.clone().find(|(_, _, is_full)| *is_full).or_else(|| fullest.next()) {
         warn_of_full_store(session, &format!("{url}: {problem}")).await;
@@ -121,6 +126,12 @@ pub(crate) async fn status(session: &Session) -> Result<(), CliError> {
 fn store_problem(response: &Value) -> Option<String> {
     let full = response["writes_refused"].as_str().map(|reason| format!("writes fail, {reason}"));
     full.or_else(|| response["store_warning"].as_str().map(str::to_owned))
+}
+
+/// Returns one field of each exhausted limit in a response of `/status` or `/health`.
+fn exhausted_limits<'a>(response: &'a Value, field: &str) -> Vec<&'a str> {
+    let limits = response["exhausted_limits"].as_array().into_iter().flatten();
+    limits.filter_map(|limit| limit[field].as_str()).collect()
 }
 
 /// Prints the warning, and the largest prefixes if the user can read all keys and the scan is fast.
@@ -334,6 +345,7 @@ fn table(seen: &[MemberRow]) -> Result<(), CliError> {
 /// Returns the problem that a member reports, if any.
 fn note(status: &Value) -> String {
     let text = |name: &str| status.get(name).and_then(Value::as_str);
+    let limits = exhausted_limits(status, "limit");
     match (text("quarantined"), text("not_ready_reason")) {
         (Some(reason), _) => format!("quarantined: {reason}"),
         (None, Some(_)) if text("cluster_conflict").is_some() => "not ready: cluster mismatch".to_owned(),
@@ -341,6 +353,7 @@ fn note(status: &Value) -> String {
         (None, Some(reason)) => format!("not ready: {reason}"),
         (None, None) if status.get("leader").is_none_or(Value::is_null) => "no leader".to_owned(),
         (None, None) if text("writes_refused").is_some() => "full, writes are rejected".to_owned(),
+        (None, None) if !limits.is_empty() => format!("limit reached: {}", limits.join(", ")),
         (None, None) if text("store_warning").is_some() => "store nearly full".to_owned(),
         (None, None) => {
             let backup = &status["backup"];
@@ -359,6 +372,9 @@ pub(crate) async fn health(session: &Session, args: &HealthArgs) -> Result<(), C
         HealthArgs { .. } => ("healthy", session.client.health().await?),
     };
     session.show(&health, word, [("HEALTH", &word)])?;
+    for detail in exhausted_limits(&health, "detail") {
+        output::warn(&format!("warning: {detail}"));
+    }
     if let Some(problem) = store_problem(&health) {
         warn_of_full_store(session, &problem).await;
     }

@@ -30,7 +30,7 @@ const NEW_DESTINATION: &str =
                         --member 1=http://127.0.0.1:3380 --member 2=http://127.0.0.1:4380 \\\n      \
                         --member 3=http://127.0.0.1:5380\n\n\
                         Run the command for each member with the same file and member list, then start the members. The result is a new \
-    cluster: the revision jumps by at least 1,000,000,000, and watches and paginated reads of the old cluster fail with 410. A file of \
+    cluster: the revision jumps beyond all earlier revisions, and watches and paginated reads of the old cluster fail with 410. A file of \
     etcd keeps its revisions and its history. A continuous backup needs a new prefix in backup.url.")]
 pub struct RestoreArgs {
     /// A snapshot of metcd or etcd, the data directory of a stopped etcd, or - for standard input.

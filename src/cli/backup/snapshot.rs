@@ -15,7 +15,7 @@ use crate::cli::io::output::{self, Format};
 use crate::cli::io::process::unless_interrupted;
 use crate::client::ByteStream;
 use crate::snapshot::etcd::{EtcdFile, Import, is_etcd_file};
-use crate::snapshot::{SnapshotMeta, tally_file, verify_file};
+use crate::snapshot::{SnapshotMeta, tally_file, verify_checksums};
 use crate::storage::disk::{GradualWriter, ensure_space, parent_of};
 use crate::telemetry::Progress;
 
@@ -68,7 +68,7 @@ async fn write(session: &Session, file: &Path) -> Result<SnapshotMeta, CliError>
         .map_err(|error| output.unwritable(&error))?;
     // Verify the checksums before the file gets its final name. Use another thread, so that a signal can interrupt the verification.
     let partial = output.partial().to_owned();
-    let verified = tokio::task::spawn_blocking(move || verify_file(&partial)).await;
+    let verified = tokio::task::spawn_blocking(move || verify_checksums(&partial)).await;
     let verified = verified.map_err(|error| CliError::Failed(format!("the backup could not be verified: {error}")))?;
     let meta = verified.map_err(|error| CliError::Failed(format!("the downloaded backup is corrupted: {error}")))?;
     output.keep().await?;

@@ -144,7 +144,7 @@ impl Consensus {
     }
 
     /// Proposes the commands of this member, and returns the last sequence number or 0.
-    fn propose_local(&mut self) -> u64 {
+    pub(super) fn propose_local(&mut self) -> u64 {
         let raft = &self.node.raft;
         let is_blocked = self.is_leader() && (self.is_apply_behind() || self.options.witness);
         if is_blocked || raft.leader_id == raft::INVALID_ID || raft.lead_transferee.is_some() {

@@ -253,6 +253,7 @@ impl Consensus {
             Input::TransferLeader(to) => {
                 // Raft drops proposals during a transfer.
                 self.propose_forwarded();
+                self.propose_local();
                 self.node.transfer_leader(to);
             }
             Input::Campaign => {

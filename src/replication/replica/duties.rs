@@ -9,9 +9,8 @@ use super::reconcile::{Reconciler, Step, sound_successor, successor_when_unreach
 use super::{Fatal, Job, LeaderError, Replica};
 use crate::datadir;
 use crate::replication::consensus::proposals::{Gate, Proposal};
-use crate::replication::consensus::{Input, Role, View};
-use crate::state::auth::command::{AuthChange, AuthCommand};
-use crate::state::command::{Body, Command, Compact, Evict, HashReport, MemberUpdate, MembershipChange};
+use crate::replication::consensus::{Role, View};
+use crate::state::command::{Body, Command, HashReport, MemberUpdate, MembershipChange};
 use crate::state::level;
 
 /// Interval between checks of history, idempotency records, state hashes and the local member record.
@@ -31,8 +30,6 @@ const PROPOSAL_TICKS: u64 = 200;
 pub(super) struct Duties {
     reconciler: Reconciler,
     checked_ms: u64,
-    /// Start of the current interval of the automatic compaction.
-    compacted_ms: Option<u64>,
     heartbeat: usize,
     /// The pending automatic membership change and its deadline.
     changing: Option<(PendingConfChange, u64)>,
@@ -84,8 +81,6 @@ impl<F> Replica<F> {
             self.report_hash();
             self.compare_states(leads, &view);
             self.ask_whether_member(&view);
-            // The interval also passes on a follower, so that frequent leader changes cannot prevent compaction.
-            self.duties.compacted_ms.get_or_insert(self.now_ms);
         }
         self.publish_self(&view);
         if !leads {
@@ -102,32 +97,31 @@ impl<F> Replica<F> {
         }
         if is_slow {
             self.compact_history();
-            self.stamp_idle(&view);
             self.evict_idempotency(&view);
             self.expire_tokens();
         }
+        self.record_idle_time(&view);
     }
 
     pub(super) fn election_timeout_ms(&self) -> u64 {
         self.options.election_ticks * self.options.tick_ms
     }
 
-    /// Proposes a command without waiting for its result.
-    pub(super) fn propose_duty(&mut self, body: Body) {
+    /// Proposes a command without waiting for its result. Returns its sequence number.
+    pub(super) fn propose_duty(&mut self, body: Body) -> Option<u64> {
         let command = Command {
             body: Some(body),
             ..Command::default()
         };
         match Proposal::new(&command, self.reader.feature_level(), Arc::new(Gate::default()), PROPOSAL_TICKS) {
-            Ok(proposal) => {
-                self.core.propose(proposal);
-            }
+            Ok(proposal) => Some(self.core.propose(proposal)),
             Err(not_yet) => {
                 tracing::debug!(
                     target: "metcd::replica::duties",
                     %not_yet,
                     "maintenance command not proposed, peers must be upgraded first"
-                )
+                );
+                None
             }
         }
     }
@@ -147,7 +141,7 @@ impl<F> Replica<F> {
         match self.duties.reconciler.next_step(self.options.id, view, &progress, &members) {
             None => {}
             Some(Step::LeaveJoint) => self.leave_joint(),
-            Some(Step::TransferLeader(to)) => self.core.step(Input::TransferLeader(to)),
+            Some(Step::TransferLeader(to)) => self.transfer_to(to),
             Some(Step::Change(change)) => self.change_members(change),
         }
     }
@@ -263,7 +257,7 @@ impl<F> Replica<F> {
             return;
         }
         if let Some(to) = sound_successor(own_id, view, &self.core.progress(), |id| !differs(id)) {
-            self.core.step(Input::TransferLeader(to));
+            self.transfer_to(to);
         }
     }
 
@@ -284,73 +278,9 @@ impl<F> Replica<F> {
                 "a majority of voters cannot reach this leader, transferring leadership. Check its peer port and peer URL"
             );
             self.duties.transfer_backoff.note(view.term, self.now_ms);
-            self.core.step(Input::TransferLeader(to));
+            self.transfer_to(to);
         }
     }
-}
-
-// ---- history
-
-impl<F> Replica<F> {
-    fn compact_history(&mut self) {
-        let since_ms = self.duties.compacted_ms.unwrap_or(self.now_ms);
-        if self.now_ms.saturating_sub(since_ms) < self.options.compaction_interval_ms {
-            return;
-        }
-        let by_count = self.reader.revision().saturating_sub(self.options.retain_revisions);
-        let before = self.core.stamp().0.checked_sub(self.options.retain_history_ms);
-        let by_age = before.and_then(|stamp_ms| self.reader.revision_before(stamp_ms)).unwrap_or(0);
-        let revision = by_count.max(by_age);
-        if revision > self.reader.compacted_revision() {
-            self.duties.compacted_ms = Some(self.now_ms);
-            self.propose_duty(Body::Compact(Compact { revision }));
-        }
-    }
-
-    /// Proposes a no-op entry to timestamp the last revision of an idle store. Time advances only with entries, so that history would
-    /// otherwise be retained for twice `history.retain`, and a full store would stay full for as long.
-    fn stamp_idle(&mut self, view: &View) {
-        let (last, revision) = (self.reader.last_sample(), self.reader.revision());
-        if is_unsampled(last, revision, self.core.stamp().0, self.options.retain_history_ms) {
-            self.propose_duty(Body::Evict(Evict {
-                up_to_stamp: 0,
-                term: view.term,
-            }));
-        }
-    }
-
-    fn evict_idempotency(&mut self, view: &View) {
-        let Some(up_to_stamp) = self.core.stamp().0.checked_sub(self.options.retain_idempotency_ms) else {
-            return;
-        };
-        let oldest = self.reader.oldest_idempotency_stamp();
-        if oldest.is_some_and(|oldest| oldest <= up_to_stamp) {
-            self.propose_duty(Body::Evict(Evict {
-                up_to_stamp,
-                term: view.term,
-            }));
-        }
-    }
-}
-
-// ---- users
-
-impl<F> Replica<F> {
-    /// Proposes the expiry of tokens, because cluster time does not advance on the followers of an idle cluster.
-    fn expire_tokens(&mut self) {
-        let now_ms = self.core.stamp().0;
-        if self.reader.next_token_end().is_some_and(|ends_ms| ends_ms <= now_ms) {
-            let change = Some(AuthChange::EndTokens(now_ms));
-            self.propose_duty(Body::Auth(AuthCommand { change }));
-        }
-    }
-}
-
-/// Whether `revision` needs a time sample: it has none, and the last sample is older than an eighth of the history retention (at least one
-/// second). `last` is the (stamp, revision) of the last sample.
-fn is_unsampled(last: Option<(u64, u64)>, revision: u64, now_ms: u64, retain_ms: u64) -> bool {
-    let wait_ms = (retain_ms / 8).max(SLOW_INTERVAL_MS);
-    last.is_some_and(|(stamp_ms, sampled)| sampled < revision && now_ms >= stamp_ms.saturating_add(wait_ms))
 }
 
 #[cfg(test)]
@@ -384,22 +314,5 @@ mod tests {
             assert!(transfer_backoff.may_try(term, retry_ms, now_ms), "{term}");
             transfer_backoff.note(term, now_ms);
         }
-    }
-
-    #[test]
-    fn last_change_before_an_idle_period_is_stamped_once() {
-        let hour_ms = 3_600_000;
-        assert!(!is_unsampled(None, 1, 5_000, hour_ms), "nothing was ever written");
-        assert!(
-            !is_unsampled(Some((1_000, 7)), 7, 10_000_000, hour_ms),
-            "the latest revision is sampled"
-        );
-        assert!(
-            !is_unsampled(Some((1_000, 6)), 7, 450_999, hour_ms),
-            "the next change can still add a sample"
-        );
-        assert!(is_unsampled(Some((1_000, 6)), 7, 451_000, hour_ms), "an eighth of an hour later");
-        assert!(!is_unsampled(Some((1_000, 6)), 7, 1_999, 2_000));
-        assert!(is_unsampled(Some((1_000, 6)), 7, 2_000, 2_000), "the minimum delay is one second");
     }
 }

@@ -26,6 +26,7 @@ mod leases;
 pub mod membership;
 pub mod reconcile;
 mod request;
+mod retention;
 mod snapshots;
 mod steady;
 mod transfer;
@@ -81,7 +82,7 @@ pub struct Options {
     pub retain_history_ms: u64,
     /// `history.retain_revisions`
     pub retain_revisions: u64,
-    /// Minimum time between two automatic compactions, and before the first one.
+    /// Time between two automatic compactions, and before the first one, unless the history would get too old.
     pub compaction_interval_ms: u64,
     /// `idempotency.retain`, in milliseconds.
     pub retain_idempotency_ms: u64,
@@ -205,6 +206,7 @@ pub struct Replica<F> {
     snapshots: snapshots::Snapshots<F>,
     leases: leases::Leases,
     duties: duties::Duties,
+    retention: retention::Retention,
     calls: BTreeMap<u64, calls::LeaderCall>,
     tasks: membership::Tasks,
     witnesses: witness::Witnesses,
@@ -235,6 +237,7 @@ impl<F> Replica<F> {
             snapshots,
             leases: leases::Leases::new(reader.applied_index()),
             duties: duties::Duties::default(),
+            retention: retention::Retention::default(),
             calls: BTreeMap::new(),
             tasks: membership::Tasks::default(),
             witnesses: witness::Witnesses::default(),
@@ -333,7 +336,17 @@ impl<F> Replica<F> {
 
     /// Appends all pending jobs to `jobs`.
     pub fn drain(&mut self, jobs: &mut Vec<Job<F>>) {
+        self.collect_jobs();
+        // A renewal that was confirmed just now must not wait for the next event.
+        if self.leases.needs_withdrawal() {
+            self.collect_jobs();
+        }
+        jobs.append(&mut self.jobs);
+    }
+
+    fn collect_jobs(&mut self) {
         self.begin_renewals();
+        self.begin_withdrawal();
         let Effects {
             messages,
             persist,
@@ -373,12 +386,12 @@ impl<F> Replica<F> {
             self.send_witness_snapshot(to);
         }
         if !expired.is_empty() {
+            self.end_withdrawal(&expired, false);
             self.jobs.push(Job::Expire(expired));
         }
         self.write_synced_checkpoint();
         self.drop_ignored_snapshot();
         self.follow_leadership();
-        jobs.append(&mut self.jobs);
     }
 
     /// Whether a ReadIndex round can start immediately. If so, the caller submits all waiting reads as one batch (rule 16).
@@ -446,6 +459,7 @@ impl<F> Replica<F> {
             settled,
             hash_report,
         } = applied;
+        self.end_withdrawal(&settled, true);
         self.core.step(Input::Applied {
             index,
             cluster_time_ms,
@@ -465,6 +479,7 @@ impl<F> Replica<F> {
         let now = self.core.leadership();
         if self.leadership != now {
             self.leadership = now;
+            self.abandon_withdrawal();
             self.advance_tasks();
             self.advance_calls();
         }

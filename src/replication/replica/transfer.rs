@@ -59,9 +59,18 @@ impl<F> Replica<F> {
         }
         if self.leads() && transfer.asked_ms.is_none_or(|asked_ms| now_ms >= asked_ms + RETRY_INTERVAL_MS) {
             transfer.asked_ms = Some(now_ms);
-            self.core.step(Input::TransferLeader(to));
+            self.transfer_to(to);
         }
         Poll::Pending
+    }
+
+    /// Starts a transfer for any reason. Raft first replicates the whole log to the target, including the times that are recorded here.
+    pub(super) fn transfer_to(&mut self, to: u64) {
+        if !self.core.view().transferring {
+            self.pass_on_leases();
+            self.pass_on_time();
+        }
+        self.core.step(Input::TransferLeader(to));
     }
 
     fn is_active(&self, member: u64) -> bool {

@@ -541,9 +541,14 @@ fn create(own: &Own<'_>, fingerprint: u64, survey: &Survey) -> Decision {
         return wait(None);
     }
     let levels = peers.values().map(|report| report.level);
+    let mut level = levels.fold(level::advertised(&own.config.cluster), u32::min);
+    // Each restored member derives the first state itself. An absent member can run 0.3.0, which ignores this level.
+    if own.is_restored() && peers.len() + 1 < total {
+        level = level.min(crate::state::level::FOURTH);
+    }
     let founding = Founding {
         fingerprint,
-        level: levels.fold(level::advertised(&own.config.cluster), u32::min),
+        level,
         created_ms: survey.now_ms,
         is_restored: own.is_restored(),
         etcd: own.directory.restored.as_ref().and_then(|restored| restored.etcd),

@@ -20,7 +20,7 @@ use super::error::StateError;
 use super::log::auth_command::CallerId;
 use super::log::command::{Body, Command, Conditions, Delete, DeleteRange, EntryPayload, Idempotency, LeaseGrant, Put, Stamp, hold_at};
 use super::log::compression::Stored;
-use super::log::level::{FOURTH, THIRD};
+use super::log::level::{FIFTH, FOURTH, THIRD};
 use super::log::needs::Need;
 use super::log::outcome::{CommandError, CommandResult, DeleteRangeResult, DeleteResult, KeyValue, LeaseGrantResult, PutResult, Success};
 use super::log::{ProposalId, facts};
@@ -154,7 +154,7 @@ impl<'a> Batch<'a> {
         match &command.idempotency {
             Some(wanted) if known.result == Err(CommandError::AlreadyApplied) => {
                 let owner = self.record_owner(command, wanted);
-                let recorded = self.core.idempotency.answer(wanted, owner, None, known.revision)?;
+                let recorded = self.core.idempotency.answer(wanted, owner, None, &self.core.meta)?;
                 Ok(recorded.filter(|recorded| recorded.replayed).unwrap_or(known))
             }
             Some(_) | None => Ok(known),
@@ -188,12 +188,10 @@ impl<'a> Batch<'a> {
         if let Some(wanted) = &command.idempotency
             && !(mutant!(DeleteAgain) && matches!(body, Body::Delete(_)))
             && !(mutant!(TxnAgain) && matches!(body, Body::Txn(_)))
-            && let Some(answer) = self.core.idempotency.answer(
-                wanted,
-                self.record_owner(command, wanted),
-                self.tier_of(command),
-                self.core.meta.revision,
-            )?
+            && let Some(answer) =
+                self.core
+                    .idempotency
+                    .answer(wanted, self.record_owner(command, wanted), self.tier_of(command), &self.core.meta)?
             && (answer.replayed || missing.is_none())
         {
             return Ok(answer);
@@ -206,9 +204,8 @@ impl<'a> Batch<'a> {
             self.gathered.accounts.extend(self.core.auth.take_changes(command.caller.as_ref()));
         }
         if let Some(wanted) = &command.idempotency {
-            let now_ms = self.core.meta.cluster_time_ms;
             let owner = self.owner_of(command);
-            self.core.idempotency.record(wanted, owner, now_ms, &outcome);
+            self.core.idempotency.record(wanted, owner, &self.core.meta, &outcome);
         }
         Ok(outcome)
     }
@@ -256,6 +253,13 @@ impl<'a> Batch<'a> {
             Body::LeaseRevoke(revoke) => self.lease_end(revoke.id, true),
             Body::LeaseExpire(expire) if expire.term != self.term && !mutant!(ExpireInAnyTerm) => Err(CommandError::Void.into()),
             Body::LeaseExpire(expire) => self.lease_end(expire.id, false),
+            Body::LeaseExpiries(expiries) if expiries.term != self.term => Err(CommandError::Void.into()),
+            Body::LeaseExpiries(expiries) => {
+                for expiry in &expiries.leases {
+                    self.core.leases.set_expiry(expiry.id, expiry.ends_ms);
+                }
+                Ok(Success::Done)
+            }
             Body::Compact(compact) => self.compact(compact.revision),
             Body::RevisionJump(leap) => self.leap(leap.revision),
             Body::Evict(evict) if evict.term != self.term => Err(CommandError::Void.into()),
@@ -487,8 +491,16 @@ impl<'a> Batch<'a> {
             }
         }
         let id = meta.last_lease_id;
-        self.core.leases.grant(id, ttl_ms, is_owned, self.user);
+        self.grant(id, ttl_ms, is_owned);
         id
+    }
+
+    fn grant(&mut self, id: u64, ttl_ms: u64, is_owned: bool) {
+        let core = &mut *self.core;
+        core.leases.grant(id, ttl_ms, is_owned, self.user);
+        if core.meta.feature_level >= FIFTH {
+            core.leases.set_expiry(id, Some(core.meta.cluster_time_ms.saturating_add(ttl_ms)));
+        }
     }
 
     fn lease_grant(&mut self, grant: &LeaseGrant) -> Result<Success, CommandError> {
@@ -497,7 +509,7 @@ impl<'a> Batch<'a> {
         } else if self.core.leases.get(grant.id).is_some() {
             return Err(CommandError::LeaseExists { id: grant.id });
         } else {
-            self.core.leases.grant(grant.id, grant.ttl_ms, false, self.user);
+            self.grant(grant.id, grant.ttl_ms, false);
             grant.id
         };
         Ok(Success::LeaseGrant(LeaseGrantResult { id, ttl_ms: grant.ttl_ms }))

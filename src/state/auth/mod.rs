@@ -74,6 +74,19 @@ impl AuthMeta {
         self.changes + 1
     }
 
+    /// Continues the IDs of tokens at `base`, so that the revocation of a lost token cannot hit another one.
+    pub(super) fn move_token_ids(&mut self, base: u64) {
+        // Without any credentials so far, the token in `auth.root_token_file` needs the ID 1.
+        if self.last_token != 0 {
+            self.last_token = base;
+        }
+    }
+
+    /// Skips the auth revisions up to `revision`. They are the `ETag`s of users and roles.
+    pub(super) fn raise_revision(&mut self, revision: u64) {
+        self.changes = self.changes.max(revision);
+    }
+
     /// Returns a value that changes with any record and with `enabled`.
     pub(super) fn stamp(&self) -> u64 {
         self.digest_low.wrapping_add(u64::from(self.enabled))

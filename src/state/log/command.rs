@@ -10,7 +10,7 @@ pub(in crate::state) use super::keys::hold_at;
 pub use super::keys::{Conditions, KeySpan};
 
 /// The highest feature level that this build understands.
-pub const FEATURE_LEVEL: u32 = 4;
+pub const FEATURE_LEVEL: u32 = 5;
 
 /// The data of one normal raft entry: commands of one member, in the order of their sequence numbers.
 ///
@@ -80,7 +80,7 @@ pub struct Command {
     #[prost(message, optional, tag = "3")]
     pub caller: Option<CallerId>,
     /// The operation.
-    #[prost(oneof = "Body", tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 30")]
+    #[prost(oneof = "Body", tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 30")]
     pub body: Option<Body>,
 }
 
@@ -143,6 +143,9 @@ pub enum Body {
     /// Jumps to a later revision.
     #[prost(message, tag = "22")]
     RevisionJump(RevisionJump),
+    /// The leader records when leases expire, or withdraws that for a renewal. Void unless the entry's term is `term`.
+    #[prost(message, tag = "23")]
+    LeaseExpiries(LeaseExpiries),
     /// Sets or removes the quota of a prefix.
     #[prost(message, tag = "30")]
     SetQuota(SetQuota),
@@ -415,6 +418,28 @@ pub struct LeaseExpire {
     /// The term of the deciding leader. The command is void in an entry of another term, because a new leader may have renewed the lease.
     #[prost(uint64, tag = "2")]
     pub term: u64,
+}
+
+/// Changes the recorded expiries of leases, from which a later leader continues. Missing leases are skipped.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct LeaseExpiries {
+    /// See [`LeaseExpire::term`].
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    /// The changes, in order.
+    #[prost(message, repeated, tag = "2")]
+    pub leases: Vec<LeaseExpiry>,
+}
+
+/// One change of [`LeaseExpiries`].
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct LeaseExpiry {
+    /// The lease ID.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// The expiry in cluster time. `None` withdraws it.
+    #[prost(uint64, optional, tag = "2")]
+    pub ends_ms: Option<u64>,
 }
 
 /// `POST /v1/compact`, or automatic compaction according to `[history]`.

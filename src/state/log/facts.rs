@@ -11,10 +11,10 @@ use super::auth_command::{
 };
 use super::command::{
     Body, Command, Compact, Compare, CompareOp, CompareTarget, Conditions, Delete, DeleteRange, Evict, HashReport, Idempotency, KeySpan,
-    LeaseExpire, LeaseGrant, LeaseRevoke, MemberRecord, MemberRole, MemberUpdate, MembershipChange, Put, RevisionJump, SetQuota, SortBy,
-    Txn, TxnGet, TxnOp, TxnOpBody,
+    LeaseExpire, LeaseExpiries, LeaseGrant, LeaseRevoke, MemberRecord, MemberRole, MemberUpdate, MembershipChange, Put, RevisionJump,
+    SetQuota, SortBy, Txn, TxnGet, TxnOp, TxnOpBody,
 };
-use super::level::{FIRST, FOURTH, SECOND, THIRD};
+use super::level::{FIFTH, FIRST, FOURTH, SECOND, THIRD};
 use super::needs::{BuiltIn, Need, Span};
 
 /// Older members cannot connect to `https` peer URLs.
@@ -141,6 +141,11 @@ fn describe<'a, E>(body: &'a Body, report: &mut impl FnMut(Fact<'a>) -> Result<(
             hash: _,
         }) => {
             report(Fact::Internal)?;
+            report(ROOT)
+        }
+        Body::LeaseExpiries(LeaseExpiries { term: _, leases: _ }) => {
+            report(Fact::Internal)?;
+            report(Fact::Level(FIFTH))?;
             report(ROOT)
         }
         Body::MemberUpdate(update) => {

@@ -22,6 +22,10 @@ pub const THIRD: u32 = 3;
 /// values are compressed, and transactions have further limits.
 pub const FOURTH: u32 = 4;
 
+/// The level of release 0.4.0. Lease IDs depend on the cluster ID, leases can have a recorded expiry, and a client session has
+/// one idempotency record.
+pub const FIFTH: u32 = 5;
+
 /// A command needs a higher level than the cluster has. It was not proposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(

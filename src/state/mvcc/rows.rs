@@ -57,6 +57,14 @@ pub(in crate::state) fn walk(
     }
 }
 
+/// Returns the leader's wall-clock time at an uncompacted revision, if the history has it.
+pub(in crate::state) fn time_of_day(store: &dyn KvStore, revision: u64) -> Result<Option<u64>, StateError> {
+    match store.get(Table::Revision, &row_key(revision, 0))? {
+        Some(record) => Ok(Row::checked(revision, &record)?.origin.time_ms),
+        None => Ok(None),
+    }
+}
+
 /// Like [`walk`], but stops and returns `false` when the cost exceeds that of reading `budget` index keys.
 pub(in crate::state) fn walk_within(
     store: &dyn KvStore,

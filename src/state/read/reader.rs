@@ -15,8 +15,10 @@ use crate::state::mvcc::row::{key_value, missing_row, share};
 pub use crate::state::shared::Pin;
 use crate::state::shared::StateShared;
 use crate::state::tables::divergence::Reports;
+use crate::state::tables::idempotency::{SessionWrite, own_key};
 pub use crate::state::tables::lease::LeaseInfo;
 use crate::state::watch::{WatchFilter, Watcher};
+use crate::storage::store::Table;
 
 /// Status of an ID in the member table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -216,6 +218,11 @@ impl StateReader {
         leases.keys(id).take(max).count()
     }
 
+    /// Returns the recorded expiry of a lease in cluster time. A lease that is being renewed has none.
+    pub fn lease_expiry(&self, id: u64) -> Option<u64> {
+        self.shared.with(|published| published.leases.get(id)?.ends_ms)
+    }
+
     /// Returns all members, ordered by ID.
     pub fn members(&self) -> Vec<MemberRecord> {
         self.shared.with(|published| published.members.present.values().cloned().collect())
@@ -314,16 +321,33 @@ impl StateReader {
 
     /// Whether a response is stored for this `Idempotency-Key`. Store errors yield `false`, because apply will report them.
     pub fn has_stored_result(&self, key: &str, caller: Option<CallerId>) -> bool {
-        let owner = self.is_auth_enabled().then(|| caller.unwrap_or_default());
-        let is_there = |key: &str| {
-            let record = self.shared.store.get(crate::storage::store::Table::Idempotency, key.as_bytes());
-            record.is_ok_and(|record| record.is_some())
+        let records = |key: &str| -> Vec<_> {
+            // Authentication may have been enabled or disabled since the first attempt.
+            let users: Vec<CallerId> = self.shared.with(|published| match published.auth.meta.enabled {
+                true => vec![caller.unwrap_or_default()],
+                false => published.record_owners.of(key).collect(),
+            });
+            let read = |owner| self.shared.store.get(Table::Idempotency, own_key(key, owner).as_bytes()).ok()?;
+            users.into_iter().map(Some).chain([None]).filter_map(read).collect()
         };
-        // The record may have been created before authentication was enabled.
-        is_there(&crate::state::tables::idempotency::own_key(key, owner)) || is_there(key)
+        if !records(key).is_empty() {
+            return true;
+        }
+        let session = SessionWrite::parse(key, self.feature_level());
+        session.is_some_and(|session| records(&session.key).iter().any(|record| session.has_result_in(record)))
     }
 
-    /// Number of idempotency records.
+    /// Number of client sessions.
+    pub fn idempotency_sessions(&self) -> usize {
+        self.shared.with(|published| published.idempotency.sessions)
+    }
+
+    /// Encoded size of the idempotency records of plain keys and of sessions.
+    pub fn idempotency_bytes(&self) -> u64 {
+        self.shared.with(|published| published.idempotency.bytes)
+    }
+
+    /// Number of idempotency records of plain keys.
     pub fn idempotency_len(&self) -> usize {
         self.shared.with(|published| published.idempotency.records)
     }

@@ -12,6 +12,7 @@ use bytes::{Buf as _, BufMut as _};
 use super::export::HistoryEntry;
 use super::view::Record;
 use crate::state::State;
+use crate::state::apply::Gathered;
 use crate::state::auth::{Accounts, Auth, AuthError};
 use crate::state::error::StateError;
 use crate::state::log::command::MemberRecord;
@@ -176,6 +177,8 @@ impl StateImport {
     pub fn finish(mut self, revision: u64, cluster_id: u64, members: &[MemberRecord]) -> Result<State, StateError> {
         self.state.core.meta.revision = revision;
         self.state.bootstrap(cluster_id, members)?;
+        self.state.core.separate_if_single();
+        self.state.commit(Gathered::default(), None)?;
         Ok(self.state)
     }
 }

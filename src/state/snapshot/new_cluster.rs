@@ -35,7 +35,9 @@ impl State {
         meta.revision += revision_jump;
         // The target of a revision jump has no events.
         meta.compact(meta.revision, revision_jump > 0);
+        // The value of earlier releases, which can restore other members of this cluster. `MetaRecord::separate` corrects it.
         meta.forgotten_bytes = dead_bytes;
+        core.separate_if_single();
         core.samples.forget_before(core.meta.revision);
         self.commit(write, None)?;
         // The compaction invalidates the previous checkpoint of the counts.
@@ -50,6 +52,7 @@ impl State {
         let old = &self.core.members;
         let used: Vec<u64> = old.present.keys().chain(&old.removed).copied().collect();
         let write = self.replace_members(cluster_id, members)?;
+        self.core.separate_if_single();
         self.commit(write, None)?;
         self.add_removed(&used)
     }
@@ -79,6 +82,8 @@ impl State {
         core.members = Members::default();
         core.sessions.forget();
         core.reports.forget();
+        // The old cluster can have acknowledged later renewals.
+        core.leases.forget_expiries();
         core.members.insert_initial(members);
         (core.meta.cluster_id, core.meta.conf) = (cluster_id, conf);
         Ok(Gathered {
@@ -97,14 +102,29 @@ impl Record {
         if let Some(revision) = jump_to.filter(|_| self.table == Table::Meta && self.key == CURSOR_KEY) {
             self.value = Cursor::clean_until(revision).encode().into();
         }
-        if self.table == Table::Meta && self.key == META_KEY {
-            let mut meta: MetaRecord =
-                decode_whole(&self.value).ok_or_else(|| StateError::Corrupt("the meta record cannot be decoded".into()))?;
+        self.change_meta(|meta| {
             meta.cluster_id = cluster_id;
             if let Some(revision) = jump_to {
                 meta.revision = revision;
                 meta.compact(revision, true);
             }
+        })
+    }
+
+    /// If this is the meta record of a new cluster, gives it counters that its predecessor has not used. Follows
+    /// [`set_identity`](Self::set_identity), unless an initial member is below feature level 5.
+    ///
+    /// # Errors
+    /// Fails if the record cannot be decoded.
+    pub fn separate(&mut self) -> Result<(), StateError> {
+        self.change_meta(MetaRecord::separate)
+    }
+
+    fn change_meta(&mut self, change: impl FnOnce(&mut MetaRecord)) -> Result<(), StateError> {
+        if self.table == Table::Meta && self.key == META_KEY {
+            let mut meta: MetaRecord =
+                decode_whole(&self.value).ok_or_else(|| StateError::Corrupt("the meta record cannot be decoded".into()))?;
+            change(&mut meta);
             self.value = meta.encode_to_vec().into();
         }
         Ok(())

@@ -19,9 +19,10 @@ use crate::state::mvcc::row::{Row, Version};
 use crate::state::mvcc::rows::corrupt_row_key;
 use crate::state::shared::{Pin, StateShared};
 use crate::state::tables::divergence::REPORTS_KEY;
-use crate::state::tables::meta::{META_KEY, SAMPLES_KEY};
+use crate::state::tables::meta::META_KEY;
 use crate::state::tables::migrate::{self, TABLES_KEY};
 use crate::state::tables::quota::QUOTAS_KEY;
+use crate::state::tables::samples::SAMPLES_KEY;
 use crate::state::tables::try_scan;
 use crate::storage::store::{Op, Order, Table, WriteBatch};
 

@@ -1,4 +1,8 @@
 //! Idempotency records: the first result of a request, stored for its retries (rule 14).
+//!
+//! From feature level 5, a key of the form `metcd-session:ID:NUMBER` belongs to a client session (Raft thesis §6.3). A session sends one
+//! write at a time with rising numbers, so each write confirms all earlier ones. The session has one record, which its next write replaces,
+//! and which rejects lower numbers. To an older cluster, these are plain keys.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,17 +13,54 @@ use imbl::{OrdMap, OrdSet};
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::meta::MetaRecord;
 use crate::state::auth::share::Tier;
 use crate::state::error::StateError;
 use crate::state::log::auth_command::CallerId;
 use crate::state::log::command::Idempotency;
-use crate::state::log::level::decode_whole;
+use crate::state::log::level::{FIFTH, decode_whole};
 use crate::state::log::outcome::{CommandError, CommandResult};
 use crate::state::log::record::OutcomeRecord;
 use crate::storage::store::{KvStore, Table, WriteBatch};
 
 /// Stands in for the user ID of requests with an `admin-token`.
 const LOCAL_NAMESPACE: u64 = u64::MAX;
+
+/// Precedes the ID in the table key of a session. Client keys contain no control characters.
+const SESSION_MARK: char = '\u{2}';
+/// Lower bound of the limit of sessions, because each run of the command line is one. Apply enforces it.
+const MIN_SESSIONS: u64 = 100_000;
+
+/// A write of a client session.
+pub(in crate::state) struct SessionWrite {
+    /// Replaces the client's key in the table.
+    pub(in crate::state) key: String,
+    number: u64,
+}
+
+impl SessionWrite {
+    /// Returns `None` for a plain key.
+    pub(in crate::state) fn parse(key: &str, level: u32) -> Option<SessionWrite> {
+        if level < FIFTH {
+            return None;
+        }
+        let (id, number) = key.strip_prefix("metcd-session:")?.split_once(':')?;
+        let is_id = id.len() == 32 && id.bytes().all(|digit| digit.is_ascii_hexdigit());
+        // Each number has one spelling.
+        if !is_id || number.starts_with(['0', '+']) {
+            return None;
+        }
+        Some(SessionWrite {
+            key: format!("{SESSION_MARK}{id}"),
+            number: number.parse().ok()?,
+        })
+    }
+
+    /// Returns whether `record`, the record of the session, has the result of this write.
+    pub(in crate::state) fn has_result_in(&self, record: &[u8]) -> bool {
+        RecordHead::of(record).number == self.number
+    }
+}
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct IdempotencyRecord {
@@ -29,6 +70,25 @@ struct IdempotencyRecord {
     fingerprint: Bytes,
     #[prost(message, required, tag = "3")]
     outcome: OutcomeRecord,
+    /// The number of the last write of a session, or 0 for a plain key.
+    #[prost(uint64, tag = "4")]
+    number: u64,
+}
+
+/// The fields of an [`IdempotencyRecord`] that can be read without decoding its result.
+#[derive(Clone, PartialEq, prost::Message)]
+struct RecordHead {
+    #[prost(uint64, tag = "1")]
+    stamp_ms: u64,
+    #[prost(uint64, tag = "4")]
+    number: u64,
+}
+
+impl RecordHead {
+    /// Cannot fail, because each record was encoded or verified by this process.
+    fn of(record: &[u8]) -> RecordHead {
+        RecordHead::decode(record).unwrap_or_default()
+    }
 }
 
 /// Statistics of the table.
@@ -36,15 +96,27 @@ struct IdempotencyRecord {
 pub(in crate::state) struct IdempotencyStats {
     /// Stamp of the oldest record.
     pub(in crate::state) oldest_ms: Option<u64>,
-    /// Number of records.
+    /// Number of records of plain keys.
     pub(in crate::state) records: usize,
+    /// Number of sessions.
+    pub(in crate::state) sessions: usize,
+    /// Size of all keys and records.
+    pub(in crate::state) bytes: u64,
 }
 
-/// The records of one user.
+/// The number and the size of records.
 #[derive(Debug, Clone, Copy, Default)]
 struct Usage {
     records: u64,
     bytes: u64,
+}
+
+/// The use of one limit. Plain keys and sessions have separate limits, so that neither can displace the other.
+#[derive(Debug, Clone, Default)]
+struct Account {
+    total: Usage,
+    /// Indexed by [`namespace_of`].
+    by_user: BTreeMap<u64, Usage>,
 }
 
 /// The users that have a record, by the hash of the client's key. Clones share their memory.
@@ -88,10 +160,8 @@ pub(in crate::state) struct IdempotencyTable {
     by_stamp: OrdSet<(u64, String)>,
     /// The owners of the records that were created while authentication was enabled.
     pub(in crate::state) owners: Owners,
-    /// Size of all keys and records.
-    bytes: u64,
-    /// Indexed by [`namespace_of`]. Rebuilt from the records on load.
-    by_user: BTreeMap<u64, Usage>,
+    plain: Account,
+    sessions: Account,
     dirty: BTreeSet<String>,
 }
 
@@ -115,11 +185,11 @@ impl IdempotencyTable {
         wanted: &Idempotency,
         owner: Option<CallerId>,
         tier: Option<Tier>,
-        revision: u64,
+        meta: &MetaRecord,
     ) -> Result<Option<CommandResult>, StateError> {
         let refuse = |rejection| {
             Ok(Some(CommandResult {
-                revision,
+                revision: meta.revision,
                 replayed: false,
                 result: Err(rejection),
             }))
@@ -127,8 +197,23 @@ impl IdempotencyTable {
         if mutant!(ForgetIdempotency) {
             return Ok(None);
         }
-        let Some(record) = self.find(wanted, owner) else {
-            let is_full = !self.has_capacity(wanted, owner, tier);
+        // A write of a session has a plain record if its first attempt preceded feature level 5.
+        let mut found = self.find(wanted, owner);
+        let session = SessionWrite::parse(&wanted.key, meta.feature_level);
+        if found.is_none()
+            && let Some(session) = &session
+            && let Some((last_number, record)) = self.last_write(session, owner)
+        {
+            // A delayed duplicate. The client has moved on, so it would overwrite a later write.
+            if session.number < last_number && !mutant!(ApplyConfirmedAgain) {
+                return refuse(CommandError::IdempotencyKeyReused);
+            }
+            if session.number == last_number {
+                found = Some(record);
+            }
+        }
+        let Some(record) = found else {
+            let is_full = !self.has_capacity(wanted, session.as_ref(), owner, tier);
             return if is_full {
                 refuse(CommandError::IdempotencyTableFull)
             } else {
@@ -156,58 +241,99 @@ impl IdempotencyTable {
         })
     }
 
-    /// Returns whether the owner may add a record. Without a tier, only the totals count.
-    fn has_capacity(&self, wanted: &Idempotency, owner: Option<CallerId>, tier: Option<Tier>) -> bool {
+    /// Returns the number and the record of the last write of a session. The session has several records if authentication was enabled or
+    /// disabled between its writes.
+    fn last_write(&self, session: &SessionWrite, owner: Option<CallerId>) -> Option<(u64, &Arc<[u8]>)> {
+        // While authentication is enabled, the records of other users are invisible.
+        let users: Vec<CallerId> = match owner {
+            Some(owner) => vec![owner],
+            None => self.owners.of(&session.key).collect(),
+        };
+        let namespaces = users.into_iter().map(Some).chain([None]);
+        let records = namespaces.filter_map(|owner| self.by_key.get(&*own_key(&session.key, owner)));
+        records
+            .map(|record| (RecordHead::of(record).number, record))
+            .max_by_key(|(number, _)| *number)
+    }
+
+    /// Returns whether the owner may store a result. Without a tier, only the totals count.
+    fn has_capacity(&self, wanted: &Idempotency, session: Option<&SessionWrite>, owner: Option<CallerId>, tier: Option<Tier>) -> bool {
+        let (account, max_records) = match session {
+            Some(_) => (&self.sessions, wanted.max_entries.max(MIN_SESSIONS)),
+            None => (&self.plain, wanted.max_entries),
+        };
         let namespace = owner.map(|owner| if owner.is_local { LOCAL_NAMESPACE } else { owner.user });
         let held = namespace
-            .and_then(|namespace| self.by_user.get(&namespace))
+            .and_then(|namespace| account.by_user.get(&namespace))
             .copied()
             .unwrap_or_default();
         let admits = |held: u64, total: u64, limit: u64| tier.map_or(total < limit, |tier| tier.admits(held, total, limit));
-        admits(held.records, self.by_key.len() as u64, wanted.max_entries)
-            && (wanted.max_bytes == 0 || admits(held.bytes, self.bytes, wanted.max_bytes))
+        let replaces = || session.is_some_and(|session| self.by_key.contains_key(&*own_key(&session.key, owner)));
+        (admits(held.records, account.total.records, max_records) || replaces())
+            && (wanted.max_bytes == 0 || admits(held.bytes, account.total.bytes, wanted.max_bytes))
+    }
+
+    fn account_of(&mut self, key: &str) -> &mut Account {
+        if key.contains(SESSION_MARK) {
+            &mut self.sessions
+        } else {
+            &mut self.plain
+        }
     }
 
     fn charge(&mut self, key: &str, record: &[u8]) {
         let bytes = (key.len() + record.len()) as u64;
-        self.bytes += bytes;
+        let account = self.account_of(key);
+        account.total.records += 1;
+        account.total.bytes += bytes;
         if let Some(namespace) = namespace_of(key) {
-            self.owners.add(key, namespace);
-            let usage = self.by_user.entry(namespace).or_default();
+            let usage = account.by_user.entry(namespace).or_default();
             usage.records += 1;
             usage.bytes += bytes;
+            self.owners.add(key, namespace);
         }
     }
 
     fn release(&mut self, key: &str, record: &[u8]) {
         let bytes = (key.len() + record.len()) as u64;
-        self.bytes -= bytes;
+        let account = self.account_of(key);
+        account.total.records -= 1;
+        account.total.bytes -= bytes;
         if let Some(namespace) = namespace_of(key)
-            && let Some(usage) = self.by_user.get_mut(&namespace)
+            && let Some(usage) = account.by_user.get_mut(&namespace)
         {
-            self.owners.remove(key, namespace);
             usage.records -= 1;
             usage.bytes -= bytes;
             if usage.records == 0 {
-                self.by_user.remove(&namespace);
+                account.by_user.remove(&namespace);
             }
+            self.owners.remove(key, namespace);
         }
     }
 
     /// Stores the result of a command if it is replayable (2xx, 404, 412).
-    pub(in crate::state) fn record(&mut self, wanted: &Idempotency, owner: Option<CallerId>, stamp_ms: u64, outcome: &CommandResult) {
+    pub(in crate::state) fn record(&mut self, wanted: &Idempotency, owner: Option<CallerId>, meta: &MetaRecord, outcome: &CommandResult) {
         let Some(outcome) = OutcomeRecord::from_outcome(outcome) else {
             return;
         };
+        let session = SessionWrite::parse(&wanted.key, meta.feature_level);
+        let stamp_ms = meta.cluster_time_ms;
         let record = IdempotencyRecord {
             stamp_ms,
             fingerprint: wanted.fingerprint.clone(),
             outcome,
+            number: session.as_ref().map_or(0, |session| session.number),
         };
         let record = record.encode_to_vec();
-        let key = own_key(&wanted.key, owner).into_owned();
+        let key = own_key(session.as_ref().map_or(&wanted.key, |session| &session.key), owner).into_owned();
         self.charge(&key, &record);
-        self.by_key.insert(key.clone(), record.into());
+        let replaced = self.by_key.insert(key.clone(), record.into());
+        if session.is_some()
+            && let Some(confirmed) = replaced
+        {
+            self.release(&key, &confirmed);
+            self.by_stamp.remove(&(RecordHead::of(&confirmed).stamp_ms, key.clone()));
+        }
         self.by_stamp.insert((stamp_ms, key.clone()));
         self.dirty.insert(key);
     }
@@ -238,7 +364,9 @@ impl IdempotencyTable {
     pub(in crate::state) fn metrics(&self) -> IdempotencyStats {
         IdempotencyStats {
             oldest_ms: self.by_stamp.get_min().map(|(stamp_ms, _)| *stamp_ms),
-            records: self.by_key.len(),
+            records: self.plain.total.records as usize,
+            sessions: self.sessions.total.records as usize,
+            bytes: self.plain.total.bytes + self.sessions.total.bytes,
         }
     }
 

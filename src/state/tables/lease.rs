@@ -18,6 +18,10 @@ pub const MAX_ATOMIC_KEYS: usize = 50_000;
 /// Number of keys that one step deletes while more than [`MAX_ATOMIC_KEYS`] remain.
 pub const STEP_KEYS: usize = 10_000;
 
+/// The range of assigned lease IDs. JavaScript and the JSON libraries of Lua represent them exactly. The counters of releases
+/// before 0.4.0 started at 1, and have stayed below it.
+pub const ASSIGNED_IDS: std::ops::Range<u64> = 1_000_000_000_000..100_000_000_000_000;
+
 /// A lease as seen by readers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaseInfo {
@@ -52,6 +56,9 @@ pub(in crate::state) struct Lease {
     /// The user ID of the creator, or 0.
     #[prost(uint64, tag = "3")]
     pub(in crate::state) user: u64,
+    /// The expiry in cluster time, from feature level 5. The leader withdraws it before it acknowledges a renewal.
+    #[prost(uint64, optional, tag = "4")]
+    pub(in crate::state) ends_ms: Option<u64>,
 }
 
 impl Lease {
@@ -118,9 +125,35 @@ impl Leases {
     }
 
     pub(in crate::state) fn grant(&mut self, id: u64, ttl_ms: u64, is_owned: bool, user: u64) {
-        self.insert(id, Lease { ttl_ms, is_owned, user });
+        self.insert(
+            id,
+            Lease {
+                ttl_ms,
+                is_owned,
+                user,
+                ends_ms: None,
+            },
+        );
         self.dirty.insert((id, None));
         self.changes.push(LeaseChange::Granted { id, ttl_ms });
+    }
+
+    /// Records, postpones or withdraws the expiry of a lease.
+    pub(in crate::state) fn set_expiry(&mut self, id: u64, ends_ms: Option<u64>) {
+        let Some(lease) = self.by_id.get_mut(&id) else { return };
+        // An earlier time was meant for an earlier lease with the same ID.
+        if ends_ms.is_some() && ends_ms < lease.ends_ms {
+            return;
+        }
+        lease.ends_ms = ends_ms;
+        self.dirty.insert((id, None));
+    }
+
+    /// Withdraws all recorded expiries, so that the next leader gives each lease its full TTL.
+    pub(in crate::state) fn forget_expiries(&mut self) {
+        for id in self.by_id.clone().keys() {
+            self.set_expiry(*id, None);
+        }
     }
 
     /// Marks a lease whose deletion needs another step.

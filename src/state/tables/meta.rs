@@ -1,10 +1,9 @@
-//! The meta record, which is written with every batch, and the samples that map cluster time to revisions.
-
-use std::collections::VecDeque;
+//! The meta record, which is written with every batch.
 
 use prost::Message;
 use raft::eraftpb::ConfState;
 
+use super::lease::ASSIGNED_IDS;
 use crate::state::auth::AuthMeta;
 use crate::state::error::StateError;
 use crate::state::log::command::{MemberRecord, MemberRole};
@@ -13,8 +12,9 @@ use crate::storage::store::{KvStore, Table, WriteBatch};
 
 /// Key of [`MetaRecord`] in [`Table::Meta`].
 pub(in crate::state) const META_KEY: &[u8] = b"state";
-/// Key of [`Samples`].
-pub(in crate::state) const SAMPLES_KEY: &[u8] = b"samples";
+
+/// The number of IDs after [`MetaRecord::id_base`] that count as the cluster's own.
+const ID_BLOCK: u64 = 1_000_000_000_000;
 
 /// The scalar fields of the replicated state.
 ///
@@ -125,6 +125,45 @@ impl MetaRecord {
         (self.format, self.feature_level) = (level, level);
         if level >= SECOND {
             self.since_2.get_or_insert_default();
+        }
+    }
+
+    /// Returns the number from which this cluster counts its lease IDs, and after a restore its token IDs. It is as random as the cluster ID.
+    pub(in crate::state) fn id_base(&self) -> u64 {
+        let bases = ASSIGNED_IDS.end - ID_BLOCK - ASSIGNED_IDS.start;
+        ASSIGNED_IDS.start + xxhash_rust::xxh3::xxh3_64(&self.cluster_id.to_be_bytes()) % bases
+    }
+
+    /// Moves the counter of lease IDs to [`id_base`](Self::id_base), unless this cluster has already done so. Clients outlive a cluster, and
+    /// would renew, use and revoke the lease of another client if its ID were repeated.
+    pub(in crate::state) fn use_own_lease_ids(&mut self) {
+        let base = self.id_base();
+        if !self.witness && !(base..base + ID_BLOCK).contains(&self.last_lease_id) {
+            self.last_lease_id = base;
+        }
+    }
+
+    /// Corrects the size of a store without history. A restore of an earlier release takes it from a row that can be compacted.
+    pub(in crate::state) fn correct_size(&mut self) {
+        if self.compacted_revision == self.revision {
+            self.forgotten_bytes = self.dead_bytes;
+        }
+    }
+
+    /// Separates the counters of a new cluster from those of its predecessor, which kept counting after the backup. The cluster ID and the
+    /// first revision must be final.
+    pub(in crate::state) fn separate(&mut self) {
+        self.last_lease_id = 0;
+        self.use_own_lease_ids();
+        self.correct_size();
+        let base = self.id_base();
+        let Some(auth) = self.since_2.as_mut().and_then(|since_2| since_2.auth.as_mut()) else {
+            return;
+        };
+        auth.move_token_ids(base);
+        // A cluster that continues the history also continues its revisions.
+        if self.compacted_revision == self.revision {
+            auth.raise_revision(self.revision);
         }
     }
 
@@ -247,93 +286,6 @@ impl From<&ConfRecord> for ConfState {
     }
 }
 
-/// Maps cluster time to revisions, for time-based retention. At most one sample is taken per second. A full list is thinned by half, so
-/// older samples have a lower resolution.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(in crate::state) struct Samples {
-    /// (stamp in ms, revision current at that time), both ascending.
-    list: VecDeque<(u64, u64)>,
-    is_dirty: bool,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct SamplesRecord {
-    #[prost(uint64, repeated, tag = "1")]
-    stamps_ms: Vec<u64>,
-    #[prost(uint64, repeated, tag = "2")]
-    revisions: Vec<u64>,
-}
-
-impl Samples {
-    /// Minimum cluster time between two samples.
-    const INTERVAL_MS: u64 = 1000;
-    /// Maximum number of samples. Small, because each new sample rewrites the record.
-    const MAX: usize = 1024;
-
-    pub(in crate::state) fn load(store: &dyn KvStore) -> Result<Samples, StateError> {
-        let Some(record) = store.get(Table::Meta, SAMPLES_KEY)? else {
-            return Ok(Samples::default());
-        };
-        let record: SamplesRecord =
-            decode_whole(&record).ok_or_else(|| StateError::Corrupt("the revision samples cannot be decoded".into()))?;
-        Ok(Samples {
-            list: record.stamps_ms.into_iter().zip(record.revisions).collect(),
-            is_dirty: false,
-        })
-    }
-
-    /// Records that `revision` was current at `stamp_ms`, before the entries of that time were applied.
-    pub(in crate::state) fn note(&mut self, stamp_ms: u64, revision: u64) {
-        if let Some((last_ms, last_revision)) = self.list.back()
-            && (stamp_ms < last_ms + Self::INTERVAL_MS || revision == *last_revision)
-        {
-            return;
-        }
-        if self.list.len() >= Self::MAX {
-            let mut keep = false;
-            self.list.retain(|_| {
-                keep = !keep;
-                keep
-            });
-        }
-        self.list.push_back((stamp_ms, revision));
-        self.is_dirty = true;
-    }
-
-    /// Deletes the samples of compacted revisions.
-    pub(in crate::state) fn forget_before(&mut self, revision: u64) {
-        while self.list.front().is_some_and(|(_, sampled)| *sampled < revision) {
-            self.list.pop_front();
-            self.is_dirty = true;
-        }
-    }
-
-    /// The newest sample: cluster time in milliseconds, and the revision that was current.
-    pub(in crate::state) fn last(&self) -> Option<(u64, u64)> {
-        self.list.back().copied()
-    }
-
-    /// The newest revision known to have been current at `stamp_ms` or before.
-    pub(in crate::state) fn revision_before(&self, stamp_ms: u64) -> Option<u64> {
-        let after = self.list.partition_point(|(sampled_ms, _)| *sampled_ms <= stamp_ms);
-        after.checked_sub(1).and_then(|at| self.list.get(at)).map(|(_, revision)| *revision)
-    }
-
-    pub(in crate::state) fn encode(&self) -> Vec<u8> {
-        let (stamps_ms, revisions) = self.list.iter().copied().unzip();
-        SamplesRecord { stamps_ms, revisions }.encode_to_vec()
-    }
-
-    /// Writes the changes since the last call. Returns whether there were any.
-    pub(in crate::state) fn store(&mut self, batch: &mut WriteBatch) -> bool {
-        let was_dirty = std::mem::take(&mut self.is_dirty);
-        if was_dirty {
-            batch.put(Table::Meta, SAMPLES_KEY, self.encode());
-        }
-        was_dirty
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -365,35 +317,5 @@ mod tests {
         }
         let failed = MetaRecord::load(&store, 1).unwrap_err();
         assert!(matches!(failed, StateError::NewerState { level: 2, own: 1 }), "{failed}");
-    }
-
-    #[test]
-    fn sampled_revision_is_never_newer_than_the_requested_time() {
-        let mut samples = Samples::default();
-        for second in 0..10_000u64 {
-            samples.note(second * 1000, 1 + second * 7);
-        }
-        assert!(samples.list.len() <= Samples::MAX);
-        for stamp_ms in [0, 500, 5_000_000, 9_999_000, 20_000_000] {
-            let found = samples.revision_before(stamp_ms).unwrap();
-            assert!(found <= 1 + (stamp_ms / 1000) * 7, "at {stamp_ms} ms: {found}");
-        }
-        assert_eq!(samples.revision_before(9_999_500), Some(1 + 9_999 * 7));
-    }
-
-    #[test]
-    fn no_revision_before_the_first_sample() {
-        let mut samples = Samples::default();
-        samples.note(5000, 3);
-        assert_eq!(samples.revision_before(4999), None);
-        assert_eq!(samples.revision_before(5000), Some(3));
-    }
-
-    #[test]
-    fn idle_store_adds_no_samples() {
-        let mut samples = Samples::default();
-        samples.note(1000, 3);
-        samples.note(9000, 3);
-        assert_eq!(samples.list.len(), 1);
     }
 }

@@ -7,6 +7,7 @@ pub(super) mod member;
 pub(super) mod meta;
 pub(super) mod migrate;
 pub(super) mod quota;
+pub(super) mod samples;
 pub(super) mod session;
 
 use std::ops::{Bound, ControlFlow};

@@ -118,7 +118,16 @@ impl World {
     }
 
     fn judge_outcome(&mut self, client: usize, pending: &Pending, outcome: &CommandResult) -> Result<(), String> {
-        if let Intent::Again { first } = &pending.intent {
+        if let Intent::Again { first, is_confirmed } = &pending.intent {
+            // With authentication enabled, a lease that has expired since is reported first.
+            if *is_confirmed
+                && matches!(
+                    outcome.result,
+                    Err(CommandError::IdempotencyKeyReused | CommandError::LeaseNotFound { .. })
+                )
+            {
+                return Ok(());
+            }
             // With authentication enabled, a missing lease is rejected like another user's lease, and neither result is stored.
             let is_judged_anew = matches!(outcome.result, Err(CommandError::LeaseNotFound { .. })) && outcome.result == first.result;
             let is_same = outcome.replayed && (outcome.revision, &outcome.result) == (first.revision, &first.result);

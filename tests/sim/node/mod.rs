@@ -7,7 +7,7 @@ mod disk;
 mod jobs;
 mod peers;
 mod serve;
-mod start;
+pub mod start;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

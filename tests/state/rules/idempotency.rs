@@ -61,3 +61,61 @@ fn full_idempotency_table_rejects_new_keys_until_eviction() {
     assert_eq!(node.reader().idempotency_len(), 0);
     assert!(created(&node.run_with(Body::Put(put(b"a", b"1")), idempotency("2", b"f", 1))));
 }
+
+/// Puts the number of a write in a client session. The table has space for one plain key.
+fn put_in_session(node: &mut Node, session: u64, number: u64) -> CommandResult {
+    let key = format!("metcd-session:{session:032x}:{number}");
+    node.run_with(Body::Put(put(b"a", number.to_string().as_bytes())), idempotency(&key, b"f", 1))
+}
+
+#[test]
+fn rule_14_session_has_one_record_and_rejects_delayed_duplicates() {
+    let mut node = Node::at_level(FEATURE_LEVEL);
+    node.run_with(delete(b"none"), idempotency("fills the table", b"f", 1));
+    for number in 1..=50 {
+        let first = put_in_session(&mut node, 7, number);
+        assert!(first.result.is_ok() && !first.replayed, "{first:?}");
+        assert_eq!(put_in_session(&mut node, 7, number), CommandResult { replayed: true, ..first });
+    }
+    let bytes = node.reader().idempotency_bytes();
+    node.state = State::open(node.store.clone()).unwrap();
+    let reader = node.reader();
+    assert_eq!(
+        (reader.idempotency_len(), reader.idempotency_sessions(), reader.idempotency_bytes()),
+        (1, 1, bytes)
+    );
+    assert_eq!(
+        refusal(&put_in_session(&mut node, 7, 49)),
+        Some(&CommandError::IdempotencyKeyReused)
+    );
+    assert_eq!(node.value(b"a").as_deref(), Some(&b"50"[..]));
+    // A full store admits only the retry.
+    let stored = [50, 51].map(|number| reader.has_stored_result(&format!("metcd-session:{:032x}:{number}", 7), None));
+    assert_eq!(stored, [true, false]);
+
+    // The retention counts from the last write.
+    let up_to_stamp = node.time_ms;
+    assert!(put_in_session(&mut node, 7, 60).result.is_ok());
+    node.run(Body::Evict(Evict { up_to_stamp, term: TERM }));
+    assert!(put_in_session(&mut node, 7, 60).replayed);
+    node.run(Body::Evict(Evict {
+        up_to_stamp: u64::MAX,
+        term: TERM,
+    }));
+    assert_eq!((reader.idempotency_sessions(), reader.idempotency_bytes()), (0, 0));
+}
+
+#[test]
+fn rule_14_session_continues_across_an_upgrade() {
+    let mut node = Node::of(Arc::new(MemoryStore::new()), &[1]);
+    assert!(created(&put_in_session(&mut node, 7, 1)));
+    assert_eq!(refusal(&put_in_session(&mut node, 7, 2)), Some(&CommandError::IdempotencyTableFull));
+    node.run(Body::MemberUpdate(MemberUpdate {
+        id: 1,
+        feature_level: Some(FEATURE_LEVEL),
+        ..MemberUpdate::default()
+    }));
+    assert!(put_in_session(&mut node, 7, 2).result.is_ok());
+    assert!(put_in_session(&mut node, 7, 1).replayed);
+    assert_eq!(node.value(b"a").as_deref(), Some(&b"2"[..]));
+}

@@ -8,7 +8,6 @@ import logging
 import math
 import random
 import time
-import uuid
 from collections.abc import Coroutine, Mapping
 from dataclasses import dataclass, field
 from numbers import Real
@@ -21,6 +20,7 @@ from yarl import URL
 
 from ._errors import Closed, Error, OutcomeUnknown, Unavailable, from_problem
 from ._model import Json, to_bytes
+from ._session import idempotency_key
 from ._settings import Settings
 
 T = TypeVar("T")
@@ -206,8 +206,12 @@ class Transport:
 
     async def _retry(self, request: Request, timeout: float, deadline: float) -> Response:
         headers = {"Accept": "application/x-ndjson" if request.stream else "application/json", **request.headers}
-        if request.once:
-            headers["Idempotency-Key"] = uuid.uuid4().hex
+        if not request.once:
+            return await self._try_members(request, headers, timeout, deadline)
+        with idempotency_key() as key:
+            return await self._try_members(request, {**headers, "Idempotency-Key": key}, timeout, deadline)
+
+    async def _try_members(self, request: Request, headers: dict[str, str], timeout: float, deadline: float) -> Response:
         members, count = sorted(self._members, key=Member.rank), len(self._members)
         failures: dict[str, Exception] = {}
         in_doubt = False

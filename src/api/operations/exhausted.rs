@@ -1,0 +1,149 @@
+//! Counts the requests that a capacity limit rejects, for the status, the log and the metrics.
+//!
+//! Only the rejected client sees the error, and it often retries silently. A full store or disk has its own report.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::{Api, CommandError, RequestError};
+
+/// Time after its last rejection for which a limit counts as exhausted. Also the minimum time between two of its log lines.
+const REPORTED_FOR: Duration = Duration::from_secs(60);
+
+/// A capacity that clients can use up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Limit {
+    /// Records of idempotency keys or client sessions.
+    Idempotency,
+    /// Writes that wait for their result.
+    PendingWrites,
+    /// Watches, long polls and backups.
+    Watchers,
+    /// Client connections.
+    Connections,
+    /// The leases of one user.
+    Leases,
+    /// The size of a prefix.
+    PrefixQuota,
+    /// Pending password checks.
+    Logins,
+}
+
+impl Limit {
+    const ALL: [Limit; 7] = [
+        Limit::Idempotency,
+        Limit::PendingWrites,
+        Limit::Watchers,
+        Limit::Connections,
+        Limit::Leases,
+        Limit::PrefixQuota,
+        Limit::Logins,
+    ];
+
+    /// Returns the name in the status and in metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            Limit::Idempotency => "idempotency",
+            Limit::PendingWrites => "pending_writes",
+            Limit::Watchers => "watchers",
+            Limit::Connections => "connections",
+            Limit::Leases => "leases",
+            Limit::PrefixQuota => "prefix_quota",
+            Limit::Logins => "logins",
+        }
+    }
+
+    /// Returns the effect and the remedy.
+    pub fn detail(self) -> &'static str {
+        match self {
+            Limit::Idempotency => {
+                "the idempotency table is full, writes with a new key fail: reduce idempotency.retain, or raise idempotency.max_entries"
+            }
+            Limit::PendingWrites => "too many writes are pending, new writes fail: reduce the load, or raise raft.proposal_queue",
+            Limit::Watchers => "too many watches and waits are open, new watches fail: raise limits.max_watchers",
+            Limit::Connections => {
+                "too many connections are open, new connections fail: raise limits.max_connections and the limit of open files"
+            }
+            Limit::Leases => "a user has too many leases, its grants fail: revoke unused leases, or raise limits.max_leases_per_user",
+            Limit::PrefixQuota => "a prefix has reached its quota, writes to it fail: see `metcd quota list`",
+            Limit::Logins => "too many password checks are pending, logins fail: let services use tokens",
+        }
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "most errors are unrelated to capacity")]
+    fn of(error: &RequestError) -> Option<Limit> {
+        match error {
+            RequestError::State(CommandError::IdempotencyTableFull) => Some(Limit::Idempotency),
+            RequestError::QueueFull => Some(Limit::PendingWrites),
+            RequestError::TooManyWatchers { .. } => Some(Limit::Watchers),
+            RequestError::TooManyLeases { .. } => Some(Limit::Leases),
+            RequestError::PrefixQuotaExceeded(_) => Some(Limit::PrefixQuota),
+            RequestError::TooManyLogins => Some(Limit::Logins),
+            _ => None,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Count {
+    total: u64,
+    rejected_at: Option<Instant>,
+    logged_at: Option<Instant>,
+}
+
+/// The rejections of this process, indexed by [`Limit`].
+#[derive(Debug, Default)]
+pub(super) struct Rejections(Mutex<[Count; Limit::ALL.len()]>);
+
+impl Rejections {
+    /// Counts the error if a limit has caused it.
+    pub(super) fn note(&self, error: &RequestError) {
+        if let Some(limit) = Limit::of(error) {
+            self.add(limit, 1);
+        }
+    }
+
+    fn add(&self, limit: Limit, rejected: u64) {
+        let now = Instant::now();
+        let mut counts = self.0.lock();
+        let count = &mut counts[limit as usize];
+        count.total += rejected;
+        count.rejected_at = Some(now);
+        if count.logged_at.is_none_or(|at| now - at >= REPORTED_FOR) {
+            count.logged_at = Some(now);
+            drop(counts);
+            tracing::warn!(target: "metcd::api::exhausted", limit = limit.name(), "{}", limit.detail());
+        }
+    }
+}
+
+impl Api {
+    /// Returns the limits that have rejected a request within the last minute.
+    pub fn exhausted_limits(&self) -> Vec<Limit> {
+        let counts = *self.0.access.rejections.0.lock();
+        let is_recent = |limit: &Limit| counts[*limit as usize].rejected_at.is_some_and(|at| at.elapsed() < REPORTED_FOR);
+        Limit::ALL.into_iter().filter(is_recent).collect()
+    }
+
+    /// Returns the number of requests that each limit has rejected since the start.
+    pub fn limit_rejections(&self) -> Vec<(Limit, u64)> {
+        let counts = *self.0.access.rejections.0.lock();
+        Limit::ALL.map(|limit| (limit, counts[limit as usize].total)).into()
+    }
+
+    /// Follows the number of connections that the listener has rejected, until the future is dropped.
+    pub async fn count_rejected_connections(self, total: impl Fn() -> u64) {
+        let mut counted = 0;
+        let mut ticker = tokio::time::interval(Duration::from_secs(1));
+        loop {
+            ticker.tick().await;
+            let rejected = total() - counted;
+            if rejected > 0 {
+                counted += rejected;
+                self.0.access.rejections.add(Limit::Connections, rejected);
+            }
+        }
+    }
+}

@@ -47,6 +47,12 @@ struct Retained {
     verified: FullName,
 }
 
+impl Retained {
+    fn is_expired(&self, full: &FullName) -> bool {
+        *full < self.verified && !self.fulls.contains(full)
+    }
+}
+
 /// Returns `None` if no backup is verified. Nothing is deleted then.
 fn select(catalog: &Catalog, policy: Policy) -> Option<Retained> {
     let verified = catalog.last_verified()?.full;
@@ -114,11 +120,12 @@ fn one_per_period(catalog: &Catalog, count: usize, period_of: fn(u64) -> u64) ->
     let mut chosen: BTreeMap<u64, FullName> = BTreeMap::new();
     let is_verified = |full: &FullName| catalog.check_of(full).is_some();
     for full in catalog.fulls.iter().rev().filter(|full| !catalog.has_failed(full)) {
-        let (period, has_room) = (period_of(full.point.time_ms), chosen.len() < count);
-        if chosen
-            .get(&period)
-            .map_or(has_room, |later| is_verified(full) || !is_verified(later))
-        {
+        let period = period_of(full.point.time_ms);
+        // A clock that is reset repeatedly returns to the same period. Its first backup would keep all later changes permanently.
+        if chosen.len() == count && !chosen.contains_key(&period) {
+            break;
+        }
+        if chosen.get(&period).is_none_or(|later| is_verified(full) || !is_verified(later)) {
             chosen.insert(period, *full);
         }
     }
@@ -155,10 +162,8 @@ pub(super) fn prune(
     catalog.inspect_parts(destination)?;
     let retained = select_with_unreadable(&catalog, policy);
 
-    let is_obsolete = |full: &FullName| {
-        let is_expired = |retained: &Retained| *full < retained.verified && !retained.fulls.contains(full);
-        retained.as_ref().is_some_and(is_expired) && !catalog.strays.contains(full)
-    };
+    let is_obsolete =
+        |full: &FullName| retained.as_ref().is_some_and(|retained| retained.is_expired(full)) && !catalog.strays.contains(full);
     // Manifests are deleted first, so that an interruption leaves no full backup with missing parts.
     let manifests: Vec<String> = remaining.iter().filter(|full| is_obsolete(full)).map(FullName::manifest).collect();
     let mut result = destination.delete(&manifests);
@@ -187,6 +192,9 @@ pub(super) fn prune(
     }
     result.map(|()| manifests.len() + groups.iter().map(Vec::len).sum::<usize>())
 }
+
+#[cfg(test)]
+mod aging;
 
 #[cfg(test)]
 mod tests {

@@ -12,6 +12,8 @@
 //! - Blocks are checksummed (XXH3) and verified on every read. With paranoid checks, corruption causes an error instead of missing data
 //!   (rule 8).
 
+mod sweeper;
+
 use std::{ops::Bound, path::Path, sync::Arc};
 
 use parking_lot::{Mutex, RwLock};
@@ -19,6 +21,7 @@ use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, FlushOptions, LruCacheOptions, Options, ReadOptions, WriteOptions,
 };
 
+use self::sweeper::{FEW_TOMBSTONES, Sweeper, passed_tombstones};
 use super::files::{StoreDir, io_error};
 use super::{KeyRange, KvStore, Op, Order, StoreError, Table, Visitor, WriteBatch, check_keys};
 
@@ -34,7 +37,8 @@ const BATCH_KEY: &[u8] = &[0];
 pub struct RocksDbStore {
     files: StoreDir,
     /// Replaced when the store is cleared.
-    db: RwLock<DB>,
+    db: Arc<RwLock<DB>>,
+    sweeper: Sweeper,
     /// Serialises writers.
     batches: Mutex<BatchNumbers>,
 }
@@ -53,9 +57,11 @@ impl RocksDbStore {
         let db = open_db(&files.current())?;
         let batch = newest_batch(&db)?;
         files.check_durability_record(batch)?;
+        let db = Arc::new(RwLock::new(db));
         Ok(RocksDbStore {
             files,
-            db: RwLock::new(db),
+            sweeper: Sweeper::start(db.clone(), dir.to_owned()).map_err(|error| io_error("starting a thread for", dir, error))?,
+            db,
             batches: Mutex::new(BatchNumbers {
                 newest: batch,
                 stored: batch,
@@ -161,6 +167,8 @@ impl KvStore for RocksDbStore {
         read.set_iterate_lower_bound(low);
         read.set_iterate_upper_bound(high);
         let db = self.db.read();
+        let passed_before = passed_tombstones();
+        let mut visited = 0;
         let mut records = db.raw_iterator_opt(read);
         match order {
             Order::Asc => records.seek_to_first(),
@@ -168,12 +176,24 @@ impl KvStore for RocksDbStore {
         }
         while let Some((key, value)) = records.item() {
             if visit(key.get(1..).unwrap_or_default(), value).is_break() {
-                return Ok(());
+                break;
             }
+            visited += 1;
             match order {
                 Order::Asc => records.next(),
                 Order::Desc => records.prev(),
             }
+        }
+        let passed = passed_tombstones() - passed_before;
+        // The history is large, and is deleted in write order, which RocksDB compacts by itself.
+        if passed > FEW_TOMBSTONES + visited && table != Table::Revision {
+            let mut scanned = [lower_bound(table, range.0), upper_bound(table, range.1)];
+            match (records.key(), order) {
+                (Some(last), Order::Asc) => scanned[1] = last.to_vec(),
+                (Some(last), Order::Desc) => scanned[0] = last.to_vec(),
+                (None, _) => {}
+            }
+            self.sweeper.note_slow_scan(scanned, passed);
         }
         records.status().map_err(failed)
     }
@@ -187,6 +207,7 @@ impl KvStore for RocksDbStore {
                 Op::Delete { table, key } => changes.delete(tagged(*table, key)),
             }
         }
+        self.sweeper.note_deletes(&batch);
         self.write_numbered(changes, batch.ops.iter().any(|op| op.table() == Table::Meta))
     }
 
@@ -270,6 +291,60 @@ mod tests {
         let mut batch = WriteBatch::default();
         batch.put(table, b"k".to_vec(), b"v".to_vec());
         store.write(batch).and_then(|()| store.sync()).unwrap();
+    }
+
+    fn put_and_delete(store: &RocksDbStore, keys: std::ops::Range<u32>) {
+        let mut batch = WriteBatch::default();
+        for key in keys {
+            batch.put(Table::Index, key.to_be_bytes().to_vec(), b"v".to_vec());
+            batch.delete(Table::Index, key.to_be_bytes().to_vec());
+        }
+        store.write(batch).unwrap();
+    }
+
+    /// Repeats a read until it passes few tombstones.
+    fn becomes_cheap(read: impl Fn()) {
+        let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
+        for attempt in 0.. {
+            let before = passed_tombstones();
+            read();
+            let passed = passed_tombstones() - before;
+            if passed <= FEW_TOMBSTONES {
+                return;
+            }
+            assert!(std::time::Instant::now() < deadline, "read {attempt} passes {passed} tombstones");
+            std::thread::sleep(std::time::Duration::from_millis(1));
+        }
+    }
+
+    #[test]
+    fn scans_stay_cheap_under_continuous_small_deletes() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = RocksDbStore::open(dir.path()).unwrap();
+        write(&store, Table::Index);
+        for (round, order) in (0..4).zip([Order::Asc, Order::Desc].into_iter().cycle()) {
+            put_and_delete(&store, round * 900..(round + 1) * 900);
+            // Tombstones are in the memtable or in a file.
+            if round >= 2 {
+                store.sync().unwrap();
+            }
+            let all = (Bound::Unbounded, Bound::Unbounded);
+            becomes_cheap(|| {
+                store
+                    .scan(Table::Index, all, order, &mut |_, _| std::ops::ControlFlow::Continue(()))
+                    .unwrap()
+            });
+        }
+        assert!(passed_tombstones() > 1800, "RocksDB counts tombstones");
+        assert!(store.get(Table::Index, b"k").unwrap().is_some());
+    }
+
+    #[test]
+    fn tombstones_of_a_burst_disappear_without_scans_or_writes() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = RocksDbStore::open(dir.path()).unwrap();
+        put_and_delete(&store, 0..10_000);
+        becomes_cheap(|| store.db.read().raw_iterator().seek_to_first());
     }
 
     #[test]

@@ -64,5 +64,7 @@ EXPOSE 3379 3380
 HEALTHCHECK --interval=10s --timeout=3s --start-period=30s --retries=3 CMD ["metcd", "health", "--live", "--local", "--timeout", "2s"]
 # SIGTERM starts a graceful shutdown, which takes at most 10 s.
 STOPSIGNAL SIGTERM
+# Arguments replace all of CMD, including --config.
+ENV METCD_DEFAULT_CONFIG=/etc/metcd/metcd.toml
 ENTRYPOINT ["metcd"]
 CMD ["serve", "--config", "/etc/metcd/metcd.toml"]

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -160,6 +161,64 @@ fn a_secure_member_starts_as_the_service_and_in_the_image() {
         assert!(list.env("METCD_TOKEN", token.trim()).status().expect("runs").success(), "{command}");
         assert!(data.join("member1-data").is_dir(), "the data directory is in the working directory");
     }
+}
+
+#[test]
+fn a_changed_setting_serves_the_existing_data_or_fails() {
+    assert!(instructions().contains(&("ENV".to_owned(), "METCD_DEFAULT_CONFIG=/etc/metcd/metcd.toml".to_owned())));
+    // With any flag, the image of 0.3.0 used the built-in directory.
+    for first_directory in [".", "metcd-data"] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let volume = dir.path().join("data");
+        std::fs::create_dir(&volume).expect("a directory");
+        let file = dir.path().join("metcd.toml");
+        let text = read("packaging/docker.toml").replace("/data", volume.to_str().expect("UTF-8"));
+        std::fs::write(&file, text).expect("a file");
+        let [client, peer] = free_ports();
+        let serve = |flags: &[&str], request: &str| {
+            let mut command = program::program(program::METCD);
+            command
+                .args(serve_args(client, peer))
+                .args(flags)
+                .current_dir(&volume)
+                .env("METCD_DEFAULT_CONFIG", &file);
+            let mut member = Running(command.stderr(Stdio::null()).spawn().expect("starts"));
+            member.ready(client, "/readyz").map_err(|status| status.code())?;
+            Ok(program::request(client, request, "")
+                .expect("a response")
+                .split(' ')
+                .nth(1)
+                .map(str::to_owned))
+        };
+        assert_eq!(serve(&["--data-dir", first_directory], "PUT /k"), Ok(Some("201".to_owned())));
+        assert_eq!(serve(&[], "GET /k"), Ok(Some("200".to_owned())));
+        for nested in ["member1-data", "a/b", ".."] {
+            assert_eq!(
+                serve(&["--data-dir", &format!("{first_directory}/{nested}")], "GET /k"),
+                Err(Some(2)),
+                "{nested}"
+            );
+        }
+    }
+}
+
+#[test]
+fn group_of_the_service_can_use_the_documented_socket() {
+    let text = read("packaging/metcd.service");
+    let keys = keys_of_unit(&text);
+    assert!(read("docs/security.md").contains(&format!("unix:///run/{}/", keys["RuntimeDirectory"][0])));
+    let dir = tempfile::tempdir().expect("a directory");
+    let socket = dir.path().join("metcd.sock");
+    let [client, peer] = free_ports();
+    let mut command = program::program("sh");
+    command.args(["-c", &format!("umask {}; exec \"$@\"", keys["UMask"][0]), "sh", program::METCD]);
+    command
+        .args(serve_args(client, peer))
+        .arg(format!("--set=listen.sockets=unix://{}", socket.display()));
+    command.current_dir(&dir).env("RUNTIME_DIRECTORY", dir.path());
+    let mut member = Running(command.stderr(Stdio::null()).spawn().expect("starts"));
+    member.ready(client, "/readyz").expect("ready");
+    assert_eq!(socket.metadata().expect("a socket").mode() & 0o777, 0o770);
 }
 
 #[test]

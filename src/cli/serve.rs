@@ -12,11 +12,14 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use super::io::signals::{has_terminal, is_ignored};
 
 use super::CliError;
-use crate::config::{self, Config, Flag, FlagValue, Loaded, Sources, StoreBackend, WalEngine};
-use crate::datadir::file_system;
+use crate::config::{self, Config, ConfigError, Flag, FlagValue, Loaded, Sources, StoreBackend, WalEngine};
+use crate::datadir::{DataDir, file_system, nearby};
 use crate::server::{self, ServerError, descriptors};
 use crate::socket_url::SocketUrl;
 use crate::telemetry::{self, LogHandle};
+
+/// Names the default of `--config`. The image sets it, because arguments replace its entire command.
+const DEFAULT_FILE_VARIABLE: &str = "METCD_DEFAULT_CONFIG";
 
 const EXAMPLES: &str = "\
 Examples:
@@ -133,7 +136,7 @@ impl ConfigArgs {
             env: std::env::vars_os().collect(),
             flags: self.flags()?.into_iter().chain(extra).collect(),
         };
-        config::load(&sources).map_err(|error| {
+        load_with_default_file(sources).map_err(|error| {
             let text = error.to_string();
             if error.is_usage() {
                 CliError::Usage(text)
@@ -178,6 +181,29 @@ impl ConfigArgs {
     }
 }
 
+/// Loads the configuration. The default file does not apply to a member that has a data directory without it.
+fn load_with_default_file(mut sources: Sources) -> Result<Loaded, ConfigError> {
+    let without = config::load(&sources);
+    let default_file = super::client::args::file_or_variable(None, DEFAULT_FILE_VARIABLE);
+    if sources.file.is_some() || !default_file.as_ref().is_some_and(|file| file.exists()) {
+        return without;
+    }
+    let built_in = Config::default();
+    let has_own_data = |own: &Loaded| own.config.node.data_dir != built_in.node.data_dir;
+    if DataDir::is_bound(&built_in.node.data_dir) || without.as_ref().is_ok_and(has_own_data) {
+        return without;
+    }
+    sources.file = default_file;
+    let mut loaded = config::load(&sources)?;
+    // The loopback URL in the file of the image must not replace the URL that follows from --listen-client.
+    if loaded.config.advertise.client_url == built_in.advertise.client_url
+        && let Ok(without) = without
+    {
+        loaded.config.advertise.client_url = without.config.advertise.client_url;
+    }
+    Ok(loaded)
+}
+
 fn flag(name: &str, path: &str, value: FlagValue) -> Flag {
     Flag {
         path: path.to_owned(),
@@ -211,7 +237,11 @@ pub(super) fn run_with(Loaded { config, mut warnings, .. }: Loaded, notes: &[Str
     let has_log_file = !telemetry::writes_to_stderr(&config.log);
     let log = telemetry::init(&config.log, &name).map_err(CliError::usage)?;
     descriptors::raise_limit();
-    let of_the_machine = [descriptors::warning(&config), file_system::warning(&config.node.data_dir)];
+    let of_the_machine = [
+        descriptors::warning(&config),
+        file_system::warning(&config.node.data_dir),
+        nearby::warning(&config),
+    ];
     warnings.extend(of_the_machine.into_iter().flatten());
     warn(&warnings, has_log_file);
     notes.iter().for_each(|note| tracing::info!("{note}"));

@@ -10,7 +10,8 @@ const SETTING: &str = "METCD__";
 const METCD_PREFIX: &str = "METCD_";
 
 /// Variables used by the client commands and scripts.
-const OTHERS: [&str; 14] = [
+const OTHERS: [&str; 15] = [
+    "DEFAULT_CONFIG",
     "ENDPOINTS",
     "CLIENT_CERT",
     "CLIENT_KEY",

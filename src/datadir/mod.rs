@@ -33,6 +33,7 @@ pub mod etcd;
 pub mod file_system;
 mod identity;
 pub mod names;
+pub mod nearby;
 pub mod origin;
 mod replace;
 pub mod reserve;
@@ -173,6 +174,10 @@ impl DataDir {
         let is_etcds = etcd::is_reverted(path) || (!Self::is_bound(path) && etcd::files_of_etcd(path).is_some());
         if is_etcds && config.as_etcd.is_none() {
             return Err(DataDirError::OfEtcd(path.display().to_string()));
+        }
+        // A restore brings its own data, and the only volume can be the old data directory.
+        if !restores {
+            nearby::reject_nested(config)?;
         }
         reject_foreign(path, config)?;
         if config.as_etcd.is_some() {

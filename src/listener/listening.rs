@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use socket2::SockRef;
@@ -101,12 +101,23 @@ impl SocketFile {
                 Ok(_) => return Err(io::Error::new(ErrorKind::AddrInUse, "the socket is in use")),
             }
         }
+        let listener = UnixListener::bind(path)?;
+        share_with_service_group(path)?;
         Ok(SocketFile {
-            listener: UnixListener::bind(path)?,
+            listener,
             identity: identity(path)?,
             path: path.to_owned(),
         })
     }
+}
+
+/// A connection needs write permission. The umask of the service gives its group only read permission, to protect the data and the logs.
+fn share_with_service_group(socket: &Path) -> io::Result<()> {
+    let is_of_service = std::env::var_os("RUNTIME_DIRECTORY").is_some_and(|dir| socket.parent() == Some(Path::new(&dir)));
+    if is_of_service && fs::metadata(socket)?.mode() & 0o777 == 0o750 {
+        fs::set_permissions(socket, fs::Permissions::from_mode(0o770))?;
+    }
+    Ok(())
 }
 
 fn identity(path: &Path) -> io::Result<(u64, u64)> {

@@ -196,6 +196,9 @@ impl CliError {
 /// Runs a command line. The first element of `args` is the program name.
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.into_iter().collect();
+    if matches!(&args[..], [_, only] if only == io::watchdog::ARGUMENT) {
+        return ExitCode::from(report(client::runtime().and_then(|runtime| io::watchdog::run(&runtime))));
+    }
     if let Some(args) = etcd::arguments(&args) {
         serve::end_process(report(etcd::run(args)));
     }

@@ -305,13 +305,28 @@ fn a_command_is_stopped_when_its_lease_is_lost() {
 }
 
 #[test]
-fn a_command_is_stopped_when_its_key_is_deleted_and_not_when_it_is_written() {
-    let stderr = stopped_when_it_is_taken_away(LOCK, |server, _| {
-        let key = server.ok(&["ls", "lock/"]).trim().to_owned();
-        server.ok(&["put", &key, "a note"]);
-        server.ok(&["del", &key]);
-    });
-    assert!(stderr.contains("or the key lock/l/"), "{stderr}");
+fn a_command_is_stopped_when_its_key_is_deleted_or_loses_its_lease() {
+    for (verb, value) in [("del", &[][..]), ("put", &["data"])] {
+        let stderr = stopped_when_it_is_taken_away(LOCK, |server, environment| {
+            let key = variable(environment, "METCD_LOCK_KEY");
+            server.ok(&["put", key, "a note", "--lease", variable(environment, "METCD_LEASE_ID")]);
+            server.ok(&[&[verb, key], value].concat());
+        });
+        assert!(stderr.contains("or the key lock/l/"), "{stderr}");
+    }
+}
+
+#[test]
+fn data_below_the_name_is_no_holder() {
+    let server = Server::start();
+    server.ok(&["put", "elect/e/1001", "data"]);
+    server.ok(&["put", "elect/e/cafe", "data", "--ttl", "1h"]);
+    server.fails(3, &["elect", "e"]);
+    server.ok(&["elect", "e", "me", "--wait", "0s", "--", "true"]);
+    assert_eq!(
+        server.metcd_with(&["import"], server.ok(&["export"]).as_bytes()).text(),
+        "imported 2 keys\n"
+    );
 }
 
 /// Without a server, the holder must detect the expiry with its own clock.

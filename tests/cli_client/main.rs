@@ -16,6 +16,7 @@ mod import;
 mod keys;
 mod library;
 mod load;
+mod lock_command;
 mod logs;
 #[path = "../common/noise.rs"]
 mod noise;

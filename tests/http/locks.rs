@@ -223,8 +223,54 @@ fn nested_names_and_data_do_not_block_and_are_listed_correctly() {
     let etcd = post(&server, "/v3/lock/lock", r#"{"name":"b2xk","lease":16}"#);
     assert!(etcd.text().contains("use another lease"), "{etcd:?}");
     post(&server, "/v1/locks/old", "").refused(409, "lock_held");
-    server.put("/orders/1", "data");
-    assert!(post(&server, "/v1/locks/orders", "").text().contains("no lease"));
+}
+
+#[test]
+fn no_lock_request_waits_for_data_returns_it_or_deletes_it() {
+    let server = Server::start();
+    grant(&server, 77);
+    let created = server.put("/job/1001", "data").revision();
+    for target in ["/job/1002?lease=77", "/job/cafe?ttl=10m", "/job/result", "/job/nested/4d?lease=77"] {
+        server.put(target, "data");
+    }
+    let content = || server.get("/v1/kv?prefix=job/").json()["kvs"].take();
+    let before = content();
+    assert_eq!(holder(&server), Value::Null);
+    assert!(
+        server
+            .post("/v3/election/leader", &json!({"name": "am9i"}))
+            .text()
+            .contains("no leader")
+    );
+    server
+        .delete(&format!("/v1/locks/job?fencing_token={created}"))
+        .refused(412, "lock_lost");
+    server.delete("/v1/locks/job?lease=77").refused(412, "lock_lost");
+    server
+        .put(&format!("/k?lock=job&fencing_token={created}"), "")
+        .refused(412, "lock_lost");
+    let data = json!({"name": "am9i", "key": "am9iLzEwMDE=", "rev": created});
+    assert!(
+        server
+            .post("/v3/election/proclaim", &json!({"leader": data}))
+            .text()
+            .contains("not leader")
+    );
+    assert_eq!(server.post("/v3/election/resign", &json!({"leader": data})).status, 200);
+    assert_eq!(server.post("/v3/lock/unlock", &json!({"key": data["key"]})).status, 200);
+
+    release(&server, token(&post(&server, "/v1/locks/job", "")));
+    let mut leader = server.post("/v3/election/campaign", &json!({"name": "am9i", "lease": 77})).json()["leader"].take();
+    leader["lease"] = 0.into();
+    assert_eq!(server.post("/v3/election/proclaim", &json!({"leader": leader})).status, 200);
+    assert_eq!(holder(&server)["lease"], "77");
+    server.post("/v3/lock/unlock", &json!({"key": leader["key"]}));
+    assert_eq!(content(), before);
+
+    token(&post(&server, "/v1/locks/job?lease=77", ""));
+    let waiter = queue_up(&server, "", &[], 1);
+    server.put("/job/4d", "data in place of the holder");
+    token(&waiter.finish(false));
 }
 
 #[test]

@@ -89,6 +89,13 @@ async def test_eviction_is_reported_to_the_holder(cluster: Cluster, adb: metcd.A
                 await asyncio.Future()
 
 
+async def test_entry_that_becomes_data_is_reported_to_the_holder(cluster: Cluster, adb: metcd.AsyncClient, p: str) -> None:
+    with pytest.raises(metcd.LockLost):
+        async with asyncio.timeout(PATIENCE), adb.lock(p + "job", ttl=3600) as lock:
+            await adb.put(cluster.call("GET", f"/v1/locks/{lock.name}")["holder"]["key"], "data")
+            await asyncio.Future()
+
+
 async def test_evicted_waiter_queues_again(cluster: Cluster, adb: metcd.AsyncClient, p: str) -> None:
     async with adb.lock(p + "job", ttl=PATIENCE) as lock:
         waiter = asyncio.create_task(acquire(adb, lock.name))

@@ -19,6 +19,10 @@ pub(super) struct KeptLease {
     client: Client,
     id: u64,
     ttl: Duration,
+    /// The lease lasts this much longer than `ttl`, so that its holder has time to stop after the loss.
+    grace: Duration,
+    /// The start of the last request that has granted or renewed the lease.
+    renewed: watch::Receiver<Instant>,
     /// The reason for the loss.
     lost: watch::Receiver<Option<String>>,
     renewals: JoinHandle<()>,
@@ -26,18 +30,21 @@ pub(super) struct KeptLease {
 }
 
 impl KeptLease {
-    pub(super) async fn grant(client: &Client, ttl: Duration) -> Result<KeptLease, ClientError> {
-        let lease = client.grant_lease(ttl).await?;
+    pub(super) async fn grant(client: &Client, ttl: Duration, grace: Duration) -> Result<KeptLease, ClientError> {
+        let (report_renewal, renewed) = watch::channel(Instant::now());
+        let lease = client.grant_lease(ttl.saturating_add(grace)).await?;
         let id = lease
             .id
             .parse()
             .map_err(|_| ClientError::Protocol("the lease ID is not a number".to_owned()))?;
         let (report, lost) = watch::channel(None);
-        let renewals = renew(client.clone(), lease, ttl);
+        let renewals = renew(client.clone(), lease, ttl, report_renewal);
         Ok(KeptLease {
             client: client.clone(),
             id,
             ttl,
+            grace,
+            renewed,
             lost,
             renewals: tokio::spawn(async move { drop(report.send_replace(Some(renewals.await))) }),
             is_revoked: false,
@@ -48,8 +55,13 @@ impl KeptLease {
         self.id
     }
 
-    pub(super) fn ttl(&self) -> Duration {
-        self.ttl
+    /// Grants another lease with the same times.
+    pub(super) async fn grant_another(&self) -> Result<KeptLease, ClientError> {
+        KeptLease::grant(&self.client, self.ttl, self.grace).await
+    }
+
+    pub(super) fn renewed(&self) -> watch::Receiver<Instant> {
+        self.renewed.clone()
     }
 
     /// Resolves with the reason when the lease has ended or cannot be renewed in time.
@@ -79,7 +91,7 @@ impl Drop for KeptLease {
 }
 
 /// Renews a lease until it is lost. Returns the reason.
-async fn renew(client: Client, lease: Lease, ttl: Duration) -> String {
+async fn renew(client: Client, lease: Lease, ttl: Duration, renewed: watch::Sender<Instant>) -> String {
     let valid_for = ttl.mul_f64(CAUTION);
     let client = client.with_timeout((valid_for / 3).max(Duration::from_millis(100)));
     let mut valid_until = Instant::now() + valid_for;
@@ -89,6 +101,7 @@ async fn renew(client: Client, lease: Lease, ttl: Duration) -> String {
             Ok(Ok(_)) => {
                 // Count from before the request, so that the local deadline precedes the server's.
                 valid_until = sent + valid_for;
+                renewed.send_replace(sent);
                 sleep((ttl / 3).max(Duration::from_millis(50))).await;
             }
             Ok(Err(error)) if error.is_not_met() || Instant::now() + RETRY >= valid_until => return error.to_string(),

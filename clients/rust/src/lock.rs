@@ -9,9 +9,9 @@ use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 
 use super::kept_lease::KeptLease;
-use super::watch::{EventKind, Message, WatchOptions};
+use super::watch::{Message, WatchOptions};
 use super::{Client, ClientError, Condition, KeyValue, ListOptions, LocalCopy, PutOptions, Range};
-use crate::v1::is_entry_id;
+use crate::v1::lock_of_entry;
 
 /// Delay before a failed read is retried.
 const RETRY: Duration = Duration::from_millis(200);
@@ -159,11 +159,18 @@ impl Lock {
             let mut seen = self.token;
             loop {
                 let looked = async {
-                    self.wait_for_deletion(&self.key, seen).await?;
+                    self.wait_for_change(&self.key, seen).await?;
                     self.client.list(&self.own_range(), &ListOptions::default()).await
                 };
                 match looked.await {
-                    Ok(page) if page.kvs.iter().any(|kv| kv.create_revision == self.token) => seen = page.revision,
+                    Ok(page)
+                        if page
+                            .kvs
+                            .iter()
+                            .any(|kv| kv.create_revision == self.token && is_entry(&self.name, kv)) =>
+                    {
+                        seen = page.revision
+                    }
                     Ok(_) => return self.deleted(),
                     // During an outage, the deadline of the lease applies.
                     Err(_) => sleep(RETRY).await,
@@ -185,7 +192,13 @@ impl Lock {
         put["put"]["lease"] = self.lease().to_string().into();
         let mut exists = serde_json::json!({"target": "create_revision", "op": "=", "value": self.token});
         crate::v1::set_bytes(&mut exists, "key", &self.key);
-        let result = self.client.txn(&serde_json::json!({"compare": [exists], "then": [put]})).await;
+        // A key that has lost its lease must not return to the head of the queue.
+        let mut is_attached = serde_json::json!({"target": "lease", "op": "=", "value": self.lease().to_string()});
+        crate::v1::set_bytes(&mut is_attached, "key", &self.key);
+        let result = self
+            .client
+            .txn(&serde_json::json!({"compare": [exists, is_attached], "then": [put]}))
+            .await;
         match result {
             Ok(result) if result["succeeded"] == true => Ok(()),
             Err(error) if !error.is_not_met() => Err(error.into()),
@@ -210,18 +223,31 @@ impl Lock {
     /// Grants the lease of a contender.
     #[doc(hidden)]
     pub async fn prepare(client: &Client, name: &[u8], ttl: Duration) -> Result<Lock, ClientError> {
+        Lock::prepare_with_grace(client, name, ttl, Duration::ZERO).await
+    }
+
+    /// Like [`prepare`](Lock::prepare), with a lease that lasts `grace` longer. [`lost`](Lock::lost) still follows `ttl`.
+    #[doc(hidden)]
+    pub async fn prepare_with_grace(client: &Client, name: &[u8], ttl: Duration, grace: Duration) -> Result<Lock, ClientError> {
         if name.is_empty() {
             return Err(ClientError::Invalid("the name of a lock or election must not be empty".to_owned()));
         }
         let mut client = client.clone().with_serializable_reads(false);
         client.fence = None;
         Ok(Lock {
-            lease: KeptLease::grant(&client, ttl).await?,
+            lease: KeptLease::grant(&client, ttl, grace).await?,
             client,
             name: name.to_vec(),
             key: Vec::new(),
             token: 0,
         })
+    }
+
+    /// Follows the start of the last request that has granted or renewed the lease. Call it after [`join`](Lock::join).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn renewed(&self) -> tokio::sync::watch::Receiver<tokio::time::Instant> {
+        self.lease.renewed()
     }
 
     /// Joins the queue.
@@ -241,7 +267,7 @@ impl Lock {
                 }
                 // `metcd lock` of 0.2.0 writes lease IDs in decimal, so its lease 10 has the key of lease 16.
                 Err(error) if error.code() == Some("precondition_failed") => {
-                    self.lease = KeptLease::grant(&self.client, self.lease.ttl()).await?;
+                    self.lease = self.lease.grant_another().await?;
                 }
                 Err(error) => return Err(error),
             }
@@ -263,7 +289,7 @@ impl Lock {
         let is_first = async || {
             let (revision, ahead) = self.predecessors().await?;
             if let Some(previous) = ahead.last() {
-                self.wait_for_deletion(&previous.key, revision).await?;
+                self.wait_for_change(&previous.key, revision).await?;
             }
             Ok(ahead.is_empty())
         };
@@ -284,17 +310,16 @@ impl Lock {
         }
     }
 
-    /// Returns when a key that existed at `revision` may have been deleted.
-    async fn wait_for_deletion(&self, key: &[u8], revision: u64) -> Result<(), ClientError> {
+    /// Returns when an entry that existed at `revision` may have ended, by a delete or by a put without its lease.
+    async fn wait_for_change(&self, key: &[u8], revision: u64) -> Result<(), ClientError> {
         let mut options = WatchOptions::key(key);
         options.from_revision = Some(revision + 1);
-        options.only = Some(EventKind::Delete);
-        let deletion = async {
+        let change = async {
             let mut watch = self.client.watch(options).await?;
             while !matches!(watch.next().await?, Message::Change { .. }) {}
             Ok::<(), ClientError>(())
         };
-        match timeout(RECHECK, deletion).await {
+        match timeout(RECHECK, change).await {
             Ok(Err(error)) if error.code() != Some("compacted") => Err(error),
             Ok(_) | Err(_) => Ok(()),
         }
@@ -347,5 +372,5 @@ fn range_of(name: &[u8]) -> Range {
 
 /// Other keys below the name are data, or belong to a nested name.
 fn is_entry(name: &[u8], kv: &KeyValue) -> bool {
-    kv.key.get(name.len() + 1..).is_some_and(is_entry_id)
+    lock_of_entry(&kv.key, kv.lease.unwrap_or(0)) == Some(name)
 }

@@ -18,6 +18,7 @@ use crate::api::{FailedRequest, Lock, Queue};
 
 /// Interval at which an unchanged election is read again, which also checks the observer's permission.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(300);
+const NOT_LEADER: &str = "election: not leader";
 
 impl Front {
     pub(super) async fn campaign(&self, request: CampaignRequest) -> Result<CampaignResponse, Status> {
@@ -37,13 +38,15 @@ impl Front {
     }
 
     pub(super) async fn proclaim(&self, request: ProclaimRequest) -> Result<ProclaimResponse, Status> {
-        let LeaderKey { name, key, rev, lease } = given(request.leader)?;
-        let election = self.lock_named(name);
-        let revision = election
-            .proclaim(&key, rev.cast_unsigned(), Some(lease.cast_unsigned()), request.value)
-            .await;
+        let LeaderKey { name, key, rev, .. } = given(request.leader)?;
+        let found = self.api.lock_entry(&self.call_now().context(), &key).await.map_err(failed)?;
+        if found.kv.is_none() {
+            return Err(Status::unknown(NOT_LEADER));
+        }
+        // With another lease, the key would stop being an entry.
+        let revision = self.lock_named(name).proclaim(&key, rev.cast_unsigned(), None, request.value).await;
         Ok(ProclaimResponse {
-            header: self.header(revision.map_err(|error| lock_failed(error, "election: not leader"))?),
+            header: self.header(revision.map_err(|error| lock_failed(error, NOT_LEADER))?),
         })
     }
 
@@ -69,6 +72,12 @@ impl Front {
 
     pub(super) async fn resign(&self, request: ResignRequest) -> Result<ResignResponse, Status> {
         let LeaderKey { name, key, rev, .. } = given(request.leader)?;
+        let found = self.api.lock_entry(&self.call_now().context(), &key).await.map_err(failed)?;
+        if found.kv.is_none() {
+            return Ok(ResignResponse {
+                header: self.header(found.revision),
+            });
+        }
         let revision = self.lock_named(name).remove(&key, rev.cast_unsigned()).await;
         Ok(ResignResponse {
             header: self.header(revision.map_err(failed)?),

@@ -38,6 +38,12 @@ impl Front {
     }
 
     pub(super) async fn unlock(&self, call: &RpcCall, request: UnlockRequest) -> Result<UnlockResponse, Status> {
+        let found = self.api.lock_entry(&call.context(), &request.key).await.map_err(failed)?;
+        if found.kv.is_none() {
+            return Ok(UnlockResponse {
+                header: self.header(found.revision),
+            });
+        }
         let delete = DeleteRange {
             span: KeySpan::single(&request.key),
             ..DeleteRange::default()

@@ -20,10 +20,6 @@ pub(super) fn of(problem: &Problem) -> String {
         Problem::MetricsOnly => "this listener serves only `/metrics`, `/health`, `/livez` and `/readyz`: use the client port".to_owned(),
         Problem::NoSuchQuota => "quota not found: the prefix and the scope (total or per child) must match a listed quota".to_owned(),
         Problem::NoElectedLeader => "the election has no leader".to_owned(),
-        Problem::LockHeld(holder) if holder.lease == 0 => format!(
-            "the key `{}` has the form of a holder, but no lease, so it never expires: delete it, or use another name",
-            shown(&holder.key)
-        ),
         Problem::LockHeld(holder) => format!(
             "the lock or leadership is held by `{}` with the fencing token {}: use `?wait=30s` to wait for it, or a longer time",
             shown(if holder.value.is_empty() { &holder.key } else { &holder.value }),

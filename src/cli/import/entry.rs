@@ -20,6 +20,8 @@ pub(super) struct Entry {
     pub(super) ttl: Option<Duration>,
     /// The key was attached to a lease or a Consul session in the source.
     pub(super) had_lease: bool,
+    /// The ID of that lease, or 0 if it is unknown.
+    pub(super) lease: u64,
     /// The key had Consul flags.
     pub(super) had_flags: bool,
     /// The key was in a Consul namespace or partition.
@@ -27,6 +29,12 @@ pub(super) struct Entry {
 }
 
 impl Entry {
+    fn note_lease(&mut self, id: &Value) {
+        self.had_lease = is_set(id);
+        let id = id.as_str().map_or_else(|| id.to_string(), str::to_owned);
+        self.lease = id.parse().or_else(|_| id.parse().map(i64::cast_unsigned)).unwrap_or(0);
+    }
+
     /// Returns an entry without a TTL or attributes.
     pub(super) fn new(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> Entry {
         Entry {
@@ -114,7 +122,7 @@ fn metcd(fields: Fields) -> Result<Entry, String> {
                 continue;
             }
             "lease" => {
-                entry.had_lease = is_set(&value);
+                entry.note_lease(&value);
                 continue;
             }
             // The server assigns new revisions and versions.
@@ -152,7 +160,7 @@ fn etcd(fields: Fields) -> Result<Entry, String> {
         match name.as_str() {
             "key" => entry.key = base64(&name, value)?,
             "value" => entry.value = Some(base64(&name, value)?),
-            "lease" => entry.had_lease = is_set(&value),
+            "lease" => entry.note_lease(&value),
             "create_revision" | "mod_revision" | "version" => {}
             _ => return Err(unknown(&name)),
         }
@@ -272,12 +280,14 @@ mod tests {
         let own = json!({"key": "Zm9v", "value": "YmFy", "create_revision": 2, "mod_revision": 2, "version": 1, "lease": "7"});
         let leased = Entry {
             had_lease: true,
+            lease: 7,
             ..entry("Zm9v", "YmFy")
         };
         assert_eq!(read(own), (Dialect::Metcd, Ok(leased)));
         let etcd = json!({"key": "Zm9v", "create_revision": 2, "mod_revision": 2, "version": 1, "value": "YmFy", "lease": 7587i64});
         let leased = Entry {
             had_lease: true,
+            lease: 7587,
             ..entry("foo", "bar")
         };
         assert_eq!(read(etcd), (Dialect::Etcd, Ok(leased)));

@@ -37,7 +37,6 @@ use super::export::{Unit, progress};
 use super::io::foreign::{self, Foreign};
 use super::io::output::{hint, warn};
 use super::keys::kv::shortened;
-use super::keys::lock::is_queue_entry;
 use crate::client::Client;
 use crate::config::units::format_duration;
 use crate::text::Utf8Reader;
@@ -368,7 +367,8 @@ impl Import {
 
     async fn add(&mut self, number: u64, entry: Entry) -> Result<(), CliError> {
         self.read += 1;
-        if entry.had_lease && is_queue_entry(&entry.key) {
+        // Without its lease, an entry would block the clients of etcd permanently.
+        if entry.had_lease && crate::v1::lock_of_entry(&entry.key, entry.lease).is_some() {
             self.lost.locks += 1;
             return Ok(());
         }

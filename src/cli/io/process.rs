@@ -2,29 +2,23 @@
 
 use std::ffi::{OsStr, OsString};
 use std::io::{IsTerminal as _, Write as _};
-use std::os::unix::process::CommandExt as _;
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Child, Command, ExitStatus};
-use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process_group};
+use rustix::process::{Signal, WaitOptions};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{sleep, timeout};
 
+use super::family::{Family, POLL_INTERVAL};
 use super::signals::{is_ignored, is_in_foreground};
 use crate::cli::CliError;
-
-/// Interval for polling a process group, and the exit status if SIGCHLD is blocked.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Time from the first signal to SIGKILL.
-const GRACE: Duration = Duration::from_secs(5);
 
 /// A child process, killed on drop.
 pub(crate) struct Running {
     name: OsString,
     child: Child,
-    ended: bool,
-    /// The child leads its own process group, which includes its descendants.
-    leads_group: bool,
+    ended: Option<Ended>,
+    family: Family,
 }
 
 /// The exit status of a child process.
@@ -53,9 +47,9 @@ pub(crate) fn spawn(words: &[OsString], configure: impl FnOnce(&mut Command)) ->
     let child = command.spawn().map_err(|error| cannot_run(name, &error))?;
     Ok(Running {
         name: name.clone(),
+        family: Family::of(child.id(), leads_group),
         child,
-        ended: false,
-        leads_group,
+        ended: None,
     })
 }
 
@@ -70,16 +64,24 @@ impl Running {
         self
     }
 
-    /// Waits for the process to exit. Cancel safe.
+    pub(crate) fn family(&self) -> &Family {
+        &self.family
+    }
+
+    /// Waits for the process to exit. Also reaps all other children, such as adopted orphans. Cancel safe.
     pub(crate) async fn wait(&mut self) -> Result<Ended, CliError> {
         loop {
+            if let Some(ended) = self.ended {
+                return Ok(ended);
+            }
             // Subscribe before the check, so that no exit is missed.
             let exits = signal(SignalKind::child());
-            match self.child.try_wait() {
-                Ok(Some(status)) => {
-                    self.ended = true;
-                    return Ok(Ended(status));
+            match rustix::process::wait(WaitOptions::NOHANG) {
+                Ok(Some((pid, status))) if pid.as_raw_nonzero().get() == self.family.pid => {
+                    self.ended = Some(Ended(ExitStatus::from_raw(status.as_raw())));
                 }
+                Ok(Some(_)) => {}
+                // SIGCHLD can be blocked.
                 Ok(None) => match exits {
                     Ok(mut exits) => drop(timeout(POLL_INTERVAL, exits.recv()).await),
                     Err(_) => sleep(POLL_INTERVAL).await,
@@ -89,70 +91,28 @@ impl Running {
         }
     }
 
-    /// Sends SIGTERM, then SIGKILL after [`GRACE`]. Returns when the process has exited.
+    /// Stops the command and its descendants, starting with SIGTERM.
     pub(crate) async fn stop(&mut self) -> Result<Ended, CliError> {
-        self.stop_with(SignalKind::terminate().as_raw_value()).await
+        self.stop_with(Signal::TERM.as_raw(), || false).await
     }
 
-    /// Like [`Self::stop`], but sends signal `number` first. SIGTERM follows after half of the grace period, because the command may not
-    /// exit on other signals.
-    pub(crate) async fn stop_with(&mut self, number: i32) -> Result<Ended, CliError> {
+    /// Like [`Self::stop`], but starts with signal `number`. See [`Family::stop`].
+    pub(crate) async fn stop_with(&mut self, number: i32, is_overdue: impl Fn() -> bool) -> Result<Ended, CliError> {
+        let mut first = Signal::from_named_raw(number);
         // The terminal already sent the signal to the foreground group. Many programs skip their cleanup on a second one.
-        let is_from_terminal = [SignalKind::interrupt(), SignalKind::quit()]
-            .map(|kind| kind.as_raw_value())
-            .contains(&number);
-        let has_it = is_from_terminal && !self.leads_group && is_in_foreground();
-        if let Some(signal) = Signal::from_named_raw(number).filter(|_| !has_it) {
-            self.signal(signal);
+        if matches!(first, Some(Signal::INT | Signal::QUIT)) && !self.family.leads_group && is_in_foreground() {
+            first = None;
         }
-        let begun = Instant::now();
-        let deadline = begun + GRACE;
-        let mut ended = timeout_at(begun + GRACE / 2, self.wait()).await;
-        if ended.is_err() {
-            if number != SignalKind::terminate().as_raw_value() {
-                self.signal(Signal::TERM);
-            }
-            ended = timeout_at(deadline, self.wait()).await;
-        }
-        let ended = match ended {
-            Ok(ended) => ended?,
-            Err(_elapsed) => {
-                self.signal(Signal::KILL);
-                self.wait().await?
-            }
-        };
-        self.stop_group(deadline).await;
-        Ok(ended)
+        let stopped = self.family.clone().stop(first, is_overdue);
+        tokio::join!(stopped, self.wait()).1
     }
+}
 
-    /// Waits for the remaining processes of the group, and kills them at the deadline.
-    async fn stop_group(&self, deadline: Instant) {
-        let Some(group) = self.pid().filter(|_| self.leads_group) else {
-            return;
-        };
-        while test_kill_process_group(group).is_ok() {
-            if Instant::now() >= deadline {
-                let _ = kill_process_group(group, Signal::KILL);
-                return;
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    fn pid(&self) -> Option<Pid> {
-        i32::try_from(self.child.id()).ok().and_then(Pid::from_raw)
-    }
-
-    fn signal(&self, signal: Signal) {
-        // The PID cannot be reused, because the child is not reaped until `ended` is set. The child may have exited already.
-        if let Some(pid) = self.pid().filter(|_| !self.ended) {
-            let _ = if self.leads_group {
-                kill_process_group(pid, signal)
-            } else {
-                kill_process(pid, signal)
-            };
-        }
-    }
+/// Makes this process the parent of orphaned descendants, so that it can still find and stop them.
+pub(crate) fn adopt_orphans() {
+    // After a failure, only the orphans in the process group of the command are found.
+    #[cfg(target_os = "linux")]
+    let _ = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
 }
 
 /// Resolves to the signal number on SIGINT, SIGTERM, SIGQUIT or SIGHUP. The first poll disables the default action of these signals.
@@ -198,21 +158,25 @@ async fn arrival(kind: SignalKind) -> u8 {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        self.signal(Signal::KILL);
+        if self.ended.is_none() {
+            self.family.signal(Signal::KILL);
+        }
     }
 }
 
 impl Ended {
     /// Returns the exit code, or 128 plus the signal number if the process was killed.
     pub(crate) fn code(self) -> u8 {
-        use std::os::unix::process::ExitStatusExt as _;
         let code = self.0.code().or_else(|| self.0.signal().map(|signal| 128 + signal));
         code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
     }
 
+    pub(crate) fn is_by_signal(self) -> bool {
+        self.0.signal().is_some()
+    }
+
     /// Describes an unsuccessful exit.
     pub(crate) fn trouble(self) -> Option<String> {
-        use std::os::unix::process::ExitStatusExt as _;
         match (self.0.code(), self.0.signal()) {
             (Some(0), _) => None,
             (Some(code), _) => Some(format!("failed with exit code {code}")),

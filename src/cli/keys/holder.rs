@@ -8,7 +8,7 @@ use time::format_description::well_known::Rfc3339;
 
 use super::kv::shortened;
 use crate::cli::client::Session;
-use crate::cli::io::output::{argument, visible};
+use crate::cli::io::output::visible;
 use crate::client::{HistoryOptions, KeyValue};
 
 /// Time limit of a request that only adds details to a message.
@@ -58,10 +58,7 @@ pub(crate) async fn describe(session: &Session, holder: &KeyValue) -> String {
         let time = time.unwrap_or_else(|| format!("revision {}", holder.create_revision));
         format!("{name}{user}, a candidate since {time}")
     };
-    let release = match holder.lease {
-        Some(lease) => format!("lease revoke {lease}"),
-        None => format!("del {}", argument(&holder.key)),
-    };
+    let lease = holder.lease.unwrap_or_default();
     let (owner, flags) = (visible(owner.as_bytes(), false), &session.flags);
-    format!("held by {owner}. If the holder is no longer running, release it with `metcd {release}{flags}`")
+    format!("held by {owner}. If the holder is no longer running, release it with `metcd lease revoke {lease}{flags}`")
 }

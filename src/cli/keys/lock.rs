@@ -2,20 +2,22 @@
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use clap::Args;
+use rustix::process::Signal;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::holder::{self, DETAIL_TIMEOUT};
 use crate::cli::CliError;
 use crate::cli::client::Session;
 use crate::cli::client::args::{bytes, duration, duration_or_none, key};
+use crate::cli::io::family::GRACE;
 use crate::cli::io::output::{self, Format};
-use crate::cli::io::process::{Ended, interrupted, spawn};
+use crate::cli::io::process::{Ended, adopt_orphans, interrupted, spawn};
+use crate::cli::io::watchdog::Watchdog;
 use crate::client::{KeyValue, Lock, LockError};
-use crate::v1::is_entry_id;
 
 const LOCKS: &str = "lock/";
 const ELECTIONS: &str = "elect/";
@@ -24,7 +26,7 @@ const ELECTIONS: &str = "elect/";
 const REPORT_AFTER: Duration = Duration::from_secs(1);
 
 const ENVIRONMENT: &str = "The environment of the command contains METCD_FENCING_TOKEN (increases with each holder), METCD_LOCK_KEY and METCD_LEASE_ID. If \
- the lease is lost, the command gets SIGTERM, then SIGKILL after 5 s, and metcd exits with code 1. SIGTERM, SIGINT, SIGQUIT and \
+ the lease is lost, the command gets SIGTERM, then SIGKILL within 5 s, before the lease can expire, and metcd exits with code 1. SIGTERM, SIGINT, SIGQUIT and \
  SIGHUP are forwarded. If the command keeps running, it gets SIGTERM after 2.5 s and SIGKILL after 5 s in total. metcd exits with \
  the exit code of the command, or with 128 plus the number of the signal that killed it.";
 
@@ -44,6 +46,7 @@ pub struct LockArgs {
 /// `metcd elect`
 #[derive(Debug, Args)]
 #[command(after_help = format!("Examples:\n  metcd elect scheduler node-7 -- ./scheduler\n  metcd elect scheduler    # print the leader\n\n{ENVIRONMENT}"))]
+#[command(mut_arg("ttl", |ttl| ttl.requires("value")), mut_arg("wait", |wait| wait.requires("value")))]
 pub struct ElectArgs {
     /// Election name. The full name is elect/NAME.
     name: OsString,
@@ -61,7 +64,8 @@ pub struct ElectArgs {
 
 #[derive(Debug, Args)]
 struct HoldArgs {
-    /// TTL of the lease. If this process crashes, the lock or leadership is released after this time.
+    /// TTL of the lease. If this process crashes, the lock or leadership is released after this time. A command adds up to 5 s,
+    /// in which it is stopped.
     #[arg(long, value_parser = duration, default_value = "10s", value_name = "TIME")]
     ttl: Duration,
     /// Exit with code 3 if the lock or leadership is not acquired in time. 0s tries once.
@@ -70,6 +74,22 @@ struct HoldArgs {
     /// Command to run while the lock or leadership is held.
     #[arg(last = true, value_name = "CMD")]
     command: Vec<OsString>,
+}
+
+impl HoldArgs {
+    /// Returns the time for stopping the command. It extends the lease, so that the entire TTL remains for a failover.
+    fn grace(&self) -> Duration {
+        if self.command.is_empty() {
+            return Duration::ZERO;
+        }
+        GRACE.min(self.ttl)
+    }
+
+    /// Returns the time from the last renewal to SIGKILL. The rest of the lease covers clock drift and the exit.
+    fn kill_after(&self) -> Duration {
+        let margin = (self.ttl / 10).max(self.grace() / 5);
+        self.ttl + self.grace() - margin
+    }
 }
 
 pub(crate) async fn lock(session: &Session, args: &LockArgs) -> Result<(), CliError> {
@@ -117,21 +137,9 @@ async fn observe(session: &Session, name: &[u8]) -> Result<(), CliError> {
     }
 }
 
-/// Returns whether a leased key is an entry of a lock or election queue. Without its lease, the entry would block the queue permanently.
-pub(crate) fn is_queue_entry(key: &[u8]) -> bool {
-    let Some(slash) = key.iter().rposition(|byte| *byte == b'/') else {
-        return false;
-    };
-    let (name, id) = (&key[..slash], &key[slash + 1..]);
-    let has_default_prefix = [LOCKS, ELECTIONS].iter().any(|prefix| name.starts_with(prefix.as_bytes()));
-    // The server generates these IDs for a lock with a TTL.
-    let is_generated = id.len() == 16 && id.starts_with(b"ff");
-    is_entry_id(id) && (has_default_prefix || is_generated)
-}
-
 /// `value` is the value of an election candidate. The key of a lock identifies this process instead.
 async fn compete(session: &Session, name: &[u8], value: Option<&[u8]>, args: &HoldArgs) -> Result<(), CliError> {
-    let mut lock = Lock::prepare(&session.client, name, args.ttl).await?;
+    let mut lock = Lock::prepare_with_grace(&session.client, name, args.ttl, args.grace()).await?;
     let result = hold(session, &mut lock, value, args).await;
     // The release can be interrupted, because the lease expires anyway.
     tokio::select! {
@@ -156,18 +164,60 @@ async fn hold(session: &Session, lock: &mut Lock, value: Option<&[u8]>, args: &H
             _ = &mut stop => Ok(()),
         };
     }
+    run_command(lock, args, stop).await
+}
+
+/// Runs the command, and ends it before the lease can expire.
+async fn run_command(lock: &Lock, args: &HoldArgs, mut stop: Pin<&mut impl Future<Output = u8>>) -> Result<(), CliError> {
+    let renewed = lock.renewed();
+    let kill_at = || *renewed.borrow() + args.kill_after();
+    let is_overdue = || Instant::now() >= kill_at();
+    let mut renewals = lock.renewed();
+    // After a slow grant or a pause, only a renewal shows that the lease still exists.
+    if renewals.wait_for(|at| at.elapsed() < args.ttl).await.is_err() {
+        return Err(failed(lock.lost().await));
+    }
+    let watchdog = Watchdog::start().inspect_err(|error| {
+        output::warn(&format!(
+            "warning: cannot start the watchdog ({error}): if metcd is killed, the command keeps running"
+        ));
+    });
+    adopt_orphans();
     let mut running = spawn(&args.command, |command| {
         command.env("METCD_FENCING_TOKEN", lock.fencing_token().to_string());
         command.env("METCD_LEASE_ID", lock.lease().to_string());
         command.env("METCD_LOCK_KEY", OsStr::from_bytes(lock.key()));
     })?;
-    let error = tokio::select! {
-        ended = running.wait() => return passed_on(ended?),
-        error = lock.lost() => error,
-        number = &mut stop => return passed_on(running.stop_with(number.into()).await?),
+    let family = running.family().clone();
+    let report_renewals = async {
+        if let Ok(watchdog) = &watchdog {
+            watchdog.arm(&family, kill_at());
+            while renewals.changed().await.is_ok() {
+                watchdog.arm(&family, kill_at());
+            }
+        }
+        std::future::pending().await
     };
-    running.stop().await?;
-    Err(failed(error))
+    let supervise = async {
+        let result = tokio::select! {
+            biased;
+            number = &mut stop => return passed_on(running.stop_with(number.into(), is_overdue).await?),
+            ended = running.wait() => match ended? {
+                // A command that completes may have started a service on purpose.
+                ended if !ended.is_by_signal() => return passed_on(ended),
+                _ if is_overdue() => Err(failed(LockError::LeaseLost("it was not renewed in time".to_owned()))),
+                ended => passed_on(ended),
+            },
+            error = lock.lost() => Err(failed(error)),
+        };
+        running.stop_with(Signal::TERM.as_raw(), is_overdue).await?;
+        result
+    };
+    tokio::select! {
+        biased;
+        never = report_renewals => never,
+        result = supervise => result,
+    }
 }
 
 fn passed_on(ended: Ended) -> Result<(), CliError> {

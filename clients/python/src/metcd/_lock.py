@@ -123,14 +123,14 @@ async def _acquire(transport: Transport, keeper: Keeper, path: str, value: bytes
 
 
 async def _end_after_eviction(transport: Transport, keeper: Keeper, key: bytes, token: int) -> None:
-    """Reports the deletion of the holder's key, which a renewal of the lease does not reveal."""
+    """Reports the deletion of the holder's key, or a put without its lease. A renewal of the lease reveals neither."""
     while True:
         await asyncio.sleep(_WATCH_AFTER)
         changes = Changes(transport, key, prefix=False, from_revision=None)
         try:
             await changes.connect()
             kv = await get_key(transport, key, None)
-            while kv and kv.create_revision == token:
+            while kv and kv.create_revision == token and kv.lease == keeper.id:
                 (event,) = await changes.next()
                 kv = event.kv if event.type == "put" else None
             return keeper.end("its key was deleted")

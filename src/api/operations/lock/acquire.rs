@@ -16,8 +16,8 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Acquired, Dialect, Lock, LockError, RETRY_DELAY, compare, delete, get, is_created_at, is_transient, key_of, last_read, operations,
-    span_of, txn,
+    Acquired, Dialect, Lock, LockError, RETRY_DELAY, compare, delete, get, is_created_at, is_entry, is_transient, key_of, last_read,
+    operations, span_of, txn,
 };
 use crate::api::operations::access::Request;
 use crate::api::operations::kv::check_put;
@@ -25,6 +25,7 @@ use crate::api::operations::{
     CommandError, Compare, CompareOp, CompareTarget, FailedRequest, KeySpan, KeyValue, Put, RequestError, Txn, TxnOpBody, Watch,
     WatchFilter,
 };
+use crate::v1::GENERATED_ENTRY_ID;
 
 /// Bounds of the TTL of a waiting entry with [`Tenure::Ttl`]. The lower bound tolerates a slow renewal.
 const WAITING_TTL_MS: (u64, u64) = (3_000, 10_000);
@@ -34,8 +35,6 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(2_500);
 const ETCD_CHECK_INTERVAL: Duration = Duration::from_secs(300);
 /// Time for which an abandoned attempt tries to delete its entry. After that, the entry stays until its lease ends.
 const LEAVE_WITHIN: Duration = Duration::from_secs(60);
-/// The leading bits of the ID of an entry with [`Tenure::Ttl`]. They distinguish it from the lease IDs of etcd, which are positive.
-pub(super) const GENERATED_ID: u64 = 0xff << 56;
 
 /// The lifetime of an entry, and the identity by which a retry finds it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -100,14 +99,14 @@ impl Attempt {
     fn new(lock: Lock, claim: Claim) -> Attempt {
         let id = match &claim.tenure {
             Tenure::Lease(id) => *id,
-            Tenure::Ttl { retry_key: None, .. } => GENERATED_ID | rand::random::<u64>(),
+            Tenure::Ttl { retry_key: None, .. } => GENERATED_ENTRY_ID | rand::random::<u64>(),
             Tenure::Ttl {
                 ttl_ms,
                 retry_key: Some(retry_key),
             } => {
                 let user = lock.api.0.access.name_of(&lock.caller).unwrap_or_default();
                 let value = claim.value.as_deref().unwrap_or_default();
-                GENERATED_ID | digest(&[user.as_bytes(), retry_key.as_bytes(), &ttl_ms.to_le_bytes(), value])
+                GENERATED_ENTRY_ID | digest(&[user.as_bytes(), retry_key.as_bytes(), &ttl_ms.to_le_bytes(), value])
             }
         };
         Attempt {
@@ -218,6 +217,11 @@ impl Attempt {
             let detail = format!("the key of lease {id} in this lock exists and is not attached to that lease: use another lease");
             return Err(RequestError::Invalid(detail).into());
         }
+        if !is_entry(&entry) {
+            return Err(
+                RequestError::invalid("the key of this request in the lock exists without a lease: use another Idempotency-Key").into(),
+            );
+        }
         self.entry = Some(entry.clone());
         if let Some(value) = self.claim.value.clone().filter(|value| self.is_adopted && *value != entry.value) {
             self.lock.proclaim(&entry.key, entry.create_revision, None, value).await?;
@@ -249,11 +253,10 @@ impl Attempt {
             let has_left = self.leave_behind(entry, predecessor).await?;
             return Ok(has_left.then(|| Turn::Missed(queue.entries.swap_remove(0))));
         }
-        let deletion = WatchFilter {
-            puts: false,
-            ..WatchFilter::of(KeySpan::single(&predecessor.key))
-        };
-        let watch = self.lock.watch(deletion, queue.revision)?;
+        // A put without the lease also ends an entry.
+        let watch = self
+            .lock
+            .watch(WatchFilter::of(KeySpan::single(&predecessor.key)), queue.revision)?;
         drop(queue);
         self.wait_for_event(watch, entry, check_at).await.map(|()| None)
     }
@@ -286,7 +289,7 @@ impl Attempt {
             let _ = api.keep_lease_alive(&context, entry.lease, None).await;
         }
         let current = api.get(&self.lock.context(), &entry.key, None).await?.kv;
-        Ok(current.is_some_and(|current| current.create_revision == entry.create_revision))
+        Ok(current.is_some_and(|current| current.create_revision == entry.create_revision && is_entry(&current)))
     }
 
     /// Completes the acquisition by the first entry. Returns `None` if the queue must be read again.

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::acquire::GENERATED_ID;
-use super::{Dialect, Queue, read_queue};
+use super::{Queue, read_queue};
 use crate::api::operations::access::Request;
-use crate::api::operations::{Api, Context, FailedRequest, KeySpan, LeaseInfo};
+use crate::api::operations::{Api, Context, FailedRequest, KeySpan};
 use crate::state::reader::{ReadError, StateReader};
+use crate::v1::lock_of_entry;
 
 /// A page ends early when its keys and values exceed this size.
 const MAX_PAGE_BYTES: usize = 16 << 20;
@@ -43,7 +43,7 @@ impl Api {
                 && bytes < MAX_PAGE_BYTES
                 && let Some(name) = names.next()
             {
-                let queue = read_queue(reader, name, Dialect::Native, pin.revision, values)?;
+                let queue = read_queue(reader, name, pin.revision, values)?;
                 bytes += queue.entries.iter().map(|entry| entry.key.len() + entry.value.len()).sum::<usize>();
                 queues.extend((!queue.entries.is_empty()).then_some(queue));
             }
@@ -61,19 +61,8 @@ fn names(reader: &StateReader, is_wanted: impl Fn(&[u8]) -> bool) -> Result<BTre
     let mut names = BTreeSet::new();
     for lease in reader.leases() {
         let keys = reader.lease_keys(lease.id)?;
-        names.extend(keys.iter().filter_map(|key| name_of(key, &lease)).filter(|name| is_wanted(name)));
+        let locks = keys.iter().filter_map(|key| lock_of_entry(key, lease.id));
+        names.extend(locks.filter(|name| is_wanted(name)).map(Bytes::copy_from_slice));
     }
     Ok(names)
-}
-
-/// Returns the name of the lock if a client of locks created the key. Other leased keys can end in hexadecimal digits too.
-fn name_of(key: &Bytes, lease: &LeaseInfo) -> Option<Bytes> {
-    let slash = key.iter().rposition(|byte| *byte == b'/')?;
-    let id = std::str::from_utf8(&key[slash + 1..]).ok()?;
-    let hexadecimal = u64::from_str_radix(id, 16).ok();
-    let is_entry = match lease.owned {
-        true => hexadecimal.is_some_and(|id| id >= GENERATED_ID),
-        false => hexadecimal == Some(lease.id) || id.parse() == Ok(lease.id),
-    };
-    is_entry.then(|| key.slice(..slash))
 }

@@ -1,7 +1,8 @@
 //! Locks and elections of both API layers. They are built from transactions and watches, so they need no command of their own.
 //!
 //! Each contender has a leased key `NAME/HEX`, its *entry*. The entry with the lowest create revision holds the lock or leads the
-//! election, and that revision is its fencing token. etcd's clients use the same keys and order.
+//! election, and that revision is its fencing token. etcd's clients use the same keys and order. [`lock_of_entry`] tells entries
+//! from data.
 //!
 //! Invariants:
 //! - A new entry is always last. An entry that is first therefore stays first until it is deleted.
@@ -24,13 +25,13 @@ pub use self::list::LockPage;
 use super::access::Request;
 use super::context::{Caller, Consistency, Context, IdempotencyKey, WriteResult, Written};
 use super::error::{FailedRequest, RequestError};
-use super::{Api, CommandError, Stages, Unavailable, Watch};
+use super::{Api, CommandError, GetResult, Stages, Unavailable, Watch};
 use crate::state::command::{Body, Compare, CompareOp, CompareTarget, DeleteRange, KeySpan, Put, Txn, TxnGet, TxnOp, TxnOpBody};
 use crate::state::folders::FolderQuery;
 use crate::state::outcome::{KeyValue, TxnResult};
 use crate::state::reader::{RangeQuery, ReadError, StateReader};
 use crate::state::watch::WatchFilter;
-use crate::v1::is_entry_id;
+use crate::v1::lock_of_entry;
 
 /// Delay before a step is retried after a transient error.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -76,9 +77,9 @@ impl From<RequestError> for LockError {
 /// The differences between the API layers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Dialect {
-    /// Only the keys `NAME/HEX` are entries, so nested names are independent. A waiter fails if its member is unavailable.
+    /// A waiter fails if its member is unavailable.
     Native,
-    /// As in etcd, every key below `NAME/` is an entry, and a waiter outlasts a quorum loss.
+    /// As in etcd, a waiter outlasts a quorum loss.
     Etcd,
 }
 
@@ -112,7 +113,7 @@ pub struct Acquired {
     pub revision: u64,
     /// The holder's entry.
     pub entry: KeyValue,
-    /// The granted TTL of its lease, or 0 if it has none.
+    /// The granted TTL of its lease.
     pub ttl_ms: u64,
 }
 
@@ -152,12 +153,19 @@ impl Api {
         }
     }
 
-    /// Reads the queue of a lock with the values of up to `values` entries.
-    pub async fn queue(&self, context: &Context<'_>, name: &Bytes, dialect: Dialect, values: usize) -> Result<Queue, FailedRequest> {
+    /// Reads a key that a client presents as an entry. A data key counts as missing.
+    pub async fn lock_entry(&self, context: &Context<'_>, key: &[u8]) -> Result<GetResult, FailedRequest> {
+        let mut found = self.get(context, key, None).await?;
+        found.kv = found.kv.filter(is_entry);
+        Ok(found)
+    }
+
+    /// Reads the queue of a lock with the values of up to `values` entries. It is the same in each dialect.
+    pub async fn queue(&self, context: &Context<'_>, name: &Bytes, _dialect: Dialect, values: usize) -> Result<Queue, FailedRequest> {
         let (span, name) = (span_of(name), name.clone());
         let scan = move |reader: &StateReader| {
             let pin = reader.pin(None)?;
-            read_queue(reader, name, dialect, pin.revision, values)
+            read_queue(reader, name, pin.revision, values)
         };
         self.0.access.scan(context, Request::Range(&span), false, scan).await
     }
@@ -262,9 +270,6 @@ impl Lock {
 
     /// Renews the lease of an entry. Returns its TTL, or `None` if it has ended.
     async fn renew_lease(&self, id: u64) -> Result<Option<u64>, FailedRequest> {
-        if id == 0 {
-            return Ok(Some(0));
-        }
         match self.api.keep_lease_alive(&self.context(), id, None).await {
             Ok(ttl_ms) => Ok(Some(ttl_ms)),
             Err(failed) if matches!(failed.rejection, RequestError::State(CommandError::LeaseNotFound { .. })) => Ok(None),
@@ -290,6 +295,10 @@ fn is_transient(failed: &FailedRequest) -> bool {
     )
 }
 
+fn is_entry(kv: &KeyValue) -> bool {
+    lock_of_entry(&kv.key, kv.lease).is_some()
+}
+
 fn span_of(name: &[u8]) -> KeySpan {
     KeySpan::prefix(&[name, b"/"].concat())
 }
@@ -299,28 +308,19 @@ fn key_of(name: &[u8], id: u64) -> Bytes {
 }
 
 /// Reads a queue at a pinned revision.
-fn read_queue(reader: &StateReader, name: Bytes, dialect: Dialect, revision: u64, values: usize) -> Result<Queue, ReadError> {
+fn read_queue(reader: &StateReader, name: Bytes, revision: u64, values: usize) -> Result<Queue, ReadError> {
     let range = RangeQuery {
         revision: Some(revision),
         keys_only: true,
         ..RangeQuery::of(span_of(&name))
     };
-    let mut entries = match dialect {
-        Dialect::Etcd => reader.range(&range)?.kvs,
-        Dialect::Native => {
-            let prefix_len = range.span.start.len();
-            let delimiter = b"/".to_vec();
-            let mut kvs = reader
-                .folders(&FolderQuery {
-                    range,
-                    prefix_len,
-                    delimiter,
-                })?
-                .kvs;
-            kvs.retain(|kv| is_entry_id(&kv.key[prefix_len..]));
-            kvs
-        }
+    let children = FolderQuery {
+        prefix_len: range.span.start.len(),
+        delimiter: b"/".to_vec(),
+        range,
     };
+    let mut entries = reader.folders(&children)?.kvs;
+    entries.retain(is_entry);
     entries.sort_by_key(|entry| entry.create_revision);
     let (mut with_values, mut bytes) = (0, 0);
     for entry in entries.iter_mut().take(values) {

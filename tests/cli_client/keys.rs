@@ -134,6 +134,7 @@ fn old_revisions_are_read_until_they_are_compacted() {
     server.ok(&["compact", "5"]);
     server.ok(&["put", "a", "4"]);
     assert!(server.ok(&["log", "a"]).contains("\n4\t"));
+    assert_eq!(server.json(&["diff", "a", "4"])["from"]["value"], "3");
     assert!(server.ok(&["diff", "a", "4"]).ends_with("@@ -1 +1 @@\n-3\n+4\n"));
     server.ok(&["restore", "a", "--revision", "4"]);
     assert_eq!(server.ok(&["get", "a"]), "3");

@@ -132,6 +132,9 @@ pub(crate) async fn diff(session: &Session, args: &DiffArgs) -> Result<(), CliEr
         let (typed, hint) = (session.key_as_typed(key), similar_key_hint(session, key).await);
         return Err(CliError::NotMet(format!("{typed} did not exist at either revision{hint}")));
     }
+    if session.format == Format::Json {
+        return output::json(&serde_json::json!({"from": from, "to": to}));
+    }
     let text = |kv: &Option<KeyValue>| kv.as_ref().map_or_else(String::new, |kv| visible(&kv.value, true));
     let name = |kv: &Option<KeyValue>| match kv {
         Some(kv) => format!("{} (revision {})", visible(key, false), kv.mod_revision),

@@ -4,6 +4,7 @@
 //! - Errors never include a possible value, because values can be secrets and errors are often logged.
 //! - A spelling suggestion is never a command that changes data. The equivalent of another tool's command can be.
 
+mod effects;
 pub(super) mod habits;
 pub(super) mod help;
 
@@ -55,6 +56,13 @@ const CHANGE_DATA: [&str; 18] = [
 /// # Errors
 /// The command line is invalid, or requests the help or the version.
 pub(super) fn read(command: &clap::Command, args: &[OsString]) -> Result<clap::ArgMatches, clap::Error> {
+    let matches = parse(command, args)?;
+    parse(&effects::without_conflicts(command.clone()), args)?;
+    effects::check(command, &matches)?;
+    Ok(matches)
+}
+
+fn parse(command: &clap::Command, args: &[OsString]) -> Result<clap::ArgMatches, clap::Error> {
     let error = match command.clone().try_get_matches_from(args) {
         Ok(matches) => return Ok(matches),
         Err(error) => error,

@@ -322,6 +322,11 @@ impl LiveArgs {
         }
         // Plaintext connections must work on systems without CA certificates.
         let is_secure = urls.iter().any(|url| url.to_string().starts_with("https:"));
+        if !is_secure && (self.etcd_cacert.is_some() || self.etcd_cert.is_some() || self.etcd_key.is_some()) {
+            return Err(CliError::usage(
+                "--etcd-cacert, --etcd-cert and --etcd-key require an https:// URL in --from-etcd",
+            ));
+        }
         let trust = match (&certificate, &key) {
             _ if !is_secure => trust,
             (None, None) => trust.for_http2(None).map_err(CliError::failed)?,

@@ -6,9 +6,10 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use metcd::state::StateError;
 use metcd::state::command::{Body, Compact, KeySpan, RevisionJump};
+use metcd::state::history::HistoryQuery;
 use metcd::state::outcome::Success;
 use metcd::state::reader::{RangeQuery, ReadError};
-use metcd::state::watch::{Changes, EventKind, WatchFilter, WatchMark, Watcher};
+use metcd::state::watch::{Changes, EventKind, PrevValues, WatchFilter, WatchMark, Watcher};
 
 use crate::support::{Node, all_keys, command, delete, delete_prefix, drain, everything, payload, put};
 
@@ -565,4 +566,35 @@ fn narrow_watches_equal_a_selection_from_all_events() {
     for after in [1, 3000, 9000] {
         check(open(&node, after), after);
     }
+}
+
+#[test]
+fn previous_values_count_toward_a_batch_or_page_and_can_be_omitted() {
+    let mut node = Node::new();
+    (0..8).for_each(|key| drop(node.put(&[key], &vec![key; 600 << 10])));
+    let reader = node.reader().clone();
+    let after = reader.revision();
+    let early = reader.watch(everything(true), after).unwrap();
+    (0..8).for_each(|key| drop(node.run(delete_prefix(&[key]))));
+    let late = reader.watch(everything(true), after).unwrap();
+    for mut watcher in [early, late] {
+        assert_eq!(watcher.next().now_or_never().unwrap().unwrap().len(), 2);
+        assert_eq!(revisions(&drain(&mut watcher)), Vec::from_iter(after + 3..=after + 8));
+    }
+    let query = HistoryQuery {
+        span: KeySpan::prefix(b""),
+        before: None,
+        limit: 8,
+        want_prev: true,
+        max_bytes: 1 << 20,
+    };
+    let page = reader.history(&query).unwrap();
+    assert_eq!((page.changes.len(), page.next), (2, Some(after + 7)));
+
+    let mut expected = page.changes[0].change.events[0].clone();
+    expected.prev.as_mut().unwrap().value.clear();
+    let page = reader.history_with(&query, PrevValues::Omitted).unwrap();
+    assert_eq!((page.changes.len(), &page.changes[0].change.events[0]), (8, &expected));
+    let mut watcher = reader.watch(everything(true), after).unwrap().with_prev_values(PrevValues::Omitted);
+    assert_eq!(drain(&mut watcher)[7].events[0], expected);
 }

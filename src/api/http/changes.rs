@@ -7,7 +7,7 @@ use time::format_description::well_known::Rfc3339;
 use super::call::{HttpCall, Reply};
 use super::json::{self, invalid};
 use super::{respond, span, watch};
-use crate::api::{HistoryPage, HistoryQuery, PastChange};
+use crate::api::{HistoryPage, HistoryQuery, PastChange, PrevValues};
 
 const DEFAULT_LIMIT: u64 = 100;
 const MAX_LIMIT: u64 = 1000;
@@ -38,7 +38,8 @@ pub(super) async fn changes(call: &mut HttpCall<'_>) -> Reply {
         max_bytes: MAX_PAGE_BYTES,
     };
     let encode = move |page| respond_with_page(&page, with_values);
-    Ok(call.app.api.history(&context, query, encode).await?)
+    let prev_values = if with_values { PrevValues::Loaded } else { PrevValues::Omitted };
+    Ok(call.app.api.history_with(&context, query, prev_values, encode).await?)
 }
 
 fn respond_with_page(page: &HistoryPage, with_values: bool) -> axum::response::Response {

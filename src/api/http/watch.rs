@@ -33,7 +33,9 @@ use super::json::{self, invalid};
 use super::params::decimal;
 use super::respond;
 use super::span;
-use crate::api::{Changes, CommandError, Encoded, Event, EventKind, KeyValue, RequestError, RevisionEvents, Watch, WatchFilter};
+use crate::api::{
+    Changes, CommandError, Encoded, Event, EventKind, KeyValue, PrevValues, RequestError, RevisionEvents, Watch, WatchFilter,
+};
 use crate::listener::{Background, WriteTimeout};
 
 static LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
@@ -56,7 +58,8 @@ pub(super) async fn watch(call: &mut HttpCall<'_>) -> Reply {
     let resumed = resume_point(call.headers(), from_revision)?;
     let form = negotiate(call.headers(), Form::EventStream, Form::Ndjson);
     let format = Format { form, keys_only };
-    let watch = call.app.api.watch(&context, filter, resumed)?;
+    let prev_values = if keys_only { PrevValues::Omitted } else { PrevValues::Loaded };
+    let watch = call.app.api.watch(&context, filter, resumed)?.with_prev_values(prev_values);
     if form == Form::Ndjson {
         watch.ready(context.deadline, context.stages).await?;
     } else if let Err(failed) = watch

@@ -481,6 +481,26 @@ impl AuthorizedNode {
         Ok(self.node.snapshot_view(context.deadline).await?)
     }
 
+    /// Precedes a read at `revision`, which another member may have acknowledged. Returns when this member has applied the revision, or
+    /// when a read barrier has shown that it does not exist yet.
+    pub(super) async fn reach(&self, context: &Context<'_>, revision: Option<u64>) -> Result<(), FailedRequest> {
+        let reader = self.node.reader();
+        let Some(revision) = revision else { return Ok(()) };
+        // A linearizable read has its own barrier.
+        if !context.consistency.serializable || revision <= reader.revision() {
+            return Ok(());
+        }
+        self.node.ensure_serving()?;
+        let begun = Instant::now();
+        // The boxes keep this rare path out of the future of each read.
+        let reached = tokio::select! {
+            _ = Box::pin(reader.wait_revision(revision)) => Ok(()),
+            confirmed = Box::pin(self.catch_up(context.deadline)) => confirmed,
+        };
+        context.stages.note(|times| times.barrier = begun.elapsed());
+        reached
+    }
+
     /// Waits for the requested consistency, checks permissions and returns the reader.
     pub(super) async fn read(&self, context: &Context<'_>, request: Request<'_>) -> Result<&StateReader, FailedRequest> {
         let reader = self.node.reader();

@@ -7,6 +7,7 @@ use super::error::FailedRequest;
 use crate::state::folders::{FolderPage, FolderQuery};
 use crate::state::history::{HistoryPage, HistoryQuery};
 use crate::state::reader::StateReader;
+use crate::state::watch::PrevValues;
 
 impl Api {
     /// Lists keys under a prefix up to their next delimiter. `encode` encodes the response on the reading thread.
@@ -16,6 +17,7 @@ impl Api {
         query: FolderQuery,
         encode: impl FnOnce(&FolderQuery, FolderPage) -> T + Send + 'static,
     ) -> Result<T, FailedRequest> {
+        self.0.access.reach(context, query.range.revision).await?;
         let span = query.range.span.clone();
         let scan = move |reader: &StateReader| Ok(encode(&query, reader.folders(&query)?));
         self.0.access.scan(context, Request::Range(&span), false, scan).await
@@ -28,8 +30,19 @@ impl Api {
         query: HistoryQuery,
         encode: impl FnOnce(HistoryPage) -> T + Send + 'static,
     ) -> Result<T, FailedRequest> {
+        self.history_with(context, query, PrevValues::Loaded, encode).await
+    }
+
+    /// Like [`history`](Self::history), and can omit the previous values.
+    pub async fn history_with<T: Send + 'static>(
+        &self,
+        context: &Context<'_>,
+        query: HistoryQuery,
+        prev_values: PrevValues,
+        encode: impl FnOnce(HistoryPage) -> T + Send + 'static,
+    ) -> Result<T, FailedRequest> {
         let span = query.span.clone();
-        let scan = move |reader: &StateReader| reader.history(&query).map(encode);
+        let scan = move |reader: &StateReader| reader.history_with(&query, prev_values).map(encode);
         self.0.access.scan(context, Request::Range(&span), false, scan).await
     }
 }

@@ -48,6 +48,7 @@ impl Api {
 
     /// Reads a key at the given revision, or at the current revision.
     pub async fn get(&self, context: &Context<'_>, key: &[u8], revision: Option<u64>) -> Result<GetResult, FailedRequest> {
+        self.0.access.reach(context, revision).await?;
         let find = |reader: &StateReader| reader.get(key, revision);
         let (revision, kv) = self.0.access.find(context, Request::Key(key), find).await??;
         Ok(GetResult { revision, kv })

@@ -99,7 +99,7 @@ pub use crate::state::outcome::{
 pub use crate::state::quota::QuotaReport;
 pub use crate::state::reader::{LeaseInfo, RangePage, RangeQuery};
 pub use crate::state::usage::{Amount, Usage, UsageEntry, UsageQuery};
-pub use crate::state::watch::{Changes, Encoded, Event, EventKind, RevisionEvents, WatchFilter, WatchMark};
+pub use crate::state::watch::{Changes, Encoded, Event, EventKind, PrevValues, RevisionEvents, WatchFilter, WatchMark};
 
 /// Authentication settings that do not come from the replicated state.
 #[derive(Debug, Clone, Default)]

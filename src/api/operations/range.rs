@@ -26,6 +26,7 @@ impl Api {
         query: RangeQuery,
         encode: impl FnOnce(&RangeQuery, RangePage) -> T + Send + 'static,
     ) -> Result<T, FailedRequest> {
+        self.0.access.reach(context, query.revision).await?;
         let span = query.span.clone();
         let scan = move |reader: &StateReader| Ok(encode(&query, reader.range(&query)?));
         // Reading one key is faster than waking a thread.
@@ -40,6 +41,7 @@ impl Api {
         mut query: RangeQuery,
         limit: Option<u64>,
     ) -> Result<RangeStream, FailedRequest> {
+        self.0.access.reach(context, query.revision).await?;
         let reader = self.0.access.read(context, Request::Range(&query.span)).await?;
         let pin = reader.pin(query.revision)?;
         let deadline = Instant::now() + self.0.config.limits.max_stream;

@@ -82,6 +82,10 @@ impl Api {
         let (mut keys, mut prefixes, mut users, mut addresses) = (Table::new(), Table::new(), Table::new(), Table::new());
         for (sample, load) in weighted(samples).filter(|(sample, _)| sample.key.starts_with(&query.prefix)) {
             let is_readable = sample.scope != Scope::None && (reads_all || access.confirm(caller, Request::Key(&sample.key)).is_ok());
+            // Otherwise, the counts for chosen prefixes would reveal the name of the key.
+            if !is_readable && !query.prefix.is_empty() {
+                continue;
+            }
             if is_readable || sees_callers {
                 total.add(load);
             }

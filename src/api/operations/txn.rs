@@ -14,7 +14,7 @@ use super::error::RequestError;
 use super::kv::{check_key, check_put};
 use crate::config::LimitsConfig;
 use crate::state::command::{Body, Txn, TxnOp, TxnOpBody};
-use crate::state::outcome::{Success, TxnResult};
+use crate::state::outcome::{CommandError, Success, TxnResult};
 use crate::state::reader::StateReader;
 
 /// Size limit of all get results in a transaction, equal to that of a list page. Larger request or value limits raise it.
@@ -50,9 +50,17 @@ impl Api {
 
     async fn read_txn(&self, context: &Context<'_>, txn: Txn) -> Written<TxnResult> {
         let (is_quick, txn) = (reads_few_keys(&txn), Arc::new(txn));
-        let requested = txn.clone();
-        let scan = move |reader: &StateReader| reader.read_txn(&requested);
-        let (revision, result) = self.0.access.scan(context, Request::Txn(&txn), is_quick, scan).await?;
+        let read = || {
+            let requested = txn.clone();
+            let scan = move |reader: &StateReader| reader.read_txn(&requested);
+            self.0.access.scan(context, Request::Txn(&txn), is_quick, scan)
+        };
+        let (mut revision, mut result) = read().await?;
+        // Only the branch that runs can need a quorum.
+        if context.consistency.serializable && matches!(result, Err(CommandError::FutureRevision { .. })) {
+            self.0.access.reach(context, highest_revision(&txn)).await?;
+            (revision, result) = read().await?;
+        }
         let result = result.map_err(|rejection| RequestError::from(rejection).at(revision))?;
         let applied = WriteResult {
             revision,
@@ -67,6 +75,15 @@ impl Api {
 fn only_reads(txn: &Txn) -> bool {
     let mut ops = txn.then.iter().chain(&txn.or_else);
     ops.all(|op| matches!(op.body, Some(TxnOpBody::Get(_))))
+}
+
+/// Returns the highest revision that a get of a read-only transaction names.
+fn highest_revision(txn: &Txn) -> Option<u64> {
+    let revision_of = |op: &TxnOp| {
+        let Some(TxnOpBody::Get(get)) = &op.body else { return None };
+        get.revision
+    };
+    txn.then.iter().chain(&txn.or_else).filter_map(revision_of).max()
 }
 
 /// Returns whether a transaction reads at most [`FEW_KEYS`] single keys.

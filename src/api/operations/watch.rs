@@ -12,7 +12,7 @@ use super::error::FailedRequest;
 use super::{Api, Unavailable, WatchPermit};
 use crate::replication::raft_loop::Stages;
 use crate::state::command::KeySpan;
-use crate::state::watch::{Changes, WatchFilter, WatchMark, Watcher};
+use crate::state::watch::{Changes, PrevValues, WatchFilter, WatchMark, Watcher};
 
 /// A requested watch that has not read the store yet.
 pub struct NewWatch {
@@ -24,6 +24,7 @@ pub struct NewWatch {
     after: Option<u64>,
     /// `after` may be a future revision.
     is_ahead: bool,
+    prev_values: PrevValues,
 }
 
 /// An open watch.
@@ -46,6 +47,7 @@ impl Api {
             filter,
             after,
             is_ahead: false,
+            prev_values: PrevValues::Loaded,
         })
     }
 
@@ -64,6 +66,11 @@ impl Api {
 }
 
 impl NewWatch {
+    /// See [`PrevValues`].
+    pub fn with_prev_values(self, prev_values: PrevValues) -> NewWatch {
+        NewWatch { prev_values, ..self }
+    }
+
     /// Waits until the local state has the requested consistency. May be retried.
     pub async fn ready(&self, deadline: Instant, stages: &Stages) -> Result<(), FailedRequest> {
         let context = Context {
@@ -75,6 +82,9 @@ impl NewWatch {
         };
         if self.consistency.serializable && self.caller != Caller::Local {
             self.permit.access().wait_for_auth_state(deadline, false).await?;
+        }
+        if !self.is_ahead {
+            self.permit.access().reach(&context, self.after).await?;
         }
         self.permit.access().read(&context, Request::Range(&self.filter.span)).await?;
         Ok(())
@@ -92,7 +102,7 @@ impl NewWatch {
             permit: self.permit,
             caller: self.caller,
             span,
-            watcher,
+            watcher: watcher.with_prev_values(self.prev_values),
             after,
         })
     }

@@ -12,7 +12,7 @@ use crate::state::mvcc::row::{Origin, Row, missing_row, original_size};
 use crate::state::mvcc::rows::corrupt_row_key;
 use crate::state::shared::Pin;
 use crate::state::tables::try_scan;
-use crate::state::watch::{RevisionEvents, Shareable, WatchFilter};
+use crate::state::watch::{PrevValues, RevisionEvents, Shareable, WatchFilter};
 use crate::storage::store::{Order, Table};
 
 /// Maximum rows per store scan. Bounds the time for which an engine lock is held.
@@ -70,6 +70,11 @@ struct Kept {
 impl StateReader {
     /// Returns the changes of a key range, newest first. Can read many rows, so call it on a blocking thread.
     pub fn history(&self, query: &HistoryQuery) -> Result<HistoryPage, ReadError> {
+        self.history_with(query, PrevValues::Loaded)
+    }
+
+    /// Like [`history`](Self::history), and can omit the previous values.
+    pub fn history_with(&self, query: &HistoryQuery, prev_values: PrevValues) -> Result<HistoryPage, ReadError> {
         let kept = self.keep_history()?;
         let revision = self.revision();
         let below = query.before.unwrap_or(u64::MAX).min(revision + 1);
@@ -77,7 +82,7 @@ impl StateReader {
             true => self.rows_of_key(&query.span.start, below, query, &kept),
             false => self.rows_of_span(below, query, &kept),
         };
-        let changes = rows.and_then(|(rows, next)| Ok((self.changes_of(rows, query)?, next)));
+        let changes = rows.and_then(|(rows, next)| self.changes_of(rows, next, query, prev_values));
         kept.pin.check()?;
         let (changes, next) = changes?;
         Ok(HistoryPage { revision, changes, next })
@@ -97,13 +102,28 @@ impl StateReader {
         }
     }
 
-    fn changes_of(&self, rows: Rows, query: &HistoryQuery) -> Result<Vec<PastChange>, StateError> {
+    /// Decodes a page and returns it with its `next`. The previous values count toward its size, so it can end earlier than the rows.
+    fn changes_of(
+        &self,
+        rows: Rows,
+        next: Option<u64>,
+        query: &HistoryQuery,
+        prev_values: PrevValues,
+    ) -> Result<(Vec<PastChange>, Option<u64>), StateError> {
         let filter = WatchFilter {
             want_prev: query.want_prev,
             ..WatchFilter::of(query.span.clone())
         };
-        let mut changes = Vec::with_capacity(rows.len());
+        let mut changes: Vec<PastChange> = Vec::with_capacity(rows.len());
+        let mut bytes = 0;
         for (revision, rows) in rows {
+            if bytes >= query.max_bytes
+                && let Some(last) = changes.last()
+            {
+                let next = last.change.revision;
+                return Ok((changes, Some(next)));
+            }
+            bytes += rows.iter().map(|row| original_size(row)).sum::<usize>();
             let (time_ms, user) = match rows.first() {
                 Some(row) => {
                     let Origin { time_ms, user } = Row::checked(revision, row)?.origin;
@@ -111,10 +131,11 @@ impl StateReader {
                 }
                 None => (None, None),
             };
-            let change = Shareable::new(revision, rows).filtered(&self.shared, &filter)?;
+            let change = Shareable::new(revision, rows).filtered(&self.shared, &filter, prev_values)?;
+            bytes += change.as_ref().map_or(0, RevisionEvents::prev_bytes);
             changes.extend(change.map(|change| PastChange { time_ms, user, change }));
         }
-        Ok(changes)
+        Ok((changes, next))
     }
 
     /// Reads the history of one key from the index, where its versions are adjacent.

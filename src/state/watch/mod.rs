@@ -23,6 +23,8 @@ use super::shared::{Epoch, StateShared};
 const BATCH_CHANGES: usize = 128;
 /// Maximum row bytes per batch. One revision always fits. A slow watcher retains one batch and its encodings.
 const BATCH_BYTES: usize = 64 << 10;
+/// A batch also ends after the revision whose previous values exceed this size in total.
+const BATCH_PREV_BYTES: usize = 1 << 20;
 /// A watcher scans up to this many revisions without a search in the index.
 const FEW_REVISIONS: u64 = 16;
 
@@ -48,6 +50,15 @@ impl WatchFilter {
             want_prev: false,
         }
     }
+}
+
+/// Whether the previous key-values of events include their values. A small delete can have previous values of any size.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PrevValues {
+    /// The values are read from the history.
+    Loaded,
+    /// The values are empty.
+    Omitted,
 }
 
 /// Put or delete.
@@ -129,6 +140,11 @@ impl Event {
 }
 
 impl RevisionEvents {
+    /// Returns the size of the previous values.
+    pub(in crate::state) fn prev_bytes(&self) -> usize {
+        self.events.iter().map(Event::prev_bytes).sum()
+    }
+
     /// A change with nothing encoded yet.
     pub fn new(revision: u64, events: Arc<[Event]>) -> RevisionEvents {
         RevisionEvents {
@@ -152,17 +168,23 @@ pub(super) struct EventOptions {
     puts: bool,
     deletes: bool,
     want_prev: bool,
+    prev_values: PrevValues,
 }
 
 impl EventOptions {
-    fn of(filter: &WatchFilter) -> EventOptions {
+    fn of(filter: &WatchFilter, prev_values: PrevValues) -> EventOptions {
         let WatchFilter {
             span: _,
             puts,
             deletes,
             want_prev,
         } = *filter;
-        EventOptions { puts, deletes, want_prev }
+        EventOptions {
+            puts,
+            deletes,
+            want_prev,
+            prev_values,
+        }
     }
 }
 
@@ -185,6 +207,7 @@ pub struct Watcher {
     shared: Arc<StateShared>,
     group: Arc<Group>,
     filter: WatchFilter,
+    prev_values: PrevValues,
     /// All events up to this revision were delivered or filtered out. Can be a future revision.
     position: u64,
     /// The position at the last call of `next`. The caller has processed all events up to it.
@@ -256,11 +279,18 @@ impl Watcher {
             shared,
             group,
             filter,
+            prev_values: PrevValues::Loaded,
             position: after_revision,
             taken: Arc::new(AtomicU64::new(after_revision)),
             search: None,
             is_dense: false,
         })
+    }
+
+    /// See [`PrevValues`].
+    pub fn with_prev_values(mut self, prev_values: PrevValues) -> Watcher {
+        self.prev_values = prev_values;
+        self
     }
 
     /// Returns a handle that reports this watcher's progress.
@@ -349,7 +379,7 @@ impl Watcher {
                 .sum(),
             after,
             until: self.position,
-            filter: EventOptions::of(&self.filter),
+            filter: EventOptions::of(&self.filter, self.prev_values),
             changes: changes.clone(),
         };
         let mut hub = self.shared.hub.lock();
@@ -365,7 +395,7 @@ impl Watcher {
         let state = self.group.state.lock();
         // Never deliver compacted revisions from memory. The result must not depend on the cache.
         let is_kept = || check_history(&self.shared, self.position).is_ok();
-        if let Some(taken) = hub.taken(&self.group, &state, self.position, EventOptions::of(&self.filter))
+        if let Some(taken) = hub.taken(&self.group, &state, self.position, EventOptions::of(&self.filter, self.prev_values))
             && is_kept()
         {
             return (Plan::CachedBatch(taken.clone()), state.base);
@@ -420,11 +450,12 @@ impl Watcher {
     fn read_exact(&mut self, revisions: Vec<(u64, Option<Arc<Shareable>>)>, until: u64) -> Result<Vec<RevisionEvents>, ReadError> {
         let mut changes = Vec::with_capacity(revisions.len());
         let mut loaded_bytes = 0;
+        let mut prev_bytes = 0;
         for (revision, recent) in revisions {
             if mutant!(WatchSkips) && revision.is_multiple_of(16) {
                 continue;
             }
-            if loaded_bytes > BATCH_BYTES {
+            if loaded_bytes > BATCH_BYTES || prev_bytes > BATCH_PREV_BYTES {
                 return Ok(changes);
             }
             let change = match recent {
@@ -440,7 +471,9 @@ impl Watcher {
                     Err(error) => return Err(error),
                 },
             };
-            changes.extend(change.filtered(&self.shared, &self.filter)?);
+            let events = change.filtered(&self.shared, &self.filter, self.prev_values)?;
+            prev_bytes += events.as_ref().map_or(0, RevisionEvents::prev_bytes);
+            changes.extend(events);
             self.position = self.position.max(revision);
         }
         self.position = self.position.max(until);
@@ -450,8 +483,15 @@ impl Watcher {
     fn read_history(&mut self, until: u64) -> Result<Vec<RevisionEvents>, ReadError> {
         let step = self.scan_history(self.position, until)?;
         let mut changes = Vec::with_capacity(step.changes.len());
+        let mut prev_bytes = 0;
         for (revision, rows) in step.changes {
-            changes.extend(Shareable::new(revision, rows).filtered(&self.shared, &self.filter)?);
+            if prev_bytes > BATCH_PREV_BYTES {
+                self.position = revision - 1;
+                return Ok(changes);
+            }
+            let events = Shareable::new(revision, rows).filtered(&self.shared, &self.filter, self.prev_values)?;
+            prev_bytes += events.as_ref().map_or(0, RevisionEvents::prev_bytes);
+            changes.extend(events);
         }
         self.position = step.seen_until;
         Ok(changes)

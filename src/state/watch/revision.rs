@@ -2,7 +2,9 @@
 
 use std::sync::{Arc, OnceLock};
 
-use super::{Event, EventKind, RevisionEvents, WatchFilter};
+use bytes::Bytes;
+
+use super::{Event, EventKind, PrevValues, RevisionEvents, WatchFilter};
 use crate::state::error::StateError;
 use crate::state::log::outcome::KeyValue;
 use crate::state::mvcc::kv;
@@ -47,21 +49,28 @@ impl Shareable {
     }
 
     /// Returns the events that pass the filter, if any. The cost follows their number, not the size of the revision.
-    pub(in crate::state) fn filtered(&self, shared: &StateShared, filter: &WatchFilter) -> Result<Option<RevisionEvents>, StateError> {
+    pub(in crate::state) fn filtered(
+        &self,
+        shared: &StateShared,
+        filter: &WatchFilter,
+        prev_values: PrevValues,
+    ) -> Result<Option<RevisionEvents>, StateError> {
         let decode = |indexes: &mut dyn Iterator<Item = usize>| {
-            let events = indexes.map(|index| self.event(shared, index, filter.want_prev));
+            let events = indexes.map(|index| self.event(shared, index, filter.want_prev, prev_values));
             Ok::<_, StateError>(RevisionEvents::new(self.revision, events.collect::<Result<_, _>>()?))
         };
         match self.select(filter)? {
             Selection::Some(indexes) if indexes.is_empty() => Ok(None),
             Selection::Some(indexes) => decode(&mut indexes.into_iter()).map(Some),
+            // The shared events have previous values.
+            Selection::All if filter.want_prev && prev_values == PrevValues::Omitted => decode(&mut (0..self.rows.len())).map(Some),
             Selection::All => {
                 let slot = if filter.want_prev { &self.with_prev } else { &self.plain };
                 if let Some(shared) = slot.get() {
                     return Ok(Some(shared.clone()));
                 }
                 let change = decode(&mut (0..self.rows.len()))?;
-                if change.events.iter().map(Event::prev_bytes).sum::<usize>() > MAX_PREV_FACTOR * self.bytes {
+                if change.prev_bytes() > MAX_PREV_FACTOR * self.bytes {
                     return Ok(Some(change));
                 }
                 // Another watcher may have been faster.
@@ -114,14 +123,14 @@ impl Shareable {
         Row::decode(self.revision, &self.rows[index]).map_or((false, &[][..]), |row| (row.is_tombstone, row.key))
     }
 
-    fn event(&self, shared: &StateShared, index: usize, want_prev: bool) -> Result<Event, StateError> {
+    fn event(&self, shared: &StateShared, index: usize, want_prev: bool, prev_values: PrevValues) -> Result<Event, StateError> {
         work::step();
         let record = share(self.rows[index].clone());
         let is_tombstone = Row::checked(self.revision, &record)?.is_tombstone;
         let kv = key_value(self.revision, &record)?;
         // A newly created key has no previous value, even if the same revision deleted it first.
         let prev = if want_prev && (is_tombstone || kv.create_revision != self.revision) {
-            previous(shared, self.revision, &kv.key)?
+            previous(shared, self.revision, &kv.key, prev_values)?
         } else {
             None
         };
@@ -139,15 +148,16 @@ enum Selection {
 
 /// Returns the key's state before `revision`, or `None` if it did not exist or is compacted. Several changes in one revision all report the
 /// same previous state.
-fn previous(shared: &StateShared, revision: u64, key: &[u8]) -> Result<Option<KeyValue>, StateError> {
+fn previous(shared: &StateShared, revision: u64, key: &Bytes, values: PrevValues) -> Result<Option<KeyValue>, StateError> {
     let before = revision - 1;
     let version = kv::newest(&*shared.store, key, before, &mut Vec::new())?.filter(|version| !version.is_tombstone);
     let row = match &version {
-        Some(version) => kv::row_of(&*shared.store, version)?,
-        None => None,
+        Some(version) if values == PrevValues::Loaded => kv::row_of(&*shared.store, version)?,
+        Some(_) | None => None,
     };
     match (version, row) {
         _ if before < shared.compacted_revision() => Ok(None),
+        (Some(version), _) if values == PrevValues::Omitted => Ok(Some(version.without_value(key.clone()))),
         (Some(version), Some(row)) => Ok(Some(key_value(version.revision, &share(row))?)),
         (Some(version), None) => Err(missing_row(&version)),
         (None, _) => Ok(None),

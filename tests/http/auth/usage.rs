@@ -61,5 +61,13 @@ fn users_see_the_usage_and_the_load_of_readable_keys_only() {
     let of_monitor = top(&monitor);
     assert_eq!((&of_monitor["keys"], &of_monitor["prefixes"]), (&json!([]), &json!([])));
     assert_eq!(names(&of_monitor, "addresses", "address"), ["127.0.0.1"]);
+    std::thread::scope(|scope| {
+        let measuring = scope.spawn(|| guarded.send(&monitor, "GET /v1/top?wait=1s&prefix=sec", "").json());
+        while !measuring.is_finished() {
+            guarded.root("PUT /secret/1", "v");
+        }
+        let guessed = measuring.join().unwrap();
+        assert_eq!((&guessed["writes"], &guessed["users"]), (&json!(0), &json!([])));
+    });
     assert!(!guarded.send(&monitor, "GET /metrics", "").text().contains("secret/"));
 }

@@ -187,7 +187,7 @@ fn suggested_commands_work_as_printed_with_local_and_authentication() {
     follow("del --prefix ''", "compaction: ");
     assert_eq!(local("get k").text(), "v");
     follow("role revoke monitor k", "see `");
-    local("put lock/l/1 v");
+    local("put lock/l/ff00000000000001 v --ttl 1h");
     follow("lock l --wait 0s -- true", "release it with `");
     assert_eq!(local("lock l --wait 0s -- true").code, 0);
 }

@@ -78,36 +78,47 @@ impl Year {
         self.catalog.changes.retain(|changes| changes.end.index > retained.changes_after);
     }
 
-    /// Asserts that each of the last `count` periods with a backup still has one. Returns all backups since the start of those periods.
-    fn check_periods(&self, count: usize, period_of: fn(u64) -> u64) -> &[(FullName, Option<bool>)] {
-        let sound = self.catalog.fulls.iter().filter(|full| !self.catalog.has_failed(full));
-        let kept = BTreeSet::from_iter(sound.map(|full| period_of(full.point.time_ms)));
+    /// Returns the backups since the start of the last `count` periods that have a usable one.
+    fn recent(&self, count: usize, period_of: fn(u64) -> u64) -> &[(FullName, Option<bool>)] {
         let mut periods = BTreeSet::new();
-        let before = self.written.iter().rposition(|(full, result)| {
-            if *result == Some(false) {
-                return false;
+        let before = self.written.iter().rposition(|backup| {
+            if is_usable(backup) {
+                periods.insert(period_of(backup.0.point.time_ms));
             }
-            let period = period_of(full.point.time_ms);
-            periods.insert(period);
-            assert!(
-                periods.len() > count || kept.contains(&period),
-                "the period of {full:?} has no backup"
-            );
             periods.len() > count
         });
         &self.written[before.map_or(0, |before| before + 1)..]
     }
 
+    /// Asserts that each of those periods still has a backup.
+    fn check_periods(&self, count: usize, period_of: fn(u64) -> u64) {
+        let sound = self.catalog.fulls.iter().filter(|full| !self.catalog.has_failed(full));
+        let kept = BTreeSet::from_iter(sound.map(|full| period_of(full.point.time_ms)));
+        for (full, _) in self.recent(count, period_of).iter().filter(|backup| is_usable(backup)) {
+            assert!(
+                kept.contains(&period_of(full.point.time_ms)),
+                "the period of {full:?} has no backup"
+            );
+        }
+    }
+
     fn check(&self) {
         let Policy { hourly, daily, weekly } = self.policy;
-        self.check_periods(daily, day_of);
-        self.check_periods(weekly, week_of);
-        let recent = self.check_periods(hourly, hour_of);
+        // The wrong time is one period of each rule.
+        let displaced = usize::from(self.trouble == Trouble::ClockResets);
+        self.check_periods(hourly.saturating_sub(displaced), hour_of);
+        self.check_periods(daily.saturating_sub(displaced), day_of);
+        self.check_periods(weekly.saturating_sub(displaced), week_of);
+        let restorable = self
+            .recent(hourly.saturating_sub(displaced), hour_of)
+            .iter()
+            .filter(|backup| is_usable(backup));
         self.catalog.ensure_covers(Target::Latest).unwrap();
-        for (full, _) in recent.iter().skip_while(|(_, result)| *result != Some(true)) {
+        for (full, _) in restorable.skip_while(|(_, result)| *result != Some(true)) {
             self.catalog.ensure_covers(Target::Revision(full.point.revision)).unwrap();
         }
 
+        let recent = self.recent(hourly + displaced, hour_of);
         let start = recent.first().map_or(self.now.index, |(full, _)| full.point.index);
         let oldest = self.catalog.changes.first();
         assert!(
@@ -119,6 +130,11 @@ impl Year {
         let gaps = self.gaps.iter().filter(|gap| **gap > start).count();
         assert!(self.catalog.fulls.len() <= hourly + daily + weekly + 1 + 2 * failures + gaps);
     }
+}
+
+/// Returns whether a backup has the right time and has not failed.
+fn is_usable((full, result): &(FullName, Option<bool>)) -> bool {
+    full.point.time_ms > HOUR_MS && *result != Some(false)
 }
 
 fn run_years(trouble: Trouble) {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use metcd::client::{Client, Condition, LockError, Range};
+use metcd::client::{Client, Condition, Lock, LockError, Range};
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
@@ -137,10 +137,15 @@ async fn the_rust_client_locks_fences_and_observes() {
     let mut observed = async || timeout(SOON, observer.next()).await.unwrap().unwrap().map(|leader| leader.value);
     assert_eq!(observed().await, None);
     client.put(b"job/result", "data").await.unwrap();
-    // The key of lease 1 is taken, and its holder stays first.
-    client.put(b"job/1", "old").await.unwrap();
+    // Data has the key of the contender's first lease, and neither blocks it nor is overwritten.
+    let mut lock = Lock::prepare(&client, b"job", LONG).await.unwrap();
+    let taken = format!("job/{:x}", lock.lease());
+    client.put(taken.as_bytes(), "data").await.unwrap();
+    lock.join("".into()).await.unwrap();
+    timeout(SOON, lock.wait_for_turn()).await.unwrap().unwrap();
     assert!(client.try_lock(b"job", LONG).await.unwrap().is_none());
-    client.delete(b"job/1", Condition::Always).await.unwrap();
+    lock.release().await.unwrap();
+    assert!(client.delete(taken.as_bytes(), Condition::Always).await.unwrap().is_some());
 
     let ann = client.campaign(b"job", "ann", LONG).await.unwrap();
     while observed().await.as_deref() != Some(b"ann") {}

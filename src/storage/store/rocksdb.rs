@@ -303,6 +303,7 @@ mod tests {
     }
 
     /// Repeats a read until it passes few tombstones.
+    #[expect(clippy::disallowed_methods, reason = "a thread is polled, with a deadline")]
     fn becomes_cheap(read: impl Fn()) {
         let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
         for attempt in 0.. {

@@ -99,7 +99,7 @@ impl Sweeper {
             let Op::Delete { table: Table::Index, key } = op else { continue };
             burst.deletes += 1;
             if burst.deletes == MANY_DELETES {
-                burst.sample = Some(super::tagged(Table::Index, key));
+                burst.sample = Some([&[Table::Index as u8], &key[..]].concat());
             }
         }
         if burst.deletes > before && burst.sample.is_some() {

@@ -185,6 +185,7 @@ impl Api {
 
     /// Returns a revision (by default the current one) and the hash of the store at that revision. The hash is equal on all members.
     pub async fn hash(&self, context: &Context<'_>, revision: Option<u64>) -> Result<(u64, u128), FailedRequest> {
+        self.0.access.reach(context, revision).await?;
         let reader = self.0.access.read(context, Request::Hash).await?.clone();
         let hash = blocking(move || Ok(reader.hash(revision)?)).await?;
         self.0.access.confirm(&context.caller, Request::Hash)?;

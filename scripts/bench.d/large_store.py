@@ -95,7 +95,8 @@ def disk_gb(directory: str) -> float:
 def command(cluster: LargeStore, name: str, *arguments: str) -> Result:
     """Returns the duration, the peak memory and the work of a command of metcd."""
     begun = time.monotonic()
-    with subprocess.Popen([cluster.options.bin, "--endpoints", cluster.leader(), *arguments], stdout=subprocess.DEVNULL) as process:
+    environment = {**os.environ, "METCD_ENDPOINTS": cluster.leader()}
+    with subprocess.Popen([cluster.options.bin, *arguments], env=environment, stdout=subprocess.DEVNULL) as process:
         _, status, usage = os.wait4(process.pid, 0)
     if status:
         raise SystemExit(f"metcd {' '.join(arguments)} failed")

@@ -415,3 +415,22 @@ fn guessed_request_acquires_no_lock_and_names_the_right_one() {
         token(&post(&server, target, body));
     }
 }
+
+#[test]
+fn leader_that_moves_to_another_lease_stays_the_only_leader() {
+    let server = Server::start();
+    let [first, second] = [(); 2].map(|()| server.post("/v1/leases", &json!({"ttl": 600})).json()["id"].clone());
+    // The name is `e`.
+    let mut leader = server
+        .post("/v3/election/campaign", &json!({"name": "ZQ==", "lease": first}))
+        .json()["leader"]
+        .clone();
+    leader["lease"] = second.clone();
+    assert_eq!(server.post("/v3/election/proclaim", &json!({"leader": leader})).status, 200);
+    assert_eq!(
+        server.delete(&format!("/v1/leases/{}", first.as_str().unwrap())).json()["deleted"],
+        0
+    );
+    server.send("POST", "/v1/locks/e", &[], b"").refused(409, "lock_held");
+    assert_eq!(server.get("/v1/locks/e").json()["holder"]["lease"], second);
+}

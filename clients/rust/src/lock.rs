@@ -372,5 +372,5 @@ fn range_of(name: &[u8]) -> Range {
 
 /// Other keys below the name are data, or belong to a nested name.
 fn is_entry(name: &[u8], kv: &KeyValue) -> bool {
-    lock_of_entry(&kv.key, kv.lease.unwrap_or(0)) == Some(name)
+    lock_of_entry(&kv.key, kv.lease.unwrap_or(0), kv.version) == Some(name)
 }

@@ -15,6 +15,7 @@ use super::proto::v3electionpb::{
 };
 use super::status::Status;
 use crate::api::{FailedRequest, Lock, Queue};
+use crate::v1::lock_of_entry;
 
 /// Interval at which an unchanged election is read again, which also checks the observer's permission.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(300);
@@ -38,13 +39,22 @@ impl Front {
     }
 
     pub(super) async fn proclaim(&self, request: ProclaimRequest) -> Result<ProclaimResponse, Status> {
-        let LeaderKey { name, key, rev, .. } = given(request.leader)?;
+        let LeaderKey { name, key, rev, lease } = given(request.leader)?;
         let found = self.api.lock_entry(&self.call_now().context(), &key).await.map_err(failed)?;
-        if found.kv.is_none() {
+        let Some(entry) = found.kv else {
             return Err(Status::unknown(NOT_LEADER));
+        };
+        let lease = if lease == 0 { entry.lease } else { lease.cast_unsigned() };
+        // The key would become data, and the next candidate would lead as well.
+        if lock_of_entry(&key, lease, entry.version + 1).is_none() {
+            return Err(Status::unknown(
+                "election: this key cannot move to another lease: keep its lease, or campaign again",
+            ));
         }
-        // With another lease, the key would stop being an entry.
-        let revision = self.lock_named(name).proclaim(&key, rev.cast_unsigned(), None, request.value).await;
+        let revision = self
+            .lock_named(name)
+            .proclaim(&key, rev.cast_unsigned(), Some(lease), request.value)
+            .await;
         Ok(ProclaimResponse {
             header: self.header(revision.map_err(|error| lock_failed(error, NOT_LEADER))?),
         })

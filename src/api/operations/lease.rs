@@ -14,10 +14,11 @@ use crate::state::StateReader;
 use crate::state::auth::AuthError;
 use crate::state::auth::share::Tier;
 use crate::state::command::{Body, LeaseGrant, LeaseRevoke};
-use crate::state::lease::{ASSIGNED_IDS, MAX_ATOMIC_KEYS};
+use crate::state::lease::MAX_ATOMIC_KEYS;
 use crate::state::level;
 use crate::state::outcome::{LeaseGrantResult, Success};
 use crate::state::reader::LeaseInfo;
+use crate::v1::ASSIGNED_LEASE_IDS;
 
 /// Maximum TTL of a lease: 285 years, as in etcd.
 pub const MAX_TTL: Duration = Duration::from_secs(9_000_000_000);
@@ -58,7 +59,7 @@ impl Api {
         self.check_lease_limit(context, idempotency.as_ref()).await?;
         // Below this level, the counter of a new or restored cluster can repeat the IDs of its predecessor.
         if grant.id == 0 && self.0.access.feature_level() < level::FIFTH {
-            grant.id = rand::random_range(ASSIGNED_IDS);
+            grant.id = rand::random_range(ASSIGNED_LEASE_IDS);
         }
         self.write(context, Body::LeaseGrant(grant), idempotency, Success::into_lease_grant)
             .await

@@ -368,7 +368,7 @@ impl Import {
     async fn add(&mut self, number: u64, entry: Entry) -> Result<(), CliError> {
         self.read += 1;
         // Without its lease, an entry would block the clients of etcd permanently.
-        if entry.had_lease && crate::v1::lock_of_entry(&entry.key, entry.lease).is_some() {
+        if entry.had_lease && crate::v1::lock_of_entry(&entry.key, entry.lease, 1).is_some() {
             self.lost.locks += 1;
             return Ok(());
         }

@@ -110,6 +110,11 @@ impl Running {
 
 /// Makes this process the parent of orphaned descendants, so that it can still find and stop them.
 pub(crate) fn adopt_orphans() {
+    // After `sidecar & exec metcd lock`, the orphans of the sidecar could not be told from those of the command.
+    let has_children = rustix::process::wait(WaitOptions::NOHANG).is_ok();
+    if has_children {
+        return;
+    }
     // After a failure, only the orphans in the process group of the command are found.
     #[cfg(target_os = "linux")]
     let _ = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));

@@ -83,7 +83,9 @@ pub(crate) fn run(runtime: &tokio::runtime::Runtime) -> Result<(), CliError> {
     while let Some(Order { family, kill_at }) = serde_json::from_str(&line).map_err(CliError::failed)? {
         // After a slow start of this process, an expired order can have a successor in the pipe.
         let Ok(next) = lines.recv_timeout(kill_at.saturating_sub(clock()).max(POLL_INTERVAL)) else {
-            runtime.block_on(family.stop(Some(Signal::TERM), || clock() >= kill_at));
+            // An overdue command must not get the chance to report a success.
+            let first = if clock() < kill_at { Some(Signal::TERM) } else { None };
+            runtime.block_on(family.stop(first, || clock() >= kill_at));
             break;
         };
         line = next;

@@ -177,12 +177,12 @@ async fn run_command(lock: &Lock, args: &HoldArgs, mut stop: Pin<&mut impl Futur
     if renewals.wait_for(|at| at.elapsed() < args.ttl).await.is_err() {
         return Err(failed(lock.lost().await));
     }
+    adopt_orphans();
     let watchdog = Watchdog::start().inspect_err(|error| {
         output::warn(&format!(
             "warning: cannot start the watchdog ({error}): if metcd is killed, the command keeps running"
         ));
     });
-    adopt_orphans();
     let mut running = spawn(&args.command, |command| {
         command.env("METCD_FENCING_TOKEN", lock.fencing_token().to_string());
         command.env("METCD_LEASE_ID", lock.lease().to_string());

@@ -43,13 +43,11 @@ fn is_given(matches: &ArgMatches, id: &str) -> bool {
 
 /// Returns the reason if the mode of a command ignores a flag.
 fn why_ignored(path: &[&str], flag: &str, matches: &ArgMatches) -> Option<&'static str> {
-    const OFFLINE: &str = "has no effect, because this command does not contact a cluster";
     let has = |id| is_given(matches, id);
     let is = |id, value: &str| matches.get_raw(id).is_some_and(|mut values| values.any(|given| given == value));
     Some(match (path, flag) {
-        (["snapshot", "status" | "restore"] | ["backup", "list"], "endpoints" | "local") => OFFLINE,
-        (["backup", "verify"], "endpoints" | "local") if has("offline") => OFFLINE,
-        (["du"], "endpoints" | "local") if has("snapshot") => OFFLINE,
+        // The user can mistake this for a restore into the cluster. Commands that only read a file accept the flags of a wrapper.
+        (["snapshot", "restore"], "endpoints" | "local") => "has no effect, because this command does not contact a cluster",
         (["backup", "restore"], "endpoints") => "has no effect: --into names the cluster",
         (["backup", "restore"], "local") if !has("into") => "requires --into. For the data directory of a member, use --config",
         (
@@ -65,7 +63,6 @@ fn why_ignored(path: &[&str], flag: &str, matches: &ArgMatches) -> Option<&'stat
             | "store"
             | "wal",
         ) if has("file") || has("into") => "describes a new data directory, which --file and --into do not create",
-        (["cert", "show"], "endpoints" | "local") => "has no effect: the argument names the file or the server",
         (["cert", "new"], "san") if has("clients") && !has("members") && !has("renew") => "applies only to --member and --renew",
         (["bench", _], "theta") if !is("distribution", "zipf") => "requires --distribution zipf",
         _ => return None,
@@ -161,12 +158,9 @@ mod tests {
             ("elect e", "elect e me", "--wait 1s"),
             ("elect e --observe", "elect e me", "--ttl 1s"),
             ("snapshot restore f", "snapshot save f", "--endpoints a"),
-            ("backup list d", "backup verify d", "--local"),
-            ("backup verify d --offline", "backup verify d", "--endpoints a"),
             ("backup restore d --into a --prefix p", "ls", "--endpoints b"),
             ("backup restore d", "backup restore d --into a --prefix p", "--local"),
             ("backup restore d --file f", "backup restore d", "--member 1=a"),
-            ("du --snapshot f", "du", "--endpoints a"),
             ("cert new d --client a", "cert new d --client a --renew", "--san b"),
             ("bench get", "bench get --distribution zipf", "--theta 0.5"),
             ("watch a --prev", "watch a", "-- true"),

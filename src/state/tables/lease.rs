@@ -18,10 +18,6 @@ pub const MAX_ATOMIC_KEYS: usize = 50_000;
 /// Number of keys that one step deletes while more than [`MAX_ATOMIC_KEYS`] remain.
 pub const STEP_KEYS: usize = 10_000;
 
-/// The range of assigned lease IDs. JavaScript and the JSON libraries of Lua represent them exactly. The counters of releases
-/// before 0.4.0 started at 1, and have stayed below it.
-pub const ASSIGNED_IDS: std::ops::Range<u64> = 1_000_000_000_000..100_000_000_000_000;
-
 /// A lease as seen by readers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaseInfo {

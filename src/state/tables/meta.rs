@@ -3,12 +3,12 @@
 use prost::Message;
 use raft::eraftpb::ConfState;
 
-use super::lease::ASSIGNED_IDS;
 use crate::state::auth::AuthMeta;
 use crate::state::error::StateError;
 use crate::state::log::command::{MemberRecord, MemberRole};
 use crate::state::log::level::{FIRST, SECOND, decode_whole};
 use crate::storage::store::{KvStore, Table, WriteBatch};
+use crate::v1::ASSIGNED_LEASE_IDS;
 
 /// Key of [`MetaRecord`] in [`Table::Meta`].
 pub(in crate::state) const META_KEY: &[u8] = b"state";
@@ -130,8 +130,8 @@ impl MetaRecord {
 
     /// Returns the number from which this cluster counts its lease IDs, and after a restore its token IDs. It is as random as the cluster ID.
     pub(in crate::state) fn id_base(&self) -> u64 {
-        let bases = ASSIGNED_IDS.end - ID_BLOCK - ASSIGNED_IDS.start;
-        ASSIGNED_IDS.start + xxhash_rust::xxh3::xxh3_64(&self.cluster_id.to_be_bytes()) % bases
+        let bases = ASSIGNED_LEASE_IDS.end - ID_BLOCK - ASSIGNED_LEASE_IDS.start;
+        ASSIGNED_LEASE_IDS.start + xxhash_rust::xxh3::xxh3_64(&self.cluster_id.to_be_bytes()) % bases
     }
 
     /// Moves the counter of lease IDs to [`id_base`](Self::id_base), unless this cluster has already done so. Clients outlive a cluster, and

@@ -229,9 +229,11 @@ impl KvStore for RocksDbStore {
 
     fn clear(&self) -> Result<(), StoreError> {
         let mut batches = self.batches.lock();
-        let mut db = self.db.write();
         let next = open_db(&self.files.prepare_next()?)?;
         self.files.switch_to_next()?;
+        // A compaction of the sweeper would keep the lock until its end.
+        self.db.read().cancel_all_background_work(false);
+        let mut db = self.db.write();
         drop(std::mem::replace(&mut *db, next));
         *batches = BatchNumbers::default();
         self.files.remove_other_generations()

@@ -61,7 +61,8 @@ fn names(reader: &StateReader, is_wanted: impl Fn(&[u8]) -> bool) -> Result<BTre
     let mut names = BTreeSet::new();
     for lease in reader.leases() {
         let keys = reader.lease_keys(lease.id)?;
-        let locks = keys.iter().filter_map(|key| lock_of_entry(key, lease.id));
+        // The version is unknown here. The caller skips names without entries.
+        let locks = keys.iter().filter_map(|key| lock_of_entry(key, lease.id, u64::MAX));
         names.extend(locks.filter(|name| is_wanted(name)).map(Bytes::copy_from_slice));
     }
     Ok(names)

@@ -5,7 +5,8 @@
 //! from data.
 //!
 //! Invariants:
-//! - A new entry is always last. An entry that is first therefore stays first until it is deleted.
+//! - A new entry is always last. An entry that is first therefore stays first until it is deleted, unless a client
+//!   takes the lease from an older entry and attaches it again.
 //! - Each change of an entry compares its create revision, so it never affects a later entry with the same key.
 
 mod acquire;
@@ -296,7 +297,7 @@ fn is_transient(failed: &FailedRequest) -> bool {
 }
 
 fn is_entry(kv: &KeyValue) -> bool {
-    lock_of_entry(&kv.key, kv.lease).is_some()
+    lock_of_entry(&kv.key, kv.lease, kv.version).is_some()
 }
 
 fn span_of(name: &[u8]) -> KeySpan {

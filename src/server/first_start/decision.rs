@@ -373,8 +373,15 @@ impl<'a> Cluster<'a> {
             // The cluster must check the role.
             return self.register(own, |urls| Decision::Join(Join::Register(urls)));
         }
-        let peers = self.table().members.iter().filter(|peer| peer.id != id);
-        let peer_urls = peers.map(|peer| peer.peer_url.clone()).collect();
+        self.join_as(id, survey)
+    }
+
+    fn join_as(&self, id: u64, survey: &Survey) -> Decision {
+        // The source of the table comes first. It can be the only member with a state, and its registered URL can be outdated.
+        let source = self.newest.0;
+        let mut peer_urls = vec![source.to_owned()];
+        let others = self.table().members.iter().filter(|peer| peer.id != id && peer.peer_url != source);
+        peer_urls.extend(others.map(|peer| peer.peer_url.clone()));
         let cluster_id = self.id;
         self.when_current(survey, Decision::Join(Join::Listed { cluster_id, id, peer_urls }))
     }

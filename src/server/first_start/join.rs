@@ -227,7 +227,8 @@ pub async fn find_peers(config: Arc<Config>, cluster_id: u64, mut peer_urls: Vec
         }
         for url in &peer_urls {
             let remote = probe::peer(&transport, cluster_id, url).await;
-            if let Some(remote) = remote.filter(|remote| remote.cluster_id == cluster_id) {
+            // A peer that is also joining has no member table yet.
+            if let Some(remote) = remote.filter(|remote| remote.cluster_id == cluster_id && !remote.members.is_empty()) {
                 let peers = remote.members.into_iter().map(|member| peer(member.id, member.peer_url));
                 shared.send(Event::PeersFound(peers.collect()));
                 break;

@@ -137,6 +137,10 @@ impl Member {
         members
     }
 
+    fn id(&mut self) -> u64 {
+        self.range()["header"]["member_id"].as_str().unwrap().parse().unwrap()
+    }
+
     fn log_in(&mut self) -> &mut Member {
         self.token.clear();
         let login = self.call("auth/authenticate", json!({"name": "root", "password": "secret"}));
@@ -179,8 +183,43 @@ fn three(root: &Path, which: Program) -> [Member; 3] {
     members
 }
 
+/// Like [`three`] with etcd, in the order of the member IDs.
+fn three_by_id(root: &Path) -> [Member; 3] {
+    let mut members = three(root, Etcd).map(|mut member| (member.id(), member));
+    members.sort_by_key(|(id, _)| *id);
+    members.map(|(_, member)| member)
+}
+
 fn kill<const N: usize>(members: [&mut Member; N]) {
     members.into_iter().for_each(Member::kill);
+}
+
+/// Kills all members. The member at `position` is the leader, and has an entry that its peers lack.
+fn kill_with_a_write_in_flight(members: &mut [Member; 3], position: usize) {
+    let id = members[position].id().to_string();
+    until("the leadership is transferred", || {
+        for member in &*members {
+            member.try_call("maintenance/transfer-leadership", &json!({"targetID": id}));
+        }
+        members[position].call("maintenance/status", json!({}))["leader"] == id
+    });
+    members[position].put("first");
+    for offset in [1, 2] {
+        members[(position + offset) % 3].kill();
+    }
+    members[position].try_call("kv/put", &json!({"key": encoded("in-flight")}));
+    members[position].kill();
+}
+
+/// Starts metcd on all members, and waits until each of them has the key `first`.
+#[track_caller]
+fn convert(members: &mut [Member]) {
+    for member in &mut *members {
+        member.start(Metcd);
+    }
+    for member in members {
+        assert_eq!(member.range()["kvs"][0]["value"], encoded("first"));
+    }
 }
 
 fn copy(from: &Path, to: &Path) {
@@ -461,6 +500,26 @@ fn a_kill_at_each_change_of_the_owner_loses_no_write() {
             copy(&killed, &a.dir);
             assert_eq!(a.start(Metcd).keys(), "first", "{call} {path}");
             a.kill();
+        }
+    }
+}
+
+#[test]
+fn the_newest_log_can_have_each_position_among_the_ids() {
+    if !has_etcd("the order of the IDs in a conversion") {
+        return;
+    }
+    for position in 0..3 {
+        let root = tempfile::tempdir().unwrap();
+        let mut members = three_by_id(root.path());
+        kill_with_a_write_in_flight(&mut members, position);
+        for member in &mut members {
+            // A busy machine must not cause a second attempt.
+            member.flags.push("--election-timeout=2000".to_owned());
+        }
+        convert(&mut members);
+        for member in &members {
+            assert!(!member.log().contains("starting again"), "position {position}: {}", member.log());
         }
     }
 }

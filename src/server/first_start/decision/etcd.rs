@@ -11,7 +11,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::{Cluster, Decision, Join, LISTEN_FOR, Own, Survey, WAIT_FOR_ALL, WAIT_FOR_START, objection, wait};
+use super::{Cluster, Decision, LISTEN_FOR, Own, Survey, WAIT_FOR_ALL, WAIT_FOR_START, objection, wait};
 use crate::datadir::origin::{EtcdPast, Founding};
 use crate::server::level;
 use crate::server::probe::{EtcdLog, Report, Response};
@@ -52,9 +52,7 @@ impl Cluster<'_> {
                 false => log.committed <= last,
             };
             if record.incarnation == 0 && is_safe {
-                let peers = members.iter().filter(|peer| peer.id != id);
-                let peer_urls = peers.map(|peer| peer.peer_url.clone()).collect();
-                return Some(self.when_current(survey, Decision::Join(Join::Listed { cluster_id, id, peer_urls })));
+                return Some(self.join_as(id, survey));
             }
             if record.incarnation == 0 && self.can_write && !self.is_converting() {
                 return Some(wait(format!(

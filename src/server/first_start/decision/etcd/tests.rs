@@ -2,7 +2,7 @@ use super::*;
 use crate::config::{AsEtcd, Config};
 use crate::datadir::unbound::Unbound;
 use crate::replication::raft_loop::{CheckReport, CheckState};
-use crate::server::first_start::decision::{Peer, Wait};
+use crate::server::first_start::decision::{Join, Peer, Wait};
 use crate::server::probe::Remote;
 use crate::state::command::MemberRecord;
 

@@ -86,6 +86,23 @@ pub fn find_data_of_etcd(config: &Config) -> Result<Option<Directory>, RecoveryE
     Ok(found)
 }
 
+/// Returns the reason why this member cannot take part in a conversion, with the remedy.
+pub(crate) fn conversion_obstacle(config: &Config, directory: &Directory) -> Option<String> {
+    let path = config.node.data_dir.display();
+    if config.node.witness {
+        return Some(format!(
+            "{path} contains data of etcd, which a witness does not store: convert it without node.witness, or use an empty directory"
+        ));
+    }
+    let id = directory.member_id;
+    if directory.removed(directory.last.index).contains(&id) && !config.forces_new_cluster() {
+        return Some(format!(
+            "{path} belongs to member {id:x} of etcd, which was removed from its cluster: add the member again, with an empty directory"
+        ));
+    }
+    None
+}
+
 /// Whether no leader of etcd has added an entry to the files of `metcd etcd revert`.
 pub(super) fn is_unchanged(reverted: &Reverted, directory: &Directory) -> bool {
     (directory.cluster_id, directory.last.index) == (reverted.cluster_id, reverted.last_index)

@@ -1,7 +1,9 @@
 //! `metcd etcd check`: reports what would fail if metcd replaced an etcd. It changes nothing, and etcd can be running.
 
 use std::ffi::OsString;
+use std::net::TcpStream;
 use std::path::Path;
+use std::time::Duration;
 
 use super::input::{self, Input, Request};
 use super::{load, translate};
@@ -11,7 +13,7 @@ use crate::config::{Config, StoreBackend};
 use crate::datadir::{DataDir, etcd};
 use crate::recovery;
 use crate::server::files;
-use crate::snapshot::etcd::Survey;
+use crate::snapshot::etcd::{Directory, Survey};
 use crate::storage::disk;
 
 const HELP: &str = "\
@@ -20,7 +22,7 @@ Report the flags, certificates and keys of an etcd member that metcd cannot use,
 Usage: metcd etcd check [FLAGS OF ETCD]
 
 Use the flags, ETCD_* variables, user and working directory of etcd. etcd can be running, and nothing is changed.
-The exit code is 1 if a problem would prevent the start.
+The exit code is 1 if a problem would prevent the start or lose data.
 
 Example:
   metcd etcd check --name node1 --data-dir /var/lib/etcd
@@ -35,6 +37,7 @@ const BYTES_PER_SECOND: u64 = 40 << 20;
 const VERSIONS_PER_SECOND: u64 = 100_000;
 /// The memory of a member without data, with a margin.
 const FIXED_MEMORY: u64 = 512 << 20;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
 struct Report {
@@ -107,8 +110,12 @@ impl Report {
         if let Err(error) = etcd::obstacle(path) {
             self.problems.push(error.to_string());
         }
-        match Survey::of(&member, translate::wal_dir(input).as_deref()) {
-            Ok(survey) => {
+        match Survey::with_directory(&member, translate::wal_dir(input).as_deref()) {
+            Ok((survey, directory)) => {
+                if let Some(config) = config {
+                    self.problems.extend(recovery::conversion_obstacle(config, &directory));
+                    self.addresses(config, &directory);
+                }
                 self.members(&survey);
                 self.estimate(&survey, path, config);
                 self.problems.extend(survey.problems);
@@ -140,6 +147,40 @@ impl Report {
             names.push(format!("{id:x} ({name}{})", if member.is_learner { ", learner" } else { "" }));
         }
         self.facts.push(("members", names.join(", ")));
+    }
+
+    /// Compares the member list with the flags that etcd ignores after its first start.
+    fn addresses(&mut self, config: &Config, directory: &Directory) {
+        // The flag replaces the member list.
+        if config.forces_new_cluster() {
+            return;
+        }
+        let advertised = &config.advertise.peer_url;
+        let members = directory.members(directory.last.index);
+        if members.len() == 1 {
+            // A member that has never had a peer rejects requests while its configuration lists peers.
+            if directory.removed(directory.last.index).is_empty()
+                && let Some(url) = config.cluster.join_peers.iter().find(|url| *url != advertised)
+            {
+                self.problems.push(format!(
+                    "--initial-cluster lists {url}, but the cluster has only this member, so metcd would reject requests: list only \
+                     this member"
+                ));
+            }
+            return;
+        }
+        let id = directory.member_id;
+        let own = members.iter().find(|member| member.id == id);
+        // etcd also sends over the connections that this member opens, so it works with a wrong URL. A proxy or another name is no fault.
+        if let Some(registered) = own.and_then(recovery::peer_url_of)
+            && registered != *advertised
+            && !accepts_connections(&registered)
+        {
+            self.problems.push(format!(
+                "member {id:x} advertises {advertised}, but is registered with {registered}, which accepts no connection: run `etcdctl \
+                 member update {id:x} --peer-urls=URL`, or correct --initial-advertise-peer-urls"
+            ));
+        }
     }
 
     fn estimate(&mut self, &Survey { versions, bytes, .. }: &Survey, data_dir: &Path, config: Option<&Config>) {
@@ -179,4 +220,12 @@ impl Report {
         self.facts
             .push(("pause", format!("about {seconds} s after all members have started")));
     }
+}
+
+fn accepts_connections(url: &str) -> bool {
+    let addresses = url::Url::parse(url).ok().and_then(|url| url.socket_addrs(|| None).ok());
+    addresses
+        .iter()
+        .flatten()
+        .any(|address| TcpStream::connect_timeout(address, CONNECT_TIMEOUT).is_ok())
 }

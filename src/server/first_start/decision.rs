@@ -467,7 +467,11 @@ fn choose<'c, 'a>(own: &Own<'_>, clusters: &'c [Cluster<'a>]) -> Option<Result<&
 
 /// Returns a reason to suspect that another cluster exists or is about to be created.
 fn objection(own: &Own<'_>, survey: &Survey) -> Option<String> {
-    let expected = own.expected_urls();
+    let mut expected = own.expected_urls();
+    // etcd ignores `--initial-cluster` after its first start, so that list can have the reused address of a removed member.
+    if let Some((_, registered)) = own.etcd {
+        expected.retain(|url| registered.contains(url));
+    }
     let objection = survey.peers.iter().find_map(|(url, peer)| {
         let (place, is_expected) = (own.name_of(url), expected.contains(url));
         let is_future = own.future_peers().any(|future| future == url);

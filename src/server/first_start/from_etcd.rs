@@ -32,17 +32,11 @@ impl EtcdData {
     pub(super) async fn new(config: &Config, data_dir: &DataDir, directory: Directory) -> Result<EtcdData, ServerError> {
         data_dir.unseal()?;
         let (path, id, last) = (data_dir.path().to_owned(), directory.member_id, directory.last);
-        if config.node.witness {
-            let path = path.display();
-            return Err(ServerError::Config(format!(
-                "{path} contains data of etcd, which a witness does not store: convert it without node.witness, or use an empty directory"
-            )));
-        }
-        if directory.removed(last.index).contains(&id) && !config.forces_new_cluster() {
-            return Err(ServerError::Refused(format!(
-                "{} belongs to member {id:x} of etcd, which was removed from its cluster: add the member again, with an empty directory",
-                path.display()
-            )));
+        if let Some(problem) = recovery::conversion_obstacle(config, &directory) {
+            return Err(match config.node.witness {
+                true => ServerError::Config(problem),
+                false => ServerError::Refused(problem),
+            });
         }
         let (members, directory) = (directory.members(last.index), Arc::new(directory));
         let voters = match config.forces_new_cluster() {

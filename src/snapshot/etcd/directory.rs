@@ -13,9 +13,6 @@ use super::log::{self, Content, Log, Position};
 use super::members::{Change, EtcdMember, Members};
 use super::{EtcdFile, EtcdFileError, corrupt};
 
-const V2_KEYS: &str =
-    "etcd has keys of its v2 API, which metcd does not have. They are not converted: move their clients to the v3 API first";
-
 /// A data directory of etcd. It holds a shared lock, so etcd cannot start on it.
 pub struct Directory {
     pub member_id: u64,
@@ -124,6 +121,15 @@ impl Directory {
         self.log.term_at(index).or(is_last.then_some(self.last.term))
     }
 
+    /// Describes the keys of the v2 API that exist after the entry `through`.
+    pub(super) fn loss_of_v2_keys(&self, through: u64) -> Option<String> {
+        let key = self.members_through(through).v2_keys.pop_first()?;
+        Some(format!(
+            "etcd has keys of its v2 API, such as {key:?}, which are not converted: move their clients to the v3 API, and delete the keys \
+             with `ETCDCTL_API=2 etcdctl rm --recursive KEY` while etcd has --enable-v2"
+        ))
+    }
+
     /// Returns the database with the entries up to `through`.
     pub(super) fn file_through(&self, through: u64) -> Result<EtcdFile, EtcdFileError> {
         if !(self.applied..=self.last.index).contains(&through) {
@@ -139,7 +145,7 @@ impl Directory {
         };
         Ok(EtcdFile {
             requests: Some(self.log.entries.iter().filter_map(request).collect::<Vec<(u64, Bytes)>>()),
-            warnings: Vec::from_iter(self.members_through(through).has_v2_keys.then(|| V2_KEYS.to_owned())),
+            warnings: Vec::from_iter(self.loss_of_v2_keys(through)),
             ..self.file.clone()
         })
     }

@@ -79,6 +79,19 @@ struct Request {
     published: Option<Published>,
 }
 
+/// Further fields of a request of the v2 API. Other requests use these numbers with other types.
+#[derive(Message)]
+struct V2Options {
+    #[prost(bool, tag = "5")]
+    is_directory: bool,
+    #[prost(bytes = "bytes", tag = "6")]
+    expected_value: Bytes,
+    #[prost(uint64, tag = "7")]
+    expected_index: u64,
+    #[prost(bool, tag = "12")]
+    is_recursive: bool,
+}
+
 #[derive(Message)]
 struct Published {
     #[prost(uint64, tag = "1")]
@@ -105,8 +118,12 @@ pub(super) enum Change {
     Update(EtcdMember),
     /// A new name and new client URLs.
     Publish(EtcdMember),
-    /// A write of a key of the v2 API.
-    V2Key,
+    /// A write of a key of the v2 API. The path ends with a slash if etcd has generated the name.
+    V2Key(String),
+    V2Delete {
+        key: String,
+        is_recursive: bool,
+    },
     Nothing,
 }
 
@@ -145,8 +162,25 @@ impl Change {
         };
         match &request.method[..] {
             b"" => None,
-            b"PUT" | b"POST" if path.starts_with("/1/") => Some(Change::V2Key),
+            method if path == "/1" || path.starts_with("/1/") => Some(Change::of_v2_key(method, path[2..].to_owned(), data)),
             _ => Some(published().map_or(Change::Nothing, Change::Publish)),
+        }
+    }
+
+    /// The result of a condition is unknown, so the key counts as existing.
+    fn of_v2_key(method: &[u8], key: String, data: &Bytes) -> Change {
+        let options = V2Options::decode(data.clone()).unwrap_or_default();
+        let has_condition = !options.expected_value.is_empty() || options.expected_index != 0;
+        match method {
+            // etcd rejects these requests for the root.
+            b"PUT" | b"DELETE" if key.is_empty() => Change::Nothing,
+            b"PUT" if !options.is_directory => Change::V2Key(key),
+            b"POST" if !options.is_directory => Change::V2Key(key + "/"),
+            b"DELETE" if !has_condition => Change::V2Delete {
+                key,
+                is_recursive: options.is_recursive,
+            },
+            _ => Change::Nothing,
         }
     }
 }
@@ -160,8 +194,8 @@ fn parse_id(text: &str) -> Option<u64> {
 pub(super) struct Members {
     pub(super) current: BTreeMap<u64, EtcdMember>,
     pub(super) removed: BTreeSet<u64>,
-    /// Keys of the v2 API have been written.
-    pub(super) has_v2_keys: bool,
+    /// The keys of the v2 API that can exist.
+    pub(super) v2_keys: BTreeSet<String>,
 }
 
 /// A `.snap` file.
@@ -195,6 +229,17 @@ struct V2Node {
 impl V2Node {
     fn child(&self, name: &str) -> Option<&V2Node> {
         self.children.as_ref()?.get(name)
+    }
+
+    /// Returns the keys at and below this node, which has the path `path`.
+    fn keys(&self, path: &str) -> Vec<String> {
+        match &self.children {
+            Some(children) => children
+                .iter()
+                .flat_map(|(name, node)| node.keys(&format!("{path}/{name}")))
+                .collect(),
+            None => vec![path.to_owned()],
+        }
     }
 
     fn children_at(&self, path: &[&str]) -> impl Iterator<Item = (&String, &V2Node)> {
@@ -238,7 +283,10 @@ impl Members {
         Some(Members {
             current: root.children_at(&["0", "members"]).map(member).collect::<Option<_>>()?,
             removed: removed.collect(),
-            has_v2_keys: root.children_at(&["1"]).next().is_some(),
+            v2_keys: root
+                .children_at(&["1"])
+                .flat_map(|(name, node)| node.keys(&format!("/{name}")))
+                .collect(),
         })
     }
 
@@ -262,7 +310,17 @@ impl Members {
             Change::Publish(new) => self.edit(new.id, |member| {
                 (member.name, member.client_urls) = (new.name.clone(), new.client_urls.clone());
             }),
-            Change::V2Key => self.has_v2_keys = true,
+            Change::V2Key(key) => drop(self.v2_keys.insert(key.clone())),
+            Change::V2Delete { key, is_recursive } => {
+                self.v2_keys.remove(key);
+                if *is_recursive {
+                    // `0` is the character after the slash.
+                    let below = format!("{key}/")..format!("{key}0");
+                    while let Some(key) = self.v2_keys.range(below.clone()).next().cloned() {
+                        self.v2_keys.remove(&key);
+                    }
+                }
+            }
             Change::Add(_) | Change::Nothing => {}
         }
     }

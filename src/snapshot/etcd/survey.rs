@@ -10,12 +10,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::bbolt::{Database, Source};
-use super::content::{corruption_alarm, key_bucket, read_accounts, read_alarms};
+use super::content::{Content, corruption_alarm, key_bucket, read_accounts, read_alarms};
 use super::directory::{Stored, log_files, member_directory};
 use super::import::MAX_KEY_BYTES;
 use super::log::Log;
+use super::replay::replay;
 use super::{Directory, EtcdFile, EtcdFileError, EtcdMember, accounts, schema};
-use crate::state::{ImportError, StateImport};
+use crate::state::outcome::KeyValue;
+use crate::state::{HistoryEntry, ImportError, StateImport};
 
 const STEP_BYTES: usize = 1 << 20;
 /// etcd normally ends ten transactions per second, and a step takes about a millisecond.
@@ -31,7 +33,7 @@ pub struct Survey {
     pub versions: u64,
     /// The size of their keys and values.
     pub bytes: u64,
-    /// Content that prevents the conversion.
+    /// Content that prevents the conversion, or that it would lose.
     pub problems: Vec<String>,
     /// Content that is missing or has another meaning in metcd.
     pub warnings: Vec<String>,
@@ -43,6 +45,11 @@ impl Survey {
     /// # Errors
     /// See [`EtcdFileError`].
     pub fn of(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Survey, EtcdFileError> {
+        Survey::with_directory(data_dir, wal_dir).map(|(survey, _)| survey)
+    }
+
+    /// Also returns the directory for its members. It has no lock, so its database can change.
+    pub(crate) fn with_directory(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(Survey, Directory), EtcdFileError> {
         let member = member_directory(data_dir);
         let path = member.join("snap/db");
         let source: Arc<dyn Source> = Arc::new(File::open(&path).map_err(|source| EtcdFileError::Open { path, source })?);
@@ -52,7 +59,8 @@ impl Survey {
         let log = Log::read(&log_files(&member, wal_dir)?, stored.meta.applied)?;
         let directory = Directory::new(EtcdFile::unverified(database), stored, log, &member.join("snap"))?;
         (survey.member_id, survey.members) = (directory.member_id, directory.members(directory.last.index));
-        survey.warnings = directory.file_through(directory.last.index)?.warnings;
+        survey.problems.extend(directory.loss_of_v2_keys(directory.last.index));
+        let later = survey.try_replay(&directory)?;
 
         let (accounts, warnings) = accounts::from_etcd(consistent(&source, read_accounts)?);
         survey.warnings.extend(warnings);
@@ -60,12 +68,34 @@ impl Survey {
             survey.problems.push(EtcdFileError::from(error).to_string());
         }
         survey.warnings.extend(corruption_alarm(&consistent(&source, read_alarms)?));
-        survey.read_history(&source)?;
-        Ok(survey)
+        survey.read_history(&source, &later)?;
+        Ok((survey, directory))
     }
 
-    fn read_history(&mut self, source: &Arc<dyn Source>) -> Result<(), EtcdFileError> {
-        let (mut last, mut long_keys) = (Bytes::new(), std::collections::BTreeSet::new());
+    /// Replays the log as the conversion does, and returns the versions that the database lacks.
+    fn try_replay(&mut self, directory: &Directory) -> Result<Vec<HistoryEntry>, EtcdFileError> {
+        let file = directory.file_through(directory.last.index)?;
+        let replayed = Content::read(&file.database).and_then(|mut content| {
+            replay(&mut content, file.requests.as_deref().unwrap_or_default())?;
+            Ok(content.later)
+        });
+        // etcd has saved its database since, so the read can be inconsistent, and the conversion replays other entries.
+        if !file.database.is_newest()? {
+            return Ok(Vec::new());
+        }
+        self.problems.extend(replayed.as_ref().err().map(ToString::to_string));
+        Ok(replayed.unwrap_or_default())
+    }
+
+    fn read_history(&mut self, source: &Arc<dyn Source>, later: &[HistoryEntry]) -> Result<(), EtcdFileError> {
+        let mut long_keys = std::collections::BTreeSet::new();
+        let mut check_key = |kv: &KeyValue| {
+            if kv.key.len() > MAX_KEY_BYTES && long_keys.insert(blake3::hash(&kv.key).as_bytes().to_owned()) {
+                self.problems.push(super::import::long_key(kv).to_string());
+            }
+        };
+        later.iter().for_each(|entry| check_key(&entry.kv));
+        let mut last = Bytes::new();
         // Later writes would prolong the survey without end.
         let mut end = None;
         loop {
@@ -85,9 +115,7 @@ impl Survey {
                 let kv = schema::decode_entry(key, value.clone())?.kv;
                 self.versions += 1;
                 self.bytes += (kv.key.len() + kv.value.len()) as u64;
-                if kv.key.len() > MAX_KEY_BYTES && long_keys.insert(blake3::hash(&kv.key).as_bytes().to_owned()) {
-                    self.problems.push(super::import::long_key(&kv).to_string());
-                }
+                check_key(&kv);
             }
             match records.into_iter().next_back() {
                 Some((key, _)) if Some(&key) < end.as_ref() => last = key,

@@ -29,6 +29,12 @@ fn tool(name: &str) -> Command {
     command
 }
 
+/// Returns 4 for etcd 3.4.
+pub fn minor_release() -> u32 {
+    let version = run(tool("etcd").arg("--version"), b"").text();
+    version.split('.').nth(1).unwrap().parse().unwrap()
+}
+
 /// Runs etcdctl with the words of `line`.
 pub fn etcdctl(url: &str, line: &str) -> Done {
     let options = ["--endpoints", url, "--dial-timeout=60s", "--command-timeout=60s"];

@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 
-use super::etcd::{has_etcd, is_installed, offline, ok};
+use super::etcd::{has_etcd, is_installed, minor_release, offline, ok};
 use crate::program::{METCD, program, wait_for};
 use crate::support::{Done, Running, metcd, nowhere, run, until};
 
@@ -146,6 +146,12 @@ impl Member {
         let login = self.call("auth/authenticate", json!({"name": "root", "password": "secret"}));
         self.token = login["token"].as_str().unwrap().to_owned();
         self
+    }
+
+    #[track_caller]
+    fn check(&self, code: i32, text: &str) {
+        let done = run(metcd().args(["etcd", "check"]).args(&self.flags), b"");
+        assert!(done.code == code && done.text().contains(text), "{text}: {}", done.text());
     }
 
     fn try_revert(&mut self, flags: &[&str]) -> Done {
@@ -520,6 +526,83 @@ fn the_newest_log_can_have_each_position_among_the_ids() {
         convert(&mut members);
         for member in &members {
             assert!(!member.log().contains("starting again"), "position {position}: {}", member.log());
+        }
+    }
+}
+
+#[test]
+fn an_outdated_peer_url_fails_the_check_and_does_not_stop_the_converting_member() {
+    if !has_etcd("an outdated peer URL") {
+        return;
+    }
+    let root = tempfile::tempdir().unwrap();
+    let [mut a, mut b, mut c] = three(root.path(), Etcd);
+    let id = a.id();
+    let other_name = a.peer_url.replace("127.0.0.1", "localhost");
+    for (url, code, text) in [(other_name, 0, "ok: "), (nowhere(), 1, "etcdctl member update")] {
+        a.call("cluster/member/update", json!({"ID": id, "peerURLs": [url]}));
+        a.put("first");
+        a.check(code, text);
+    }
+    b.range();
+    b.kill();
+    a.put("second");
+    kill([&mut a, &mut c]);
+    convert(&mut [a, b]);
+}
+
+#[test]
+fn another_etcd_can_have_the_address_of_a_removed_member() {
+    if !has_etcd("a removed member in --initial-cluster") {
+        return;
+    }
+    let root = tempfile::tempdir().unwrap();
+    let [mut a, mut b, mut c] = three(root.path(), Etcd);
+    let id = c.id();
+    c.kill();
+    a.put("second");
+    a.call("cluster/member/remove", json!({"ID": id}));
+    b.put("third");
+    std::fs::remove_dir_all(&c.dir).unwrap();
+    let all = c.flags.pop().unwrap();
+    c.start(Etcd).put("unrelated");
+    a.check(0, "ok: ");
+    kill([&mut a, &mut b]);
+    convert(&mut [a, b]);
+
+    c.flags.push(all);
+    c.check(1, "list only this member");
+}
+
+#[test]
+fn check_fails_until_the_keys_of_the_v2_api_are_deleted() {
+    if !has_etcd("keys of the v2 API") {
+        return;
+    }
+    if minor_release() > 5 {
+        let _ = writeln!(std::io::stderr(), "!!! NOT TESTED: keys of the v2 API. It needs etcd 3.4 or 3.5");
+        return;
+    }
+    // The keys are in the log, or in a snapshot file.
+    for count in [10_000, 1] {
+        let root = tempfile::tempdir().unwrap();
+        let mut a = Member::new(root.path(), "a");
+        a.flags.extend(["--enable-v2".to_owned(), format!("--snapshot-count={count}")]);
+        a.start(Etcd).put("first");
+        for (method, path, code) in [
+            ("PUT", "app/key?value=1", 1),
+            ("DELETE", "app/key?prevValue=2", 1),
+            ("DELETE", "app?dir=true", 1),
+            ("DELETE", "app/key", 0),
+            ("POST", "app?value=1", 1),
+            ("DELETE", "app?recursive=true", 0),
+        ] {
+            run(
+                program("curl").args(["-sm60", "-X", method, &format!("{}/v2/keys/{path}", a.url)]),
+                b"",
+            );
+            a.put("first");
+            a.check(code, if code == 0 { "ok: " } else { "v2 API, such as \"/app/" });
         }
     }
 }

@@ -61,6 +61,9 @@ pub struct EtcdLog {
     pub digest: u64,
     /// The voters at the end of the log.
     pub voters: Vec<u64>,
+    /// The members with a CORRUPT alarm at the end of the log, or 0 for an unidentified member. Missing in 0.3.0.
+    #[serde(default)]
+    pub corrupted: Vec<u64>,
     /// The member has won the election, and writes the first state.
     pub is_converting: bool,
 }

@@ -51,6 +51,7 @@ impl EtcdData {
             committed: (directory.term_at(directory.commit).unwrap_or(0), directory.commit),
             digest: blocking(move || recovery::digest_of_restored(&files, &path)).await?,
             voters,
+            corrupted: directory.corrupted_members(),
             is_converting: false,
         };
         tracing::info!(

@@ -3,15 +3,17 @@
 //! etcd acknowledges a write when it is in the logs of a majority, and saves its database later. It does not sync the commit index, so the
 //! entries after [`Directory::commit`] can be acknowledged too.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
 use super::bbolt::Database;
-use super::content::Meta;
+use super::content::{Meta, read_alarms};
 use super::log::{self, Content, Log, Position};
 use super::members::{Change, EtcdMember, Members};
-use super::{EtcdFile, EtcdFileError, corrupt};
+use super::replay::replay_alarms;
+use super::{EtcdFile, EtcdFileError, corrupt, schema};
 
 /// A data directory of etcd. It holds a shared lock, so etcd cannot start on it.
 pub struct Directory {
@@ -26,6 +28,8 @@ pub struct Directory {
     log: Log,
     /// The members before the entries after this index.
     members: (u64, Members),
+    /// The alarms in the database.
+    alarms: BTreeSet<(i32, u64)>,
 }
 
 /// Returns the directory that contains `snap` and, by default, `wal`.
@@ -58,7 +62,12 @@ impl Directory {
         Directory::new(file, stored, log, &snap)
     }
 
-    pub(super) fn new(file: EtcdFile, Stored { meta, members }: Stored, mut log: Log, snap: &Path) -> Result<Directory, EtcdFileError> {
+    pub(super) fn new(
+        file: EtcdFile,
+        Stored { meta, members, alarms }: Stored,
+        mut log: Log,
+        snap: &Path,
+    ) -> Result<Directory, EtcdFileError> {
         let metadata = log.metadata.ok_or_else(|| corrupt("its log names no member"))?;
         let (applied, snapshot) = (meta.applied, log.snapshot());
         let commit = log.commit.max(applied);
@@ -90,6 +99,7 @@ impl Directory {
             commit,
             last,
             members: first_members(&mut log, &meta, members, metadata.member_id, snap),
+            alarms,
             file,
             log,
         })
@@ -130,6 +140,23 @@ impl Directory {
         ))
     }
 
+    /// Returns the members that have a CORRUPT alarm at the end of the log. 0 stands for a member that etcd has not identified.
+    pub(crate) fn corrupted_members(&self) -> Vec<u64> {
+        let mut alarms = self.alarms.clone();
+        replay_alarms(&mut alarms, &self.requests(self.last.index));
+        alarms.retain(|(kind, _)| *kind == schema::CORRUPT);
+        alarms.into_iter().map(|(_, member)| member).collect()
+    }
+
+    /// Returns the requests up to the entry `through` that the database lacks.
+    fn requests(&self, through: u64) -> Vec<(u64, Bytes)> {
+        let request = |(index, entry): (&u64, &log::Entry)| match &entry.content {
+            Content::Request(data) if *index > self.applied && *index <= through && !data.is_empty() => Some((*index, data.clone())),
+            Content::Request(_) | Content::Other(_) => None,
+        };
+        self.log.entries.iter().filter_map(request).collect()
+    }
+
     /// Returns the database with the entries up to `through`.
     pub(super) fn file_through(&self, through: u64) -> Result<EtcdFile, EtcdFileError> {
         if !(self.applied..=self.last.index).contains(&through) {
@@ -139,12 +166,8 @@ impl Directory {
                 self.applied, self.last.index
             )));
         }
-        let request = |(index, entry): (&u64, &log::Entry)| match &entry.content {
-            Content::Request(data) if *index > self.applied && *index <= through && !data.is_empty() => Some((*index, data.clone())),
-            Content::Request(_) | Content::Other(_) => None,
-        };
         Ok(EtcdFile {
-            requests: Some(self.log.entries.iter().filter_map(request).collect::<Vec<(u64, Bytes)>>()),
+            requests: Some(self.requests(through)),
             warnings: Vec::from_iter(self.loss_of_v2_keys(through)),
             ..self.file.clone()
         })
@@ -167,10 +190,11 @@ pub(super) fn log_files(member: &Path, wal_dir: Option<&Path>) -> Result<Vec<Pat
     Ok(files)
 }
 
-/// The parts of a database that belong to Raft.
+/// The parts of a database that describe its cluster.
 pub(super) struct Stored {
     pub(super) meta: Meta,
     members: Members,
+    alarms: BTreeSet<(i32, u64)>,
 }
 
 impl Stored {
@@ -178,6 +202,7 @@ impl Stored {
         Ok(Stored {
             meta: Meta::read(database)?,
             members: Members::of_database(database)?,
+            alarms: read_alarms(database)?,
         })
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::bbolt::{Database, Source};
-use super::content::{Content, corruption_alarm, key_bucket, read_accounts, read_alarms};
+use super::content::{Content, key_bucket, read_accounts};
 use super::directory::{Stored, log_files, member_directory};
 use super::import::MAX_KEY_BYTES;
 use super::log::Log;
@@ -67,7 +67,16 @@ impl Survey {
         if let Err(error @ ImportError::Account(_)) = StateImport::new(0, false, &accounts) {
             survey.problems.push(EtcdFileError::from(error).to_string());
         }
-        survey.warnings.extend(corruption_alarm(&consistent(&source, read_alarms)?));
+        for id in directory.corrupted_members() {
+            let member = match id {
+                0 => "an unidentified member".to_owned(),
+                _ => format!("member {id:x}"),
+            };
+            survey.problems.push(format!(
+                "etcd has a CORRUPT alarm for {member}: compare `etcdctl endpoint hashkv --cluster`, replace the member with the wrong \
+                 data, and run `etcdctl alarm disarm`"
+            ));
+        }
         survey.read_history(&source, &later)?;
         Ok((survey, directory))
     }

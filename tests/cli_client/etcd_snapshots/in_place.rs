@@ -606,3 +606,25 @@ fn check_fails_until_the_keys_of_the_v2_api_are_deleted() {
         }
     }
 }
+
+#[test]
+fn a_member_with_a_corruption_alarm_fails_the_check_and_receives_the_data() {
+    if !has_etcd("a CORRUPT alarm") {
+        return;
+    }
+    let root = tempfile::tempdir().unwrap();
+    let mut members = three_by_id(root.path());
+    let id = members[0].id();
+    members[0].call(
+        "maintenance/alarm",
+        json!({"action": "ACTIVATE", "memberID": id, "alarm": "CORRUPT"}),
+    );
+    for member in &mut members {
+        // The request is an entry, so the member has the alarm afterwards.
+        member.call("maintenance/alarm", json!({"action": "GET"}));
+        member.check(1, &format!("CORRUPT alarm for member {id:x}"));
+    }
+    kill(members.each_mut());
+    convert(&mut members);
+    assert!(!members[0].log().contains("converting the data"), "{}", members[0].log());
+}

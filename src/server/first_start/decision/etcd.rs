@@ -7,6 +7,7 @@
 //! - A member with a newer log joins only after the cluster has committed an entry. If two members create a cluster, or if a member returns
 //!   to etcd in between, a cluster that lacks an acknowledged write therefore gets no quorum.
 //! - A member never joins if etcd has committed an entry that the cluster lacks.
+//! - A member with a CORRUPT alarm supports a candidate with its log, but its database never replaces that of another voter.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -18,6 +19,9 @@ use crate::server::probe::{EtcdLog, Report, Response};
 
 const REJOIN: &str = "To use that cluster, move this data directory away, run `etcdctl member remove` if this member is listed, and add it \
                       again";
+const ONLY_SUSPECTS: &str = "etcd has a CORRUPT alarm, and no member with the newest log is known to be intact. Start the missing members. \
+                             If none is missing, start etcd again, replace the corrupted member and run `etcdctl alarm disarm`, or start \
+                             one intact member with --force-new-cluster";
 
 impl EtcdLog {
     /// Whether a log that ends at `last` has all entries of this log that can be committed.
@@ -119,9 +123,16 @@ pub(super) fn decide(own: &Own<'_>, log: &EtcdLog, survey: &Survey) -> Decision 
             .count()
     };
     let wins = |candidate: &&EtcdLog| candidate.voters.contains(&candidate.member_id) && 2 * supporters(candidate) > candidate.voters.len();
-    let candidates = logs.values().map(|(log, _)| *log).filter(wins);
-    let Some(winner) = candidates.max_by_key(|log| (log.is_converting, log.last, Reverse(log.member_id))) else {
+    let mut candidates: Vec<&EtcdLog> = logs.values().map(|(log, _)| *log).filter(wins).collect();
+    if candidates.is_empty() {
         return wait(missing_majority(log, &logs));
+    }
+    candidates.retain(|candidate| !is_suspect(candidate, &logs));
+    let Some(winner) = candidates
+        .into_iter()
+        .max_by_key(|log| (log.is_converting, log.last, Reverse(log.member_id)))
+    else {
+        return wait(ONLY_SUSPECTS.to_owned());
     };
     if winner.member_id != log.member_id {
         let reason = format!(
@@ -147,6 +158,18 @@ pub(super) fn decide(own: &Own<'_>, log: &EtcdLog, survey: &Survey) -> Decision 
             digest: log.digest,
         }),
     })
+}
+
+/// Whether a CORRUPT alarm excludes a candidate that has a majority.
+fn is_suspect(candidate: &EtcdLog, logs: &BTreeMap<u64, (&EtcdLog, &Report)>) -> bool {
+    // A single voter is the only possible source. A digest shows that a majority has the same content.
+    if candidate.voters.len() == 1 || candidate.digest != 0 {
+        return false;
+    }
+    // An older log can have an alarm that was disarmed since.
+    let current = logs.values().filter(|(log, _)| log.last >= candidate.last);
+    let mut named = current.flat_map(|(log, _)| &log.corrupted);
+    named.any(|id| *id == candidate.member_id || *id == 0)
 }
 
 fn missing_majority(own: &EtcdLog, logs: &BTreeMap<u64, (&EtcdLog, &Report)>) -> String {

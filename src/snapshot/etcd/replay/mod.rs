@@ -13,7 +13,7 @@ mod request;
 mod spans;
 mod users;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -100,7 +100,7 @@ impl Replay<'_> {
             keys,
         };
         match write {
-            Write::Alarm(alarm) => set_alarm(content, alarm),
+            Write::Alarm(alarm) => set_alarm(&mut content.alarms, alarm),
             _ if is_corrupt => {}
             Write::Compact(compact) => {
                 let revision = u64::try_from(compact.revision).ok().filter(|revision| *revision <= keys.revision);
@@ -134,10 +134,19 @@ impl Replay<'_> {
     }
 }
 
-fn set_alarm(content: &mut Content, alarm: &AlarmRequest) {
+/// Like [`replay`], only for the alarms, which depend on no other content.
+pub(super) fn replay_alarms(alarms: &mut BTreeSet<(i32, u64)>, entries: &[(u64, Bytes)]) {
+    for (_, data) in entries {
+        if let Ok(Some(Write::Alarm(alarm))) = Request::decode(data.clone()).map(|request| request.write) {
+            set_alarm(alarms, &alarm);
+        }
+    }
+}
+
+fn set_alarm(alarms: &mut BTreeSet<(i32, u64)>, alarm: &AlarmRequest) {
     match AlarmAction::try_from(alarm.action) {
-        Ok(AlarmAction::Activate) => content.alarms.insert((alarm.alarm, alarm.member_id)),
-        Ok(AlarmAction::Deactivate) => content.alarms.remove(&(alarm.alarm, alarm.member_id)),
+        Ok(AlarmAction::Activate) => alarms.insert((alarm.alarm, alarm.member_id)),
+        Ok(AlarmAction::Deactivate) => alarms.remove(&(alarm.alarm, alarm.member_id)),
         Ok(AlarmAction::Get) | Err(_) => false,
     };
 }

@@ -184,3 +184,24 @@ fn only_one_forced_member_creates_a_cluster() {
     assert!(outcome(&alone(2), true, &[converted(true, |_| {})]).starts_with("wait"));
     assert!(outcome(&log(1, (2, 10)), false, &[starting(&log(2, (2, 9))), (3, forced(3))]).contains("only one member"));
 }
+
+#[test]
+fn a_member_with_a_corruption_alarm_supports_a_peer_and_does_not_convert() {
+    let alarmed = |id, index, named| EtcdLog {
+        corrupted: vec![named],
+        ..log(id, (2, index))
+    };
+    let with = |own, peers: &[EtcdLog]| outcome(&own, false, &Vec::from_iter(peers.iter().map(starting)));
+    assert!(with(alarmed(1, 10, 1), &[alarmed(2, 10, 1)]).starts_with("wait"));
+    assert_eq!(with(alarmed(2, 10, 1), &[alarmed(1, 10, 1)]), "convert");
+    // Entry 11 can be acknowledged, unless member 3 lacks it too.
+    assert!(with(alarmed(2, 10, 1), &[alarmed(1, 11, 1)]).contains("CORRUPT"));
+    assert_eq!(with(alarmed(2, 10, 1), &[alarmed(1, 11, 1), alarmed(3, 10, 1)]), "convert");
+    assert!(with(alarmed(1, 10, 0), &[alarmed(2, 10, 0)]).contains("CORRUPT"), "unidentified");
+    assert_eq!(with(log(1, (2, 11)), &[alarmed(2, 10, 1)]), "convert", "disarmed");
+    let forced = EtcdLog {
+        voters: vec![1],
+        ..alarmed(1, 10, 0)
+    };
+    assert_eq!(outcome(&forced, true, &[]), "convert");
+}

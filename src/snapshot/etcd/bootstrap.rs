@@ -14,7 +14,7 @@ use prost::Message;
 use serde_json::{Value, json};
 
 use super::log::{self, EntryRecord, HardState, Metadata, Position};
-use super::members::{ConfigurationChange, REMOVE, SnapFile};
+use super::members::{Configuration, ConfigurationChange, REMOVE, SnapFile, Snapshot, SnapshotMetadata};
 use super::{EtcdMember, Export};
 use crate::storage::disk::{self, NewFile};
 
@@ -27,14 +27,6 @@ const INDEX_SHIFT: u32 = 8;
 /// Makes a position of a later term higher than each uncommitted position of an earlier term.
 const INDEXES_PER_TERM: u64 = 1 << 32;
 
-#[derive(Clone, PartialEq, Message)]
-struct Configuration {
-    #[prost(uint64, repeated, packed = "false", tag = "1")]
-    voters: Vec<u64>,
-    #[prost(uint64, repeated, packed = "false", tag = "2")]
-    learners: Vec<u64>,
-}
-
 /// A snapshot record of the log.
 #[derive(Message)]
 struct SnapshotInLog {
@@ -44,24 +36,6 @@ struct SnapshotInLog {
     term: u64,
     #[prost(message, optional, tag = "3")]
     configuration: Option<Configuration>,
-}
-
-#[derive(Message)]
-struct SnapshotMetadata {
-    #[prost(message, required, tag = "1")]
-    configuration: Configuration,
-    #[prost(uint64, tag = "2")]
-    index: u64,
-    #[prost(uint64, tag = "3")]
-    term: u64,
-}
-
-#[derive(Message)]
-struct Snapshot {
-    #[prost(bytes = "bytes", tag = "1")]
-    store: Bytes,
-    #[prost(message, required, tag = "2")]
-    metadata: SnapshotMetadata,
 }
 
 /// The Raft state with which a member of etcd starts.

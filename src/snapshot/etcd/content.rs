@@ -15,12 +15,14 @@ use crate::telemetry::Progress;
 /// The newest storage version of etcd 3 that this build reads.
 const NEWEST_MINOR: u32 = 7;
 
-/// The bucket `meta`.
+/// The buckets `meta` and `cluster`.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Meta {
     pub(super) compacted_revision: u64,
-    /// etcd 3.6 or later wrote the file. Some earlier releases discard the deletions of the compacted revision.
+    /// metcd or etcd 3.6 or later wrote the file. Some earlier releases discard the deletions of the compacted revision.
     pub(super) has_version: bool,
+    /// The oldest release among the members, such as 5 for etcd 3.5. 0 until a leader has determined it.
+    pub(super) cluster_minor: u32,
     /// The index of the last applied entry. etcd 3.4 does not count later entries that changed no key or user.
     pub(super) applied: u64,
     /// The term of that entry, or 0.
@@ -52,15 +54,22 @@ impl Meta {
             }
             Ok(())
         })?;
+        for_each(database, schema::CLUSTER, |key, value| {
+            if key == schema::CLUSTER_VERSION {
+                meta.cluster_minor = minor_of(&String::from_utf8_lossy(&value)).unwrap_or(0);
+            }
+            Ok(())
+        })?;
         Ok(meta)
     }
 }
 
+fn minor_of(version: &str) -> Option<u32> {
+    version.strip_prefix("3.")?.split('.').next()?.parse().ok()
+}
+
 fn check_version(version: &str) -> Result<(), EtcdFileError> {
-    let minor = version
-        .strip_prefix("3.")
-        .and_then(|rest| rest.split('.').next()?.parse::<u32>().ok());
-    if minor.is_some_and(|minor| minor <= NEWEST_MINOR) {
+    if minor_of(version).is_some_and(|minor| minor <= NEWEST_MINOR) {
         return Ok(());
     }
     Err(EtcdFileError::Unsupported(format!(

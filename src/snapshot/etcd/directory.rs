@@ -28,6 +28,8 @@ pub struct Directory {
     log: Log,
     /// The members before the entries after this index.
     members: (u64, Members),
+    /// Describes a difference between the voters in the database and those of Raft.
+    pub(super) disagreement: Option<String>,
     /// The alarms in the database.
     alarms: BTreeSet<(i32, u64)>,
 }
@@ -92,13 +94,18 @@ impl Directory {
                 commit.max(last.index)
             )));
         }
+        let of_raft = raft_members(&mut log, &meta, &members, snap);
+        let disagreement = of_raft
+            .as_ref()
+            .and_then(|of_raft| disagreement(&log, of_raft, &(applied, members.clone())));
         Ok(Directory {
             member_id: metadata.member_id,
             cluster_id: metadata.cluster_id,
             applied,
             commit,
             last,
-            members: first_members(&mut log, &meta, members, metadata.member_id, snap),
+            members: first_members(&log, &meta, members, of_raft, metadata.member_id),
+            disagreement,
             alarms,
             file,
             log,
@@ -106,13 +113,7 @@ impl Directory {
     }
 
     fn members_through(&self, through: u64) -> Members {
-        let (first, mut members) = self.members.clone();
-        for (_, entry) in self.log.entries.iter().filter(|(index, _)| **index > first && **index <= through) {
-            if let Content::Other(change) = &entry.content {
-                members.apply(change);
-            }
-        }
-        members
+        apply_changes(&self.log, &self.members, through)
     }
 
     /// Returns the members after the entry `through`, in the order of their IDs.
@@ -207,26 +208,58 @@ impl Stored {
     }
 }
 
-/// Returns the list from which etcd would start, and its index.
-fn first_members(log: &mut Log, meta: &Meta, stored: Members, own_id: u64, snap: &Path) -> (u64, Members) {
+/// Applies the entries after the index of a list, up to `through`.
+fn apply_changes(log: &Log, (first, members): &(u64, Members), through: u64) -> Members {
+    let mut members = members.clone();
+    for (_, entry) in log.entries.iter().filter(|(index, _)| *index > first && **index <= through) {
+        if let Content::Other(change) = &entry.content {
+            members.apply(change);
+        }
+    }
+    members
+}
+
+/// Returns the members in the newest snapshot of Raft, and its index. Returns `None` if its file is missing or invalid.
+fn raft_members(log: &mut Log, meta: &Meta, stored: &Members, snap: &Path) -> Option<(u64, Members)> {
     let Position { term, index } = log.snapshot();
-    let of_v2_store = match index {
+    let members = match index {
         0 => log.term_at(1).map(|_| Members::default()),
         _ => std::fs::read(snap.join(format!("{term:016x}-{index:016x}.snap")))
             .ok()
             .and_then(|file| Members::of_snap_file(file.into()))
             .filter(|members| !members.current.is_empty()),
-    };
-    match of_v2_store {
-        Some(members) if !(meta.has_version && stored.knows(own_id)) => {
-            // Whether etcd rejected a learner depends on a flag. The database shows it.
-            for (_, entry) in log.entries.range_mut(..=meta.applied) {
-                if matches!(&entry.content, Content::Other(Change::Add(new)) if new.is_learner && !stored.knows(new.id)) {
-                    entry.content = Content::Other(Change::Nothing);
-                }
-            }
-            (index, members)
+    }?;
+    // Whether etcd rejected a learner depends on a flag. The database shows it.
+    for (_, entry) in log.entries.range_mut(..=meta.applied) {
+        if matches!(&entry.content, Content::Other(Change::Add(new)) if new.is_learner && !stored.knows(new.id)) {
+            entry.content = Content::Other(Change::Nothing);
         }
-        Some(_) | None => (meta.applied, stored),
     }
+    Some((index, members))
+}
+
+/// Returns the list from which etcd would start, and its index.
+fn first_members(log: &Log, meta: &Meta, mut stored: Members, of_raft: Option<(u64, Members)>, own_id: u64) -> (u64, Members) {
+    let Some(of_raft) = of_raft else { return (meta.applied, stored) };
+    // The storage version alone does not identify etcd 3.6, because older releases keep it in a database from metcd.
+    if !meta.has_version || meta.cluster_minor < 6 || !stored.knows(own_id) {
+        return of_raft;
+    }
+    // The database of 3.6 can have outdated records from an older release, which do not affect the votes.
+    if meta.cluster_minor == 6 {
+        stored.follow(&apply_changes(log, &of_raft, meta.applied).configuration());
+    }
+    (meta.applied, stored)
+}
+
+fn disagreement(log: &Log, of_raft: &(u64, Members), stored: &(u64, Members)) -> Option<String> {
+    let [of_raft, stored] = [of_raft, stored].map(|list| apply_changes(log, list, u64::MAX).configuration().voters);
+    // `etcdutl snapshot restore` can leave the database without members.
+    if of_raft == stored || stored.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "etcd's database lists the voters {stored:x?}, and its Raft configuration has {of_raft:x?}. The conversion uses the same \
+         voters as this release of etcd: verify the line `members`"
+    ))
 }

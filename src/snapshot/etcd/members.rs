@@ -2,6 +2,8 @@
 //!
 //! etcd 3.6 reads them from its database. Older releases read them from the v2 store in their newest `.snap` file, and their database can
 //! list members of an earlier cluster. Both apply the changes in the log to that list.
+//!
+//! Up to 3.6, the votes come from Raft's configuration in the `.snap` file. Only 3.7 derives them from the list.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -208,9 +210,30 @@ pub(super) struct SnapFile {
 }
 
 #[derive(Message)]
-struct Snapshot {
+pub(super) struct Snapshot {
     #[prost(bytes = "bytes", tag = "1")]
-    store: Bytes,
+    pub(super) store: Bytes,
+    #[prost(message, required, tag = "2")]
+    pub(super) metadata: SnapshotMetadata,
+}
+
+#[derive(Message)]
+pub(super) struct SnapshotMetadata {
+    #[prost(message, required, tag = "1")]
+    pub(super) configuration: Configuration,
+    #[prost(uint64, tag = "2")]
+    pub(super) index: u64,
+    #[prost(uint64, tag = "3")]
+    pub(super) term: u64,
+}
+
+/// Raft's `ConfState`.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Configuration {
+    #[prost(uint64, repeated, packed = "false", tag = "1")]
+    pub(super) voters: Vec<u64>,
+    #[prost(uint64, repeated, packed = "false", tag = "2")]
+    pub(super) learners: Vec<u64>,
 }
 
 #[derive(Deserialize)]
@@ -268,7 +291,8 @@ impl Members {
     pub(super) fn of_snap_file(file: Bytes) -> Option<Members> {
         let SnapFile { checksum, snapshot } = SnapFile::decode(file).ok()?;
         (crc32c::crc32c(&snapshot) == checksum).then_some(())?;
-        let V2Store { root } = serde_json::from_slice(&Snapshot::decode(snapshot).ok()?.store).ok()?;
+        let Snapshot { store, metadata } = Snapshot::decode(snapshot).ok()?;
+        let V2Store { root } = serde_json::from_slice(&store).ok()?;
         let member = |(id, node): (&String, &V2Node)| {
             let fields = |name| serde_json::from_str::<Fields>(&node.child(name)?.value).ok();
             let Fields { name, client_urls, .. } = fields("attributes").unwrap_or_default();
@@ -280,14 +304,29 @@ impl Members {
             parse_id(id).map(|id| (id, all.into_member(id)))
         };
         let removed = root.children_at(&["0", "removed_members"]).filter_map(|(id, _)| parse_id(id));
-        Some(Members {
+        let mut members = Members {
             current: root.children_at(&["0", "members"]).map(member).collect::<Option<_>>()?,
             removed: removed.collect(),
             v2_keys: root
                 .children_at(&["1"])
                 .flat_map(|(name, node)| node.keys(&format!("/{name}")))
                 .collect(),
-        })
+        };
+        members.follow(&metadata.configuration);
+        Some(members)
+    }
+
+    pub(super) fn configuration(&self) -> Configuration {
+        let (learners, voters) = self.current.keys().partition(|id| self.current[*id].is_learner);
+        Configuration { voters, learners }
+    }
+
+    /// Keeps only the members that Raft knows, with the roles that they have there.
+    pub(super) fn follow(&mut self, Configuration { voters, learners }: &Configuration) {
+        self.current.retain(|id, member| {
+            member.is_learner = learners.contains(id);
+            member.is_learner || voters.contains(id)
+        });
     }
 
     /// Returns whether the list has the member, or had it.

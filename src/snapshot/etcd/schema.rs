@@ -35,6 +35,10 @@ pub(super) struct AlarmRecord {
     pub(super) kind: i32,
 }
 
+pub(super) const CLUSTER: &str = "cluster";
+/// The oldest release among the members, such as `3.5.0`.
+pub(super) const CLUSTER_VERSION: &[u8] = b"clusterVersion";
+
 pub(super) const AUTH: &str = "auth";
 /// One byte, 0 or 1.
 pub(super) const AUTH_ENABLED: &[u8] = b"authEnabled";

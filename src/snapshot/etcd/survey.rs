@@ -60,6 +60,7 @@ impl Survey {
         let directory = Directory::new(EtcdFile::unverified(database), stored, log, &member.join("snap"))?;
         (survey.member_id, survey.members) = (directory.member_id, directory.members(directory.last.index));
         survey.problems.extend(directory.loss_of_v2_keys(directory.last.index));
+        survey.warnings.extend(directory.disagreement.clone());
         let later = survey.try_replay(&directory)?;
 
         let (accounts, warnings) = accounts::from_etcd(consistent(&source, read_accounts)?);

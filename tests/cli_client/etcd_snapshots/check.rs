@@ -1,10 +1,13 @@
 //! `metcd etcd check` beside a running etcd.
 
+use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use metcd::snapshot::etcd::bbolt::{Database, PAGE_BYTES, Writer};
 use serde_json::json;
 
 use super::etcd::{Etcd, has_etcd, ok};
@@ -91,5 +94,57 @@ fn check_reports_all_problems_of_a_running_etcd_and_changes_nothing() {
     assert!(done.code == 1 && done.stderr.contains("3 problems"), "{text}{}", done.stderr);
     for expected in [&missing, "has 4097 bytes", "has 5000 bytes"] {
         assert!(text.contains(expected) && !text.contains('\u{1b}'), "{expected}: {text}");
+    }
+}
+
+/// Sets records, each with its bucket, in the database of a stopped etcd without users or leases.
+fn edit_database(data_dir: &str, changes: &[(&str, &str, &str)]) {
+    let file = Path::new(data_dir).join("member/snap/db");
+    let database = Database::open(Arc::new(std::fs::read(&file).unwrap())).unwrap();
+    let mut writer = Writer::new(PAGE_BYTES);
+    for bucket in ["cluster", "key", "members", "meta"] {
+        let mut records = BTreeMap::new();
+        let mut cursor = database.bucket(bucket).unwrap().unwrap();
+        while let Some((key, value)) = cursor.next_record().unwrap() {
+            records.insert(key.to_vec(), value.to_vec());
+        }
+        for (_, key, value) in changes.iter().filter(|change| change.0 == bucket) {
+            records.insert(key.as_bytes().to_vec(), value.as_bytes().to_vec());
+        }
+        records.iter().for_each(|(key, value)| writer.put(key, value));
+        writer.end_bucket(bucket);
+    }
+    std::fs::write(file, [writer.finish().meta_pages(), writer.take_pages()].concat()).unwrap();
+}
+
+#[test]
+fn voters_come_from_the_source_that_the_release_of_etcd_uses() {
+    if !has_etcd("outdated member records") {
+        return;
+    }
+    for flag in ["--snapshot-count=10000", "--snapshot-count=1"] {
+        let dir = tempfile::tempdir().unwrap();
+        let data_dir = path(dir.path(), "etcd");
+        let etcd = Etcd::start_with(data_dir.as_ref(), None, &[flag]);
+        let list = ok(&etcd.url, "member list");
+        let id = list.split(',').next().unwrap();
+        ok(&etcd.url, "put key value");
+        etcd.stop();
+        let of_raft = format!("members  {id} (default)\n");
+        let of_database = format!("members  1 (dead), {id} (default, learner)\n");
+        for (release, expected) in [("3.5.0", &of_raft), ("3.6.0", &of_raft), ("3.7.0", &of_database)] {
+            let changes = [
+                ("cluster", "clusterVersion", release),
+                ("meta", "storageVersion", "3.6.0"),
+                ("members", id, r#"{"name": "default", "isLearner": true}"#),
+                ("members", "1", r#"{"name": "dead"}"#),
+            ];
+            edit_database(&data_dir, &changes);
+            let text = check(&data_dir, &[]).text();
+            assert!(
+                text.contains(expected) && text.contains("lists the voters [1]"),
+                "{release} {flag}: {text}"
+            );
+        }
     }
 }

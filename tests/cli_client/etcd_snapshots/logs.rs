@@ -8,7 +8,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 
-use super::etcd::{Etcd, has_etcd, ok};
+use super::etcd::{Etcd, has_etcd, minor_release, ok};
 use super::{add_users, login, path, post, restore, start};
 use crate::support::{metcd, run};
 
@@ -135,6 +135,11 @@ impl Requests {
         ];
         let (mut compare, (target, field, operand)) = (self.span(), self.pick(&targets));
         (compare["target"], compare[field]) = (json!(target), operand);
+        // Whether etcd permits a reversed range depends on the shape of its tree of permissions, which the replay does not have.
+        let [key, end] = ["key", "range_end"].map(|name| BASE64_STANDARD.decode(compare[name].as_str().unwrap()).unwrap());
+        if self.is_plain && end != [0] && end <= key {
+            compare["range_end"] = json!("");
+        }
         compare["result"] = json!(self.pick(&["EQUAL", "NOT_EQUAL", "GREATER", "LESS"]));
         compare
     }
@@ -154,7 +159,7 @@ impl Requests {
         json!({"compare": [self.compare()], "success": self.branch(depth), "failure": self.branch(depth)})
     }
 
-    fn write(&mut self, is_root: bool) -> (&'static str, Value) {
+    fn write(&mut self, has_plain_txn: bool) -> (&'static str, Value) {
         self.is_plain = false;
         match self.rng.random_range(0..16) {
             0 | 1 => ("lease/grant", json!({"ID": self.lease(), "TTL": self.pick(&[5000, 6000])})),
@@ -162,7 +167,7 @@ impl Requests {
             3 => ("kv/deleterange", self.span()),
             4..10 => ("kv/put", self.put()),
             _ => {
-                self.is_plain = !is_root;
+                self.is_plain = has_plain_txn;
                 ("kv/txn", self.txn(0))
             }
         }
@@ -199,9 +204,11 @@ fn send_requests(url: &str, requests: &mut Requests, count: u32) -> usize {
         let (is_root, (route, request)) = match step {
             10 => (true, ("kv/compaction", json!({"revision": requests.near_revision().min(9)}))),
             40 => (true, alarm("ACTIVATE")),
+            // During the alarm, the releases disagree on permissions and on nested transactions.
+            41..50 => (true, requests.write(true)),
             50 => (true, alarm("DEACTIVATE")),
             _ if step % 6 == 0 => (is_root, requests.user_change()),
-            _ => (is_root, requests.write(is_root)),
+            _ => (is_root, requests.write(!is_root)),
         };
         let response = post(url, route, &tokens[usize::from(!is_root)], request).remove(0);
         if let Some(revision) = response["header"]["revision"].as_str() {
@@ -251,5 +258,51 @@ fn replay_of_the_log_produces_the_database_of_etcd() {
         };
         assert_ne!(content(&early), content(&late), "seed {seed}");
         assert_eq!(content(&data_dir), content(&late), "seed {seed}");
+    }
+}
+
+#[test]
+fn replay_does_not_guess_results_during_an_alarm() {
+    if !has_etcd("the replay during an alarm") {
+        return;
+    }
+    let nested = json!({"success": [{"request_txn": {"success": [{"request_put": {"key": "Yg=="}}]}}]});
+    let skips_permissions = minor_release() < 6;
+    for (user, route, request, is_unknown) in [
+        ("root", "kv/txn", nested, true),
+        ("alice", "kv/deleterange", json!({"key": "YQ=="}), skips_permissions),
+        ("alice", "lease/revoke", json!({"ID": 1}), skips_permissions),
+        ("alice", "auth/role/add", json!({"name": "new"}), skips_permissions),
+        ("alice", "kv/deleterange", json!({"key": "Yg=="}), false),
+        ("root", "kv/deleterange", json!({"key": "YQ=="}), false),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let [data_dir, early, new] = ["etcd", "early", "new"].map(|name| path(dir.path(), name));
+        let etcd = Etcd::start(data_dir.as_ref(), None);
+        post(&etcd.url, "lease/grant", "", json!({"ID": 1, "TTL": 5000}));
+        ok(&etcd.url, "put a 1 --lease=1");
+        ok(&etcd.url, "role add app");
+        ok(&etcd.url, &format!("snapshot save {early}"));
+        add_users(&etcd.url, &[("root", "root", "root"), ("alice", "alice", "app")]);
+        let [root, caller] = ["root", user].map(|name| login(&etcd.url, name, name));
+        post(
+            &etcd.url,
+            "maintenance/alarm",
+            &root,
+            json!({"action": "ACTIVATE", "memberID": 1, "alarm": "NOSPACE"}),
+        );
+        post(&etcd.url, route, &caller, request);
+        etcd.stop();
+        std::fs::copy(early, format!("{data_dir}/member/snap/db")).unwrap();
+
+        let check = run(metcd().args(["etcd", "check", "--data-dir", &data_dir]), b"");
+        for done in [restore(&data_dir, &new, b""), check] {
+            let text = done.text() + &done.stderr;
+            assert_eq!(
+                (done.code, text.contains("only some releases")),
+                (i32::from(is_unknown), is_unknown),
+                "{user} {route}: {text}"
+            );
+        }
     }
 }

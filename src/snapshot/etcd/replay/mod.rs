@@ -19,7 +19,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use self::keys::{Keys, Needed, both_branches};
-use self::request::{Caller, Request, Write};
+use self::request::{Caller, Request, UserChange, Write};
 use self::spans::Span;
 use self::users::Rights;
 use super::EtcdFileError;
@@ -56,12 +56,11 @@ pub(super) fn replay(content: &mut Content, entries: &[(u64, Bytes)]) -> Result<
     };
     for (index, request) in requests {
         let caller = request.caller.unwrap_or_default();
+        let unknown = |UnknownResult| needs_etcd(index, "is a request that only some releases of etcd permit");
         if let Some(change) = request.user_change {
-            replay.content.accounts.apply(change, &caller);
-            replay.rights.clear();
+            replay.change_users(change, &caller).map_err(unknown)?;
         }
         if let Some(write) = request.write {
-            let unknown = |UnknownResult| needs_etcd(index, "is a transaction that only some releases of etcd permit");
             replay.write(&write, &caller).map_err(unknown)?;
         }
     }
@@ -71,7 +70,8 @@ pub(super) fn replay(content: &mut Content, entries: &[(u64, Bytes)]) -> Result<
 
 fn needs_etcd(index: u64, problem: &str) -> EtcdFileError {
     EtcdFileError::Unsupported(format!(
-        "entry {index} of etcd's log is not in its database, and {problem}: start etcd, write any key, and shut etcd down gracefully"
+        "entry {index} of etcd's log is not in its database, and {problem}: start etcd, resolve its alarms, write any key, and shut \
+         etcd down gracefully"
     ))
 }
 
@@ -90,7 +90,23 @@ impl Replay<'_> {
         self.content.alarms.iter().any(|(active, _)| *active == kind)
     }
 
+    /// etcd 3.4 and 3.5 check no permissions from the activation of an alarm until their next start.
+    fn can_skip_permissions(&self) -> bool {
+        self.content.meta.cluster_minor < 6 && !self.content.alarms.is_empty()
+    }
+
+    fn change_users(&mut self, change: UserChange, caller: &Caller) -> Result<(), UnknownResult> {
+        self.rights.clear();
+        if self.content.accounts.is_administrator(caller) || !self.can_skip_permissions() {
+            self.content.accounts.apply(change, caller);
+        } else if self.content.accounts.change(change, caller).is_some() {
+            return Err(UnknownResult);
+        }
+        Ok(())
+    }
+
     fn write(&mut self, write: &Write, caller: &Caller) -> Result<(), UnknownResult> {
+        let can_skip_permissions = self.can_skip_permissions();
         let (is_corrupt, is_full) = (self.has_alarm(CORRUPT), self.has_alarm(NO_SPACE));
         let (content, keys) = (&mut *self.content, &mut self.keys);
         let rights = self.rights.entry((caller.user.clone(), caller.revision));
@@ -114,6 +130,7 @@ impl Replay<'_> {
                     keys.revoke(revoke.id.cast_unsigned());
                 }
             }
+            Write::Revoke(_) if can_skip_permissions => return Err(UnknownResult),
             Write::Grant(_) | Write::Revoke(_) => {}
             Write::Put(_) | Write::Delete(_) | Write::Txn(_) => {
                 let txn = write.as_txn().unwrap_or_default();
@@ -123,15 +140,31 @@ impl Replay<'_> {
                 if !has_write || (is_full && needs_space) || !selected.iter().all(|operation| keys.accepts(operation, content)) {
                     return Ok(());
                 }
-                if check.permits(&txn, true) {
-                    keys.execute(&selected);
-                } else if matches!(write, Write::Txn(_)) && check.permits(&txn, false) {
+                let all_permit = check.permits(&txn, true);
+                let older_permit = can_skip_permissions || (matches!(write, Write::Txn(_)) && check.permits(&txn, false));
+                if !all_permit && !older_permit {
+                    return Ok(());
+                }
+                let before = keys.revision;
+                keys.execute(&selected);
+                // Only newer releases count the puts of nested transactions as a need for space.
+                let all_execute = all_permit && !(is_full && has_put(&txn));
+                if !all_execute && keys.revision != before {
                     return Err(UnknownResult);
                 }
             }
         }
         Ok(())
     }
+}
+
+/// Whether any branch has a put, at any depth.
+fn has_put(txn: &TxnRequest) -> bool {
+    both_branches(txn).any(|operation| match operation {
+        Operation::RequestPut(_) => true,
+        Operation::RequestTxn(nested) => has_put(nested),
+        Operation::RequestRange(_) | Operation::RequestDeleteRange(_) => false,
+    })
 }
 
 /// Like [`replay`], only for the alarms, which depend on no other content.

@@ -97,7 +97,7 @@ impl EtcdAccounts {
     }
 
     /// Returns `None` if the revision stays.
-    fn change(&mut self, change: UserChange, caller: &Caller) -> Option<()> {
+    pub(super) fn change(&mut self, change: UserChange, caller: &Caller) -> Option<()> {
         let is_protected = |names: &[&String]| self.is_enabled && names.iter().all(|name| *name == ROOT);
         match change {
             UserChange::Enable(_) => {

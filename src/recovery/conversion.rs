@@ -7,7 +7,7 @@ use crate::config::{Config, parse_etcd_peer_url};
 use crate::datadir::etcd::{self, Reverted};
 use crate::datadir::{DataDir, origin};
 use crate::member_url::MemberUrl;
-use crate::snapshot::etcd::{Directory, EtcdFile, EtcdFileError, EtcdMember, Import};
+use crate::snapshot::etcd::{Directory, EtcdFile, EtcdFileError, EtcdMember, Import, log_directory};
 use crate::snapshot::{self, files};
 use crate::state::command::{MemberRecord, MemberRole};
 use crate::storage::disk::create_dir_durably;
@@ -24,7 +24,7 @@ fn in_directory(data_dir: &Path) -> impl Fn(EtcdFileError) -> RecoveryError {
 
 /// Whether etcd would continue as a member with the directory `member`. An unreadable log counts.
 pub fn has_log_of_etcd(member: &Path, wal_dir: Option<&Path>) -> bool {
-    let wal = wal_dir.map_or_else(|| member.join("wal"), Path::to_owned);
+    let wal = log_directory(member, wal_dir);
     !crate::snapshot::etcd::log_files(&wal).is_ok_and(|files| files.is_empty())
 }
 

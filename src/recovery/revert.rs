@@ -64,16 +64,13 @@ pub fn revert_unbound(path: &Path) -> Result<(), RecoveryError> {
 /// # Errors
 /// See [`RecoveryError`]. etcd then still exits on the directory, and the command can be repeated.
 pub fn revert(config: &Config, options: &RevertOptions) -> Result<Option<RevertedCluster>, RecoveryError> {
-    let (path, wal_dir) = (&config.node.data_dir, options.wal_dir.as_deref());
+    let path = &config.node.data_dir;
     let data_dir = DataDir::open_offline(path)?;
     data_dir.check_marks()?;
     let earlier = data_dir.reverted()?;
     let last_start = Marker::read(path).or(earlier.as_ref().map(|earlier| earlier.marker.clone()));
-    if let (Some(flag), None) = (last_start.as_ref().and_then(|marker| marker.wal_dir.as_ref()), wal_dir) {
-        return Err(RecoveryError::Refused(format!(
-            "the member ran with --wal-dir={flag}, where etcd expects its log: specify that directory with --wal-dir"
-        )));
-    }
+    let wal_dir = wal_directory(path, options, last_start.as_ref())?;
+    let wal_dir = wal_dir.as_deref();
     let found = match etcd::is_owned_by_etcd(path) {
         true => open_files(path, wal_dir)?,
         false => None,
@@ -123,7 +120,7 @@ pub fn revert(config: &Config, options: &RevertOptions) -> Result<Option<Reverte
         data_dir.undo_revert(earlier)?;
     }
     let member = data_dir.begin_revert()?;
-    let wal = wal_dir.map_or_else(|| member.join("wal"), Path::to_owned);
+    let wal = etcd_snapshot::log_directory(&member, wal_dir);
     let write = || {
         bootstrap.write_database(export, &member.join("snap"))?;
         move_log_away(&wal)?;
@@ -148,6 +145,19 @@ pub fn revert(config: &Config, options: &RevertOptions) -> Result<Option<Reverte
         voters,
         warnings,
     }))
+}
+
+fn wal_directory(data_dir: &Path, options: &RevertOptions, last_start: Option<&Marker>) -> Result<Option<PathBuf>, RecoveryError> {
+    let (None, Some(flag)) = (&options.wal_dir, last_start.and_then(|marker| marker.wal_dir.as_ref())) else {
+        return Ok(options.wal_dir.clone());
+    };
+    // Another path can depend on the working directory or the container of the member.
+    if etcd_snapshot::path_in_member(data_dir, flag.as_ref()).is_some() {
+        return Ok(Some(flag.into()));
+    }
+    Err(RecoveryError::Refused(format!(
+        "the member ran with --wal-dir={flag}, where etcd expects its log: specify that directory with --wal-dir"
+    )))
 }
 
 fn name_of(member: &EtcdMember) -> String {

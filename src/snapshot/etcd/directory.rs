@@ -14,6 +14,7 @@ use super::log::{self, Content, Log, Position};
 use super::members::{Change, EtcdMember, Members};
 use super::replay::replay_alarms;
 use super::{EtcdFile, EtcdFileError, corrupt, schema};
+use crate::storage::disk::parent_of;
 
 /// A data directory of etcd. It holds a shared lock, so etcd cannot start on it.
 pub struct Directory {
@@ -175,9 +176,27 @@ impl Directory {
     }
 }
 
+/// Returns the rest of a path that is inside `data_dir/member`, which need not exist.
+pub(crate) fn path_in_member(data_dir: &Path, path: &Path) -> Option<PathBuf> {
+    let data_dir = data_dir.canonicalize().ok()?;
+    let path = std::path::absolute(path).ok()?;
+    let is_member = |part: &&Path| part.ends_with("member") && parent_of(part).canonicalize().is_ok_and(|parent| parent == data_dir);
+    let member = path.ancestors().find(is_member)?;
+    path.strip_prefix(member).ok().map(Path::to_owned)
+}
+
+/// Returns the directory of the log. `member` has another name during a conversion or a revert, and a `--wal-dir` inside it moves along.
+pub(crate) fn log_directory(member: &Path, wal_dir: Option<&Path>) -> PathBuf {
+    let Some(wal_dir) = wal_dir else { return member.join("wal") };
+    match path_in_member(parent_of(member), wal_dir) {
+        Some(rest) => member.join(rest),
+        None => wal_dir.to_owned(),
+    }
+}
+
 /// Returns the files of the log, of which there is at least one.
 pub(super) fn log_files(member: &Path, wal_dir: Option<&Path>) -> Result<Vec<PathBuf>, EtcdFileError> {
-    let wal = wal_dir.map_or_else(|| member.join("wal"), Path::to_owned);
+    let wal = log_directory(member, wal_dir);
     let files = log::files(&wal)?;
     if files.is_empty() && member.join("snap/db").exists() {
         return Err(EtcdFileError::Unsupported(format!(

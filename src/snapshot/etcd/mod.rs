@@ -33,6 +33,7 @@ use std::path::PathBuf;
 pub use self::accounts::NoAdministrator;
 pub use self::bootstrap::Bootstrap;
 pub use self::directory::Directory;
+pub(crate) use self::directory::{log_directory, path_in_member};
 pub use self::export::{Chunk, Export};
 pub use self::file::EtcdFile;
 pub use self::import::{Import, KeyRecords, Summary};

@@ -628,3 +628,21 @@ fn a_member_with_a_corruption_alarm_fails_the_check_and_receives_the_data() {
     convert(&mut members);
     assert!(!members[0].log().contains("converting the data"), "{}", members[0].log());
 }
+
+#[test]
+fn a_wal_directory_can_be_inside_the_directory_member() {
+    if !has_etcd("--wal-dir inside the directory member") {
+        return;
+    }
+    for name in ["member/wal/", "member/logs/raft"] {
+        let root = tempfile::tempdir().unwrap();
+        let mut a = Member::new(root.path(), "a");
+        let flag = format!("--wal-dir={}", a.dir.join(name).display());
+        a.flags.push(flag.clone());
+        a.start(Etcd).put("first");
+        a.start(Metcd).put("second");
+        assert_eq!(a.revert(&[&flag]).start(Etcd).keys(), "first second");
+        a.start(Metcd).put("third");
+        assert_eq!(a.revert(&[]).start(Etcd).keys(), "first second third");
+    }
+}

@@ -34,6 +34,8 @@ const CONVERTING_NAME: &str = "member.converting";
 const REVERTING_NAME: &str = "member.reverting";
 const KEPT_PREFIX: &str = "member.before-metcd-";
 pub(super) const REVERTED_NAME: &str = "reverted.toml";
+/// The default of etcd's `--quota-backend-bytes`.
+pub(crate) const DEFAULT_QUOTA_BYTES: i64 = 2 << 30;
 
 /// The content of the marker: the settings of the last start that a return to etcd needs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +46,8 @@ pub struct Marker {
     pub has_peer_tls: bool,
     /// etcd's `--wal-dir`.
     pub wal_dir: Option<String>,
+    /// etcd's `--quota-backend-bytes`, or 0 without a quota. Missing in the files of 0.3.0.
+    pub(crate) quota_bytes: Option<u64>,
 }
 
 impl Marker {
@@ -54,6 +58,7 @@ impl Marker {
             note: "This file stops etcd, because metcd has the data. To return to etcd, run `metcd etcd revert --data-dir DIR`.".into(),
             has_peer_tls: config.tls_peer.is_enabled(),
             wal_dir: wal_dir.map(|path| path.display().to_string()),
+            quota_bytes: config.as_etcd.as_ref().map(|_| config.limits.max_store_bytes),
         }
     }
 

@@ -126,14 +126,16 @@ pub fn revert(config: &Config, options: &RevertOptions) -> Result<Option<Reverte
         move_log_away(&wal)?;
         bootstrap.write_log(&wal)?;
         let owner = path.metadata()?;
-        [member.as_path(), &wal].into_iter().try_for_each(|tree| give(tree, &owner))
+        [member.as_path(), &wal].into_iter().try_for_each(|tree| give(tree, &owner))?;
+        member.join("snap/db").metadata()
     };
-    write().map_err(|error| {
+    let database = write().map_err(|error| {
         RecoveryError::Refused(format!(
             "cannot write the files of etcd to {}: {error}: check the permissions and the disk space, and repeat the command",
             path.display()
         ))
     })?;
+    warnings.extend(quota_warning(database.len(), &marker));
     data_dir.finish_revert(&Reverted {
         cluster_id,
         last_index: bootstrap.last_index(),
@@ -158,6 +160,18 @@ fn wal_directory(data_dir: &Path, options: &RevertOptions, last_start: Option<&M
     Err(RecoveryError::Refused(format!(
         "the member ran with --wal-dir={flag}, where etcd expects its log: specify that directory with --wal-dir"
     )))
+}
+
+fn quota_warning(database_bytes: u64, marker: &Marker) -> Option<String> {
+    let quota = marker.quota_bytes.unwrap_or(etcd::DEFAULT_QUOTA_BYTES.unsigned_abs());
+    // The file has no free pages, so it grows with the first writes.
+    if quota == 0 || database_bytes < quota - quota / 10 {
+        return None;
+    }
+    Some(format!(
+        "the database has {database_bytes} bytes, and etcd rejects writes at a quota of {quota} bytes: start etcd with a higher \
+         --quota-backend-bytes"
+    ))
 }
 
 fn name_of(member: &EtcdMember) -> String {

@@ -12,6 +12,7 @@ use super::go::parse_duration;
 use super::input::Input;
 use super::network::Network;
 use crate::config::{self, AsEtcd, Flag, FlagValue, InitialMember, ListenUrl, TokenLifetime, parse_etcd_peer_url as parse_peer_url};
+use crate::datadir::etcd::DEFAULT_QUOTA_BYTES;
 use crate::datadir::initial_cluster_id;
 use crate::member_url::{Flaw, MemberUrl};
 use crate::socket_url::SocketUrl;
@@ -19,7 +20,6 @@ use crate::socket_url::SocketUrl;
 const DEFAULT_CLIENT_URL: &str = "http://localhost:2379";
 /// The flags that can contain Unix sockets.
 const CLIENT_LISTENERS: [&str; 2] = ["listen-client-urls", "listen-client-http-urls"];
-const DEFAULT_QUOTA_BYTES: i64 = 2 << 30;
 /// The upper bounds of `history.retain` and `history.retain_revisions`, which disable automatic compaction in practice.
 const MAX_RETENTION: Duration = Duration::from_secs(3_650 * 86_400);
 const MAX_REVISIONS: u64 = 1_000_000_000_000;

@@ -162,7 +162,7 @@ impl Pass {
     fn put_entry(&mut self, entry: HistoryEntry) {
         self.revision = entry.kv.mod_revision;
         let key = schema::encode_entry(entry, &mut self.value);
-        self.writer.put(&key, &self.value);
+        self.writer.put_packed(&key, &self.value);
     }
 
     fn end_keys(&mut self, view: &SnapshotView) {

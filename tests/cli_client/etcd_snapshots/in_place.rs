@@ -646,3 +646,27 @@ fn a_wal_directory_can_be_inside_the_directory_member() {
         assert_eq!(a.revert(&[]).start(Etcd).keys(), "first second third");
     }
 }
+
+#[test]
+fn a_reverted_database_fits_the_quota_or_causes_a_warning() {
+    if !has_etcd("the quota after a revert") {
+        return;
+    }
+    let root = tempfile::tempdir().unwrap();
+    let mut a = Member::new(root.path(), "a");
+    a.flags.push("--quota-backend-bytes=1500000".to_owned());
+    a.start(Metcd);
+    // Each value slightly exceeds a page.
+    let put = |number: u32| json!({"request_put": {"key": encoded(&number.to_string()), "value": encoded(&"x".repeat(4100))}});
+    for first in (0..200).step_by(20) {
+        a.call("kv/txn", json!({"success": Vec::from_iter((first..first + 20).map(put))}));
+    }
+    let bytes = a.revert(&[]).dir.join("member/snap/db").metadata().unwrap().len();
+    assert!(bytes < 950_000, "{bytes}");
+    a.start(Etcd).put("first");
+
+    a.flags.push("--quota-backend-bytes=900000".to_owned());
+    a.start(Metcd).reports("the conversion is complete");
+    let done = a.try_revert(&[]);
+    assert!(done.code == 0 && done.stderr.contains("quota of 900000 bytes"), "{}", done.stderr);
+}

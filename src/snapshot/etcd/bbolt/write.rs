@@ -11,6 +11,8 @@ use super::{BRANCH, ELEMENT_BYTES, HEADER_BYTES, IS_BUCKET, LEAF, MAGIC, META, V
 
 const META_PAGES: u64 = 2;
 const MIN_CHILDREN: usize = 2;
+/// A packed leaf has at most one unused byte in this many.
+const BYTES_PER_UNUSED: usize = 32;
 const NO_FREELIST: u64 = u64::MAX;
 
 /// The content of the meta pages, which is known after the last record.
@@ -89,6 +91,19 @@ impl Writer {
             self.add_child(0, leaf);
         }
         self.append(key, value);
+    }
+
+    /// Like [`put`](Self::put), but extends a leaf over further pages instead of leaving much of a page unused.
+    pub(in crate::snapshot::etcd) fn put_packed(&mut self, key: &[u8], value: &[u8]) {
+        let used = HEADER_BYTES + self.lengths.len() * ELEMENT_BYTES + self.data.len();
+        let allocated = used.next_multiple_of(self.page_bytes);
+        let fits = used + ELEMENT_BYTES + key.len() + value.len() <= allocated;
+        // As in bbolt, even the largest records share a leaf.
+        if fits || self.lengths.len() < MIN_CHILDREN || (allocated - used) * BYTES_PER_UNUSED > allocated {
+            self.append(key, value);
+        } else {
+            self.put(key, value);
+        }
     }
 
     /// Finishes the current bucket and names it. The next record starts another bucket.

@@ -9,13 +9,17 @@ use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use prost::Message as _;
+use raft::eraftpb::{Entry, EntryType};
+
 use super::conversion::{is_unchanged, open_files};
-use super::{RecoveryError, offline};
+use super::{RecoveryError, offline, start};
 use crate::config::Config;
 use crate::datadir::etcd::{self, Marker, Reverted};
 use crate::datadir::{DataDir, names};
 use crate::snapshot::etcd::{self as etcd_snapshot, Bootstrap, EtcdMember, Export, Position};
 use crate::state::State;
+use crate::state::command::{Body, Command, EntryPayload};
 use crate::storage::disk;
 
 /// The settings of etcd that the directory does not determine.
@@ -84,16 +88,15 @@ pub fn revert(config: &Config, options: &RevertOptions) -> Result<Option<Reverte
             )));
         }
     }
-    let state = offline::latest_state(config, &data_dir, &path.join(names::BACKUP_SCRATCH))?;
     if etcd::is_converting(path) {
-        // This member has acknowledged no entry. If that holds for a majority, the cluster has committed none.
-        if state.applied().index <= 1 {
+        if is_unused_conversion(config, &data_dir)? {
             data_dir.discard()?;
             data_dir.unseal()?;
             return Ok(None);
         }
         etcd::keep_files_of_etcd(path)?;
     }
+    let state = offline::latest_state(config, &data_dir, &path.join(names::BACKUP_SCRATCH))?;
     let mut marker = last_start.clone().unwrap_or_else(|| Marker::of(config));
     marker.has_peer_tls = (options.has_peer_tls.or(last_start.map(|marker| marker.has_peer_tls))).ok_or_else(|| {
         RecoveryError::Refused("the directory does not record whether the peers use TLS: specify --peer-scheme http or https".into())
@@ -147,6 +150,33 @@ pub fn revert(config: &Config, options: &RevertOptions) -> Result<Option<Reverte
         voters,
         warnings,
     }))
+}
+
+/// Whether this member knows of no commit and has no write of a client. If that holds for a majority, no write was acknowledged.
+fn is_unused_conversion(config: &Config, data_dir: &DataDir) -> Result<bool, RecoveryError> {
+    let (state, wal, log) = start::open_offline(config, data_dir)?;
+    // Index 1 is the converted state. After a later commit, the peers can have given up their original files.
+    if state.applied().index.max(log.hard_state.commit) > 1 {
+        return Ok(false);
+    }
+    for index in 2..=log.last_index {
+        if !wal.entries(index, index + 1, u64::MAX)?.iter().all(is_housekeeping) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Whether members propose such an entry without a client. The first entry of a leader has no commands.
+fn is_housekeeping(entry: &Entry) -> bool {
+    let is_internal = |command: &Command| {
+        matches!(
+            command.body,
+            Some(Body::MemberUpdate(_) | Body::HashReport(_) | Body::LeaseExpire(_))
+        )
+    };
+    let payload = EntryPayload::decode(entry.data.clone());
+    entry.get_entry_type() == EntryType::EntryNormal && payload.is_ok_and(|payload| payload.commands.iter().all(is_internal))
 }
 
 fn wal_directory(data_dir: &Path, options: &RevertOptions, last_start: Option<&Marker>) -> Result<Option<PathBuf>, RecoveryError> {
@@ -226,7 +256,11 @@ fn members(state: &State, own_id: u64, has_tls: bool, without: &[String]) -> Res
         members.iter_mut().for_each(|member| member.is_learner = false);
     }
     if !without.is_empty() && 2 * voters < conf.voters.len() {
-        warnings.push("a majority of the voters is omitted, so writes that reached only those members are lost".to_owned());
+        warnings.push(
+            "a majority of the voters is omitted, so writes that reached only those members are lost. Do not start etcd on their \
+             directories, which would form a second cluster"
+                .to_owned(),
+        );
     }
     Ok((members, warnings))
 }

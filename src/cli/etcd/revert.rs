@@ -58,8 +58,9 @@ pub(super) fn run(args: &[OsString]) -> Result<(), CliError> {
     };
     let Some(cluster) = reverted.map_err(CliError::failed)? else {
         return print(&format!(
-            "{} has its original files of etcd, because metcd has stored no write there. If the command prints a cluster ID for other \
-             members, omit this member there with --without\n",
+            "{} has its original files of etcd, because metcd has stored no write there. If the command prints a cluster ID for at \
+             least half of the voters, omit this member there with --without. Otherwise start etcd only on the members with original \
+             files, and add the other members again with empty directories\n",
             path.display()
         ));
     };

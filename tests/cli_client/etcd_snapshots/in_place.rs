@@ -670,3 +670,28 @@ fn a_reverted_database_fits_the_quota_or_causes_a_warning() {
     let done = a.try_revert(&[]);
     assert!(done.code == 0 && done.stderr.contains("quota of 900000 bytes"), "{}", done.stderr);
 }
+
+#[test]
+fn a_revert_during_the_transfer_returns_the_original_files() {
+    if !has_etcd("an interrupted transfer") {
+        return;
+    }
+    let root = tempfile::tempdir().unwrap();
+    let [mut a, mut b, mut c] = three(root.path(), Etcd);
+    let id = a.id();
+    b.kill();
+    a.put("second");
+    kill([&mut a, &mut c]);
+    // b can vote, but cannot store the snapshot: the names of its files are in use.
+    b.start(Metcd).reports("waits for a majority");
+    for attempt in 0..1000 {
+        std::fs::create_dir_all(b.dir.join(format!("snapshots/incoming-{id}-1-{attempt}.tmp"))).unwrap();
+    }
+    a.start(Metcd).reports("Is a directory");
+    for member in [&mut a, &mut b, &mut c] {
+        let done = member.try_revert(&[]);
+        assert!(done.text().contains("has its original files"), "{}{}", done.text(), done.stderr);
+    }
+    a.start(Etcd);
+    assert_eq!(b.start(Etcd).keys(), "first second");
+}

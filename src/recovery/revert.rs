@@ -167,12 +167,12 @@ fn is_unused_conversion(config: &Config, data_dir: &DataDir) -> Result<bool, Rec
     Ok(true)
 }
 
-/// Whether members propose such an entry without a client. The first entry of a leader has no commands.
+/// Whether an entry has only maintenance and updates of member records. The first entry of a leader has no commands.
 fn is_housekeeping(entry: &Entry) -> bool {
     let is_internal = |command: &Command| {
         matches!(
             command.body,
-            Some(Body::MemberUpdate(_) | Body::HashReport(_) | Body::LeaseExpire(_))
+            Some(Body::MemberUpdate(_) | Body::HashReport(_) | Body::LeaseExpire(_) | Body::LeaseExpiries(_) | Body::Evict(_))
         )
     };
     let payload = EntryPayload::decode(entry.data.clone());

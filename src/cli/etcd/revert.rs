@@ -58,9 +58,9 @@ pub(super) fn run(args: &[OsString]) -> Result<(), CliError> {
     };
     let Some(cluster) = reverted.map_err(CliError::failed)? else {
         return print(&format!(
-            "{} has its original files of etcd, because metcd has stored no write there. If the command prints a cluster ID for at \
-             least half of the voters, omit this member there with --without. Otherwise start etcd only on the members with original \
-             files, and add the other members again with empty directories\n",
+            "{} has its original files of etcd, because metcd has stored no write there. If a majority of the voters has its \
+             original files, start etcd only on those members, and add the other members again with empty directories. Otherwise omit \
+             this member with --without on the members that print a cluster ID\n",
             path.display()
         ));
     };

@@ -469,7 +469,10 @@ fn choose<'c, 'a>(own: &Own<'_>, clusters: &'c [Cluster<'a>]) -> Option<Result<&
 fn objection(own: &Own<'_>, survey: &Survey) -> Option<String> {
     let mut expected = own.expected_urls();
     // etcd ignores `--initial-cluster` after its first start, so that list can have the reused address of a removed member.
-    if let Some((_, registered)) = own.etcd {
+    // After a restore, only that list names the old cluster.
+    if let Some((log, registered)) = own.etcd
+        && log.digest == 0
+    {
         expected.retain(|url| registered.contains(url));
     }
     let objection = survey.peers.iter().find_map(|(url, peer)| {

@@ -306,3 +306,25 @@ fn replay_does_not_guess_results_during_an_alarm() {
         }
     }
 }
+
+#[test]
+fn replay_does_not_guess_the_permission_for_a_reversed_range() {
+    if !has_etcd("the replay of a reversed range") {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let [data_dir, early, new] = ["etcd", "early", "new"].map(|name| path(dir.path(), name));
+    let etcd = Etcd::start(data_dir.as_ref(), None);
+    ok(&etcd.url, "put a 1");
+    ok(&etcd.url, "role add app");
+    ok(&etcd.url, "role grant-permission app readwrite b z");
+    ok(&etcd.url, &format!("snapshot save {early}"));
+    add_users(&etcd.url, &[("root", "root", "root"), ("alice", "alice", "app")]);
+    // Compares the keys from `c` to `a`, and puts `c`.
+    let txn = json!({"compare": [{"key": "Yw==", "range_end": "YQ==", "version": 0}], "success": [{"request_put": {"key": "Yw=="}}]});
+    post(&etcd.url, "kv/txn", &login(&etcd.url, "alice", "alice"), txn);
+    etcd.stop();
+    std::fs::copy(early, format!("{data_dir}/member/snap/db")).unwrap();
+    let done = restore(&data_dir, &new, b"");
+    assert!(done.code == 1 && done.stderr.contains("only some releases"), "{}", done.stderr);
+}

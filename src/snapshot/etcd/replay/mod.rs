@@ -201,19 +201,26 @@ impl Check<'_> {
     /// Checks both branches. Older releases are not strict: they ignore nested transactions, and the lease and the previous value of a put.
     fn permits(&self, txn: &TxnRequest, is_strict: bool) -> bool {
         let rights = self.rights;
+        let allows = |can: fn(&Rights, &Span) -> bool, span: &Span| {
+            // etcd can permit a reversed range if its start is permitted. That depends on the shape of its tree of permissions.
+            if span.is_reversed() && !matches!(rights, Rights::All) {
+                return !is_strict && can(rights, &Span::single(&span.start));
+            }
+            can(rights, span)
+        };
         let permits_operation = |operation: &Operation| match operation {
-            Operation::RequestRange(range) => rights.can_read(&Span::new(&range.key, &range.range_end)),
+            Operation::RequestRange(range) => allows(Rights::can_read, &Span::new(&range.key, &range.range_end)),
             Operation::RequestPut(put) => {
                 let span = Span::single(&put.key);
                 rights.can_write(&span) && (!is_strict || (self.permits_lease(put.lease) && (!put.prev_kv || rights.can_read(&span))))
             }
             Operation::RequestDeleteRange(delete) => {
                 let span = Span::new(&delete.key, &delete.range_end);
-                rights.can_write(&span) && (!delete.prev_kv || rights.can_read(&span))
+                allows(Rights::can_write, &span) && (!delete.prev_kv || allows(Rights::can_read, &span))
             }
             Operation::RequestTxn(nested) => !is_strict || self.permits(nested, is_strict),
         };
         let mut compared = txn.compare.iter().map(|compare| Span::new(&compare.key, &compare.range_end));
-        compared.all(|span| rights.can_read(&span)) && both_branches(txn).all(permits_operation)
+        compared.all(|span| allows(Rights::can_read, &span)) && both_branches(txn).all(permits_operation)
     }
 }

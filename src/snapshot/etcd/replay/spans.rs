@@ -32,6 +32,10 @@ impl Span {
         (Bound::Included(&self.start), end.map_or(Bound::Unbounded, Bound::Excluded))
     }
 
+    pub(super) fn is_reversed(&self) -> bool {
+        !self.ends_after(&self.start)
+    }
+
     fn ends_after(&self, key: &[u8]) -> bool {
         self.end.as_ref().is_none_or(|end| key < &end[..])
     }

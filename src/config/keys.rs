@@ -260,8 +260,8 @@ configuration! {
     idempotency: IdempotencyConfig in "idempotency" {
         /// Retention time of the response to a request with an Idempotency-Key.
         retain: Duration, default "10m", Duration(secs(1), days(7));
-        /// Maximum number of stored responses to plain keys. At this limit, or at 256 MiB of responses, requests with a new Idempotency-
-        /// Key fail with 429. The sustainable rate of such requests is max_entries / retain (833 per second by default). Client sessions
+        /// Maximum number of stored responses to plain keys. At this limit, or at 256 MiB of responses, requests with a new Idempotency-Key
+        /// fail with 429. The sustainable rate of such requests is max_entries / retain (833 per second by default). Client sessions
         /// have a separate limit of the same size, at least 100000. Each entry uses about 600 bytes of memory, plus any values in the
         /// response (prev, gets of a transaction).
         max_entries: u64, default 500000, Integer(1, 10_000_000);

@@ -175,10 +175,6 @@ impl DataDir {
         if is_etcds && config.as_etcd.is_none() {
             return Err(DataDirError::OfEtcd(path.display().to_string()));
         }
-        // A restore brings its own data, and the only volume can be the old data directory.
-        if !restores {
-            nearby::reject_nested(config)?;
-        }
         reject_foreign(path, config)?;
         if config.as_etcd.is_some() {
             etcd::obstacle(path)?;

@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use super::{DataDirError, Identity, etcd, identity};
 use crate::config::Config;
 
-/// Rejects a new cluster inside or directly above the data directory of another.
-pub(super) fn reject_nested(config: &Config) -> Result<(), DataDirError> {
+/// Rejects a new cluster inside or directly above the data directory of another. Only a start calls this: a restore, a recovery and a
+/// conversion prepare their own data, often inside the old directory.
+pub(crate) fn reject_nested(config: &Config) -> Result<(), DataDirError> {
     let path = &config.node.data_dir;
     if !creates_cluster(config) {
         return Ok(());

@@ -151,6 +151,7 @@ pub async fn run(config: Config, log: LogHandle, stop: impl Future<Output = ()>)
         forced::force_new_cluster(&config).await?;
         data_of_etcd = recovery::find_data_of_etcd(&config)?;
     }
+    crate::datadir::nearby::reject_nested(&config)?;
     let mut data_dir = DataDir::open(&config).inspect_err(|error| etcd_lines::not_opened(&config, error))?;
     check_witness(&config, &data_dir)?;
     recovery::check_formats(&config, &data_dir)?;

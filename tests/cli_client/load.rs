@@ -193,7 +193,13 @@ fn export_and_import_round_trip() {
 fn import_and_bench_use_no_idempotency_keys() {
     let dir = tempfile::tempdir().unwrap();
     let data_dir = format!("--data-dir={}", dir.path().join("d").display());
-    let settings = [&data_dir, "--set=idempotency.max_entries=1", "--set=wal.sync=false"];
+    // Below level 5, each write with a key needs a record.
+    let settings = [
+        &data_dir,
+        "--set=cluster.feature_level=4",
+        "--set=idempotency.max_entries=1",
+        "--set=wal.sync=false",
+    ];
     let server = Server::with(free_port(), free_port(), &settings);
     server.ready();
     let line = |n| {

@@ -133,11 +133,10 @@ async fn restored_clusters_repeat_no_lease_id_and_no_revision() {
     let mut leases = std::collections::BTreeSet::from([1]);
     let mut revisions = Vec::new();
     for (ids, file) in [(&[1, 2, 3][..], 0), (&[1, 2, 3], 1), (&[1], 2), (&[1], 0), (&[1, 2, 3], 0)] {
-        for id in cluster.ids() {
-            wipe(&mut cluster, id);
-        }
         for &id in ids {
             restore(&mut cluster, id, &files[file], ids);
+        }
+        for &id in ids {
             start_with(&mut cluster, id, ids);
         }
         cluster.ready(1).await;
@@ -147,5 +146,8 @@ async fn restored_clusters_repeat_no_lease_id_and_no_revision() {
         revisions.push(client.put(b"k", "v").await.unwrap().revision);
         assert!(revisions.is_sorted_by(|earlier, later| earlier < later), "{revisions:?}");
         files.push(back_up(&mut cluster, &format!("backup{}", files.len())));
+        for &id in &ids[1..] {
+            wipe(&mut cluster, id);
+        }
     }
 }

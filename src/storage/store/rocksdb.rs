@@ -185,7 +185,7 @@ impl KvStore for RocksDbStore {
             }
         }
         let passed = passed_tombstones() - passed_before;
-        // The history is large, and is deleted in write order, which RocksDB compacts by itself.
+        // The history is large, and is deleted in write order, which RocksDB compacts automatically.
         if passed > FEW_TOMBSTONES + visited && table != Table::Revision {
             let mut scanned = [lower_bound(table, range.0), upper_bound(table, range.1)];
             match (records.key(), order) {

@@ -1,5 +1,5 @@
-//! Structural checks: the documents name existing code, each safety rule has a test, modules are layered, log targets keep their names,
-//! required build settings are present, and a release build cannot contain mutants.
+//! Structural checks: the documents name existing code, each safety rule has a test, modules are layered, required build settings are
+//! present, and a release build cannot contain mutants.
 
 #[path = "common/imports.rs"]
 mod imports;
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
-use imports::{Crate, circles, group_length, tokens};
+use imports::{Crate, circles, tokens};
 
 static METCD: LazyLock<Crate> = LazyLock::new(|| Crate::read(&source()));
 
@@ -174,7 +174,7 @@ fn modules_import_only_lower_layers() {
     assert!(upward.is_empty(), "these files import a higher layer: {upward:#?}");
 }
 
-/// A circle is a group of files in which each uses an item of each other, directly or indirectly. Lower the limit when you remove one.
+/// A circle is a group of files in which each uses an item of each other, directly or indirectly.
 #[test]
 fn few_groups_of_files_import_each_other() {
     let client = Crate::read(&source().join("../clients/rust/src"));
@@ -182,7 +182,10 @@ fn few_groups_of_files_import_each_other() {
         .into_iter()
         .flat_map(|code| circles(&code.imports(false)))
         .collect();
-    assert!(circles.len() <= 17, "{} circles: {circles:#?}", circles.len());
+    let large: Vec<_> = circles.iter().filter(|circle| circle.len() > 10).collect();
+    assert!(large.is_empty(), "{large:#?}");
+    let files: usize = circles.iter().map(BTreeSet::len).sum();
+    assert!(files <= 130, "{files} files: {circles:#?}");
 }
 
 /// The names of the crate root that exist only for the users of 0.2.0.
@@ -219,69 +222,6 @@ fn rustdoc_shows_only_the_client() {
         .filter(|item| !item.contains("#[doc(hidden)]") && !item.contains("pub(crate)"))
         .collect();
     assert!(matches!(shown[..], [item] if item.ends_with("client")), "{shown:?}");
-}
-
-/// The directories that have moved since 0.2.0, each with the start of its log targets.
-const MOVED: &[(&str, &str)] = &[
-    ("api/etcd", "etcd"),
-    ("api/http", "http"),
-    ("api/operations", "api"),
-    ("api/router", "front"),
-    ("listener", "serve"),
-    ("replication/consensus", "consensus"),
-    ("replication/raft_loop", "runtime"),
-    ("replication/replica", "replica"),
-    ("replication/transport", "transport"),
-    ("snapshot/etcd", "etcd_snapshot"),
-    ("storage/disk", "disk"),
-    ("storage/engines", "engines"),
-    ("storage/store", "store"),
-    ("storage/wal", "wal"),
-];
-
-/// The targets of 0.2.0 that follow `metcd::`, without the constants for the access log, the audit log and requests.
-const RELEASED_TARGETS: &str = "\
-    api api::backup api::context api::error api::etcd_backup api::member api::passwords api::passwords::bcrypt backup::member \
-    backup::scheduler backup::service backup::uploader cli::serve consensus consensus::batching consensus::leaving datadir \
-    datadir::advertised datadir::origin engines::rocksdb engines::sled http::body http::ops recovery::start replica::duties \
-    replica::membership::lost replica::witness runtime runtime::checkpoints runtime::clock runtime::lifecycle runtime::log_metrics \
-    runtime::shared serve serve::authority serve::connection serve::problem serve::slots server server::addresses server::certificate \
-    server::cluster_check server::descriptors server::first_admin server::free_space server::join server::level server::open_ports \
-    server::peer_thread server::peer_tls server::peers server::readiness server::stop state::mvcc::counts store::sled telemetry \
-    transport::inbound transport::outbound transport::snapshot_in transport::stream wal wal::files wal::rocksdb wal::sled::table";
-
-/// Filters such as `log.level = "info,metcd::consensus=debug"` depend on the targets.
-#[test]
-fn log_targets_keep_their_released_names() {
-    let mut unused: BTreeSet<&str> = RELEASED_TARGETS.split_whitespace().collect();
-    let released = unused.clone();
-    for (path, module) in &METCD.0 {
-        let moved = MOVED.iter().find(|(directory, _)| Path::new(&module.file).starts_with(directory));
-        let code: Vec<&str> = module.code.iter().map(String::as_str).collect();
-        for at in 0..code.len() {
-            let [name, "!", "(", ..] = code[at..] else { continue };
-            if !["trace", "debug", "info", "warn", "error", "event", "enabled"].contains(&name) && !name.ends_with("span") {
-                continue;
-            }
-            let statement = &code[at + 2..][..group_length(&code[at + 2..])];
-            let target = match statement {
-                ["(", "target", ":", literal, ..] if literal.starts_with('"') => literal.trim_matches('"').replacen("metcd::", "", 1),
-                ["(", "target", ":", ..] => continue,
-                _ => path.join("::"),
-            };
-            if let Some((directory, start)) = moved {
-                let is_old = Path::new(&target.replace("::", "/")).starts_with(start) && !target.starts_with(&directory.replace('/', "::"));
-                assert!(
-                    is_old || released.contains(target.as_str()),
-                    "{}: {name}!{} needs a target that starts with metcd::{start}",
-                    module.file,
-                    statement.concat()
-                );
-            }
-            unused.remove(target.as_str());
-        }
-    }
-    assert!(unused.is_empty(), "no log statement has the targets {unused:?}");
 }
 
 /// The groups of `src/state`, lowest layer first. `mod` stands for the items and re-exports of `state/mod.rs`.

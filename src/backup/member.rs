@@ -128,10 +128,19 @@ impl BackupContext {
         }
         if leader == self.node.id {
             // A cluster that was created by mistake must not claim the destination.
-            return (check == CheckState::Serving).then_some(Role::Leader(term));
+            if check != CheckState::Serving {
+                return None;
+            }
+            return Some(Role::Leader(term));
         }
         // Without a leader, each survivor can have other committed entries.
-        (leader == 0 || !(self.can_upload(leader) || self.has_senior_uploader())).then_some(Role::Substitute)
+        if leader == 0 {
+            return Some(Role::Substitute);
+        }
+        if self.can_upload(leader) || self.has_senior_uploader() {
+            return None;
+        }
+        Some(Role::Substitute)
     }
 
     /// A peer without a report is assumed to upload, as a leader of 0.2.0 does.
@@ -157,7 +166,10 @@ impl BackupContext {
     pub(super) fn ensure_uploader(&self, progress: &Progress) -> Result<(), BackupError> {
         let is_junior = progress.role == Role::Substitute && self.has_senior_uploader();
         let is_uploader = self.role() == Some(progress.role) && !is_junior && !progress.is_revoked.load(Ordering::Acquire);
-        (is_uploader && !self.is_stopping()).then_some(()).ok_or(BackupError::Cancelled)
+        if !is_uploader || self.is_stopping() {
+            return Err(BackupError::Cancelled);
+        }
+        Ok(())
     }
 
     /// Waits until this member has applied all committed entries.
@@ -206,10 +218,8 @@ impl BackupContext {
     /// Claims a surveyed destination. See [`owner::claim`].
     pub(super) fn claim(&self, role: Role, owner: &Owner, is_renewal: bool) -> Result<(), BackupError> {
         // Credentials that cannot read must not create one record per attempt.
-        if let Some(error) = owner
-            .unreadable
-            .as_ref()
-            .filter(|_| *self.unconfirmed.lock() == Some(owner.highest))
+        if let Some(error) = &owner.unreadable
+            && *self.unconfirmed.lock() == Some(owner.highest)
         {
             return Err(BackupError::Unavailable(error.to_string()));
         }

@@ -63,7 +63,8 @@ pub fn rebuild(
         let plan = catalog.plan(target)?;
         let rebuilt = ensure_trusted(destination, catalog, &plan.full).and_then(|()| {
             // An object of 0.2.0 names no predecessor. Only the hash after its last entry shows that it continues this history.
-            if let Some(last) = plan.changes.last().filter(|_| target != Target::Latest)
+            if target != Target::Latest
+                && let Some(last) = plan.changes.last()
                 && history::tip(destination, Object::Changes(*last))?.link.is_none()
             {
                 execute(destination, catalog, &plan, Target::Latest, scratch, pace)?;

@@ -115,7 +115,10 @@ impl Scheduler<'_> {
         let has_written = std::mem::take(&mut self.has_written);
         let result = match step {
             Step::Wait(remaining) => {
-                self.idle = self.work_error.is_none().then(|| self.idle_state(survey.catalog, uploaded));
+                // After an error, each check lists again.
+                if self.work_error.is_none() {
+                    self.idle = Some(self.idle_state(survey.catalog, uploaded));
+                }
                 return remaining.min(check_interval(self.member));
             }
             Step::Repair(reason) if has_written => {
@@ -156,32 +159,67 @@ impl Scheduler<'_> {
         }
     }
 
-    /// Returns the time until the next full backup, or `None` if the destination must be listed. An error is left to that listing.
+    /// Returns the time until the next full backup, or `None` if the destination must be listed.
     fn probe(&mut self) -> Option<Duration> {
-        let (mut idle, destination) = (self.idle.take()?, &self.member.destination);
-        let cursor = *self.progress.cursor.lock();
+        // Each early return discards the idle state.
+        let mut idle = self.idle.take()?;
         idle.probes += 1;
-        let is_idle =
-            (cursor.revision, cursor.skips) == (idle.cursor.revision, idle.cursor.skips) && idle.incarnations == self.incarnations();
-        let newest = idle.catalog.fulls.last().filter(|_| is_idle && idle.probes < SURVEY_INTERVALS)?;
+        if !self.is_still_idle(&idle) {
+            return None;
+        }
+        let newest = idle.catalog.fulls.last()?;
+        // A full backup without a result still needs its verification.
         let check = idle.catalog.check_of(newest)?;
+        // Work starts only from a new listing.
         let Step::Wait(remaining) = self.next_step(&idle.catalog, newest) else {
             return None;
         };
-        // A copy of this cluster writes the next owner record, and `metcd backup verify` writes a later result.
-        let generation = (*self.member.shared.owner.lock())?.generation;
-        let probed = idle.needed.iter().cycle().skip(idle.probes as usize * PROBED_OBJECTS);
-        let mut probed = probed.take(PROBED_OBJECTS.min(idle.needed.len()));
-        let is_owner = destination.exists(&owner_name(generation)).ok()? && !destination.exists(&owner_name(generation + 1)).ok()?;
-        if !is_owner || probed.any(|name| destination.probe(name).is_err()) {
+        // An error is left to the listing, which reports it.
+        if !self.is_destination_unchanged(&idle, check).unwrap_or(false) {
             return None;
         }
-        let listed = destination.list(names::CHECKS, None).ok()?;
+        self.idle = Some(idle);
+        Some(remaining)
+    }
+
+    /// Returns whether this member has no reason of its own to list again.
+    fn is_still_idle(&self, idle: &Idle) -> bool {
+        // Probes see only a part of the destination.
+        if idle.probes >= SURVEY_INTERVALS {
+            return false;
+        }
+        // Only a listing confirms new uploads, and finds the gap that skipped entries have left.
+        let cursor = *self.progress.cursor.lock();
+        if cursor.revision != idle.cursor.revision || cursor.skips != idle.cursor.skips {
+            return false;
+        }
+        // The owner record names the members.
+        idle.incarnations == self.incarnations()
+    }
+
+    /// Looks for changes by others. `check` is the last known verification of the newest full backup.
+    fn is_destination_unchanged(&self, idle: &Idle, check: names::CheckName) -> Result<bool, BackupError> {
+        let destination = &self.member.destination;
+        let Some(owner) = *self.member.shared.owner.lock() else {
+            return Ok(false);
+        };
+        // The destination was emptied or rolled back.
+        if !destination.exists(&owner_name(owner.generation))? {
+            return Ok(false);
+        }
+        // A copy of this cluster has claimed the destination.
+        if destination.exists(&owner_name(owner.generation + 1))? {
+            return Ok(false);
+        }
+        // Each object that a restore needs can be lost or archived. Each probe continues with the next ones.
+        let next = idle.needed.iter().cycle().skip(idle.probes as usize * PROBED_OBJECTS);
+        for name in next.take(PROBED_OBJECTS.min(idle.needed.len())) {
+            destination.probe(name)?;
+        }
+        // `metcd backup verify` writes a later result.
+        let listed = destination.list(names::CHECKS, None)?;
         let checks = listed.iter().filter_map(|object| names::CheckName::parse(&object.name));
-        (checks.filter(|other| other.full == check.full).max()? == check).then(|| {
-            self.idle = Some(idle);
-            remaining
-        })
+        Ok(checks.filter(|other| other.full == check.full).max() == Some(check))
     }
 
     fn report(&self, error: Option<&BackupError>) {
@@ -222,9 +260,12 @@ impl Scheduler<'_> {
             tracing::warn!("backup has a gap because an object is missing or corrupted, a full backup follows");
         }
         cursor.is_restorable = is_restorable;
-        let listed = end.map(|end| (end.index, end.revision));
-        let own = cursor.revision.filter(|_| is_restorable).map(|revision| (cursor.index, revision));
-        self.member.set_restorable(listed.max(own));
+        let mut restorable = end.map(|end| (end.index, end.revision));
+        // Uploads since the listing count only if no gap precedes them.
+        if is_restorable && let Some(revision) = cursor.revision {
+            restorable = restorable.max(Some((cursor.index, revision)));
+        }
+        self.member.set_restorable(restorable);
         is_restorable
     }
 

@@ -9,6 +9,7 @@ mod bench;
 mod cert;
 mod client;
 mod config;
+mod error;
 pub(crate) mod etcd;
 mod export;
 mod import;
@@ -20,7 +21,6 @@ mod usage;
 mod wal;
 
 use std::ffi::OsString;
-use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -28,7 +28,8 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 use serde_json::json;
 
-use self::io::output::{Format, visible, warn};
+pub use self::error::CliError;
+use self::io::output::{Format, one_line, print, print_bytes, print_error};
 
 /// A replicated key-value server with etcd's guarantees and an HTTP API.
 #[derive(Debug, Parser)]
@@ -114,83 +115,6 @@ enum WalCommand {
         /// Data directory or log directory.
         dir: PathBuf,
     },
-}
-
-/// The error of a command. Determines the exit code.
-#[derive(Debug, thiserror::Error)]
-pub enum CliError {
-    /// The command failed: exit code 1.
-    #[error("{0}")]
-    Failed(String),
-    /// The command line is invalid: exit code 2.
-    #[error("{0}")]
-    Usage(String),
-    /// Not found, or a condition is not met: exit code 3.
-    #[error("{0}")]
-    NotMet(String),
-    /// A child process failed. Its exit code is passed on.
-    #[error("{trouble}")]
-    Command {
-        /// The exit code.
-        code: u8,
-        /// The error message.
-        trouble: String,
-    },
-    /// The error was already printed. Contains the exit code.
-    #[error("failed")]
-    Reported(u8),
-    /// Interrupted by this signal: exit code 128 plus the signal number.
-    #[error("interrupted")]
-    Interrupted(u8),
-    /// The reader closed stdout, as in `metcd watch … | head`: exit code 0.
-    #[error("stdout was closed")]
-    ReaderGone,
-}
-
-impl CliError {
-    fn failed(error: impl std::fmt::Display) -> CliError {
-        CliError::Failed(error.to_string())
-    }
-
-    fn usage(error: impl std::fmt::Display) -> CliError {
-        CliError::Usage(error.to_string())
-    }
-
-    /// Converts an error of a write to standard output.
-    fn of_stdout(error: std::io::Error) -> CliError {
-        match error.kind() == std::io::ErrorKind::BrokenPipe {
-            true => CliError::ReaderGone,
-            false => CliError::Failed(format!("cannot write to stdout: {error}")),
-        }
-    }
-
-    /// Changes the message of this program. Keeps the exit code.
-    fn map_message(self, change: impl FnOnce(String) -> String) -> CliError {
-        match self {
-            Self::Failed(message) => Self::Failed(change(message)),
-            Self::Usage(message) => Self::Usage(change(message)),
-            Self::NotMet(message) => Self::NotMet(change(message)),
-            Self::Command { .. } | Self::Reported(_) | Self::Interrupted(_) | Self::ReaderGone => self,
-        }
-    }
-
-    fn exit_code(&self) -> u8 {
-        match self {
-            Self::Failed(_) => 1,
-            Self::Usage(_) => 2,
-            Self::NotMet(_) => 3,
-            Self::Command { code, .. } | Self::Reported(code) => *code,
-            Self::Interrupted(signal) => signal.saturating_add(128),
-            Self::ReaderGone => 0,
-        }
-    }
-
-    /// Prints the message, if any, as one line on stderr.
-    fn say(&self) {
-        if !matches!(self, Self::Reported(_) | Self::Interrupted(_) | Self::ReaderGone) {
-            warn(&one_line(&self.to_string()));
-        }
-    }
 }
 
 /// Runs a command line. The first element of `args` is the program name.
@@ -294,31 +218,6 @@ fn completions(shell: Shell) -> Result<(), CliError> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut command(), "metcd", &mut script);
     print(&String::from_utf8_lossy(&script))
-}
-
-/// Writes to stdout. Escapes all unsafe characters except newlines and tabs.
-fn print(text: &str) -> Result<(), CliError> {
-    print_bytes(visible(text.as_bytes(), true).as_bytes())
-}
-
-/// Writes one escaped line to stderr.
-fn print_error(line: &str) {
-    // A failure to write to stderr cannot be reported.
-    let _ = writeln!(std::io::stderr(), "{}", visible(line.as_bytes(), false));
-}
-
-/// Writes to stdout without escaping.
-fn print_bytes(bytes: &[u8]) -> Result<(), CliError> {
-    let mut stdout = std::io::stdout().lock();
-    stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(CliError::of_stdout)
-}
-
-fn one_line(text: &str) -> String {
-    text.lines()
-        .map(str::trim)
-        .filter(|line| !line.is_empty())
-        .collect::<Vec<_>>()
-        .join(" ")
 }
 
 #[cfg(test)]

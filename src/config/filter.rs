@@ -2,6 +2,7 @@
 
 use tracing_subscriber::filter::EnvFilter;
 
+use super::log_targets::{Directive, for_moved_modules};
 use super::typos::nearest;
 
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
@@ -15,6 +16,7 @@ pub fn parse_filter(text: &str) -> Result<EnvFilter, String> {
     if text.is_empty() {
         return Err(format!("the filter is empty: use one of {}", LEVELS.join(", ")));
     }
+    let mut parsed = Vec::new();
     let mut directives = Vec::new();
     for directive in text.split(',') {
         let (target, level) = match directive.rsplit_once('=') {
@@ -23,7 +25,12 @@ pub fn parse_filter(text: &str) -> Result<EnvFilter, String> {
         };
         let level = known_level(level).ok_or_else(|| wrong_level(level))?;
         directives.push(target + level);
+        let selection = directive.rsplit_once('=').map_or("", |(selection, _)| selection.trim());
+        let (target, span) = selection.split_at(selection.find('[').unwrap_or(selection.len()));
+        parsed.push(Directive { target, span, level });
     }
+    // Among directives with the same target, the last one applies.
+    let directives = [for_moved_modules(&parsed), directives].concat();
     EnvFilter::builder()
         .parse(directives.join(","))
         .map_err(|e| format!("{text:?} is not a log filter: {e}"))

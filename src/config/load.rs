@@ -161,3 +161,16 @@ fn derived_url(side: &str, address: SocketAddr, settings: &Settings) -> Result<S
     }
     Ok(format!("http://{address}"))
 }
+
+impl Default for Config {
+    /// Returns the built-in defaults: a single member on loopback with its data in `./metcd-data`.
+    ///
+    /// # Panics
+    /// Panics if a default in `keys.rs` is invalid. A test checks the defaults.
+    fn default() -> Self {
+        match load(&Sources::default()) {
+            Ok(loaded) => loaded.config,
+            Err(error) => panic!("built-in defaults: {error}"),
+        }
+    }
+}

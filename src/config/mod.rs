@@ -22,6 +22,7 @@ mod keys;
 mod kind;
 mod layer;
 mod load;
+pub(crate) mod log_targets;
 mod names;
 #[cfg(test)]
 mod rolling;
@@ -102,17 +103,4 @@ impl TlsPeerConfig {
 /// Returns the default name of a member.
 pub fn default_name(id: u64) -> String {
     format!("node{id}")
-}
-
-impl Default for Config {
-    /// Returns the built-in defaults: a single member on loopback with its data in `./metcd-data`.
-    ///
-    /// # Panics
-    /// Panics if a default in `keys.rs` is invalid. A test checks the defaults.
-    fn default() -> Self {
-        match load(&Sources::default()) {
-            Ok(loaded) => loaded.config,
-            Err(error) => panic!("built-in defaults: {error}"),
-        }
-    }
 }

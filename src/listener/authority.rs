@@ -75,7 +75,6 @@ fn replacement(is_huffman: bool, encoded: &[u8]) -> Option<&'static [u8]> {
     };
     let error = Authority::try_from(value).err()?;
     tracing::debug!(
-        target: "metcd::serve::authority",
         authority = %value[..value.len().min(256)].escape_ascii(), %error,
         "replaced a malformed :authority"
     );

@@ -1,8 +1,8 @@
-//! Drives one connection from the handshake until it closes.
+//! Sets up one connection: the handshake, the client certificate, and the service that tracks its requests.
 
 use std::convert::Infallible;
 use std::{
-    future::{Future, poll_fn},
+    future::Future,
     net::SocketAddr,
     pin::{Pin, pin},
     sync::Arc,
@@ -24,12 +24,12 @@ use tokio::time::{sleep, timeout};
 use tokio_util::either::Either;
 use tower::util::Oneshot;
 
-use super::activity::{Activity, Phase};
+use super::activity::Activity;
 use super::body::{InFlight, RequestBody, ResponseBody};
+use super::driver::drive;
 use super::io::Watched;
-use super::others::Others;
 use super::shared::ListenerShared;
-use super::timeouts::{DRAIN_TIMEOUT, NO_TIMEOUT, Timeouts};
+use super::timeouts::{DRAIN_TIMEOUT, NO_TIMEOUT};
 use super::tls::{Accepted, Acceptor, Socket, TLS_HANDSHAKE};
 use super::{Remote, ServeStats, problem, stream};
 use crate::state::auth::Credentials;
@@ -48,9 +48,6 @@ pub struct WriteTimeout(pub Option<Duration>);
 /// Request extension that marks a TLS connection.
 #[derive(Debug, Clone, Copy)]
 pub struct OverTls;
-
-/// Delay before an idle connection is shut down, so that a request that was already sent is still served.
-const IDLE_CLOSE_DELAY: Duration = Duration::from_millis(5);
 
 /// A connection permit, released on drop.
 pub(super) struct ConnectionPermit(Option<OwnedSemaphorePermit>, Arc<ServeStats>);
@@ -109,7 +106,6 @@ async fn secure(socket: TcpStream, protocol: Protocol, remote: SocketAddr, tls: 
         Ok(Ok(Accepted::Plain(socket))) => problem::reject_plain(socket, remote, &shared.limits.member, tls).await,
         Ok(Err(error)) if tls.is_for_members() && tls.may_warn() => {
             tracing::warn!(
-                target: "metcd::serve::connection",
                 %remote, %error,
                 "rejected connection on peer endpoint. TLS handshake failed on the peer port: all members need the same \
                  tls.peer.secret_file, or a certificate of tls.peer.ca"
@@ -117,12 +113,11 @@ async fn secure(socket: TcpStream, protocol: Protocol, remote: SocketAddr, tls: 
         }
         Ok(Err(error)) if is_certificate_error(&error) && tls.may_warn() => {
             tracing::warn!(
-                target: "metcd::serve::connection",
                 %remote, %error,
                 "rejected connection on client endpoint: client certificate is missing or invalid"
             );
         }
-        Ok(Err(error)) => tracing::debug!(target: "metcd::serve::connection", %remote, %error, "TLS handshake failed"),
+        Ok(Err(error)) => tracing::debug!(%remote, %error, "TLS handshake failed"),
         Err(_elapsed) => shared.stats.note_head_timeout(),
     }
     None
@@ -170,7 +165,7 @@ pub(super) async fn run_connection<S: HttpService>(
         Err(error) => error,
     };
     if tls.may_warn() {
-        tracing::warn!(target: "metcd::serve::connection", %remote, %error, "client certificate has become invalid, connection closed");
+        tracing::warn!(%remote, %error, "client certificate has become invalid, connection closed");
     }
 }
 
@@ -197,86 +192,8 @@ async fn serve_http<S: HttpService>(
         secure: matches!(socket, Either::Right(_)).then_some(OverTls),
     };
     let io = Watched::new(socket, activity.clone(), &shared.limits);
-    let mut connection = pin!(shared.http.serve_connection(TokioIo::new(io), service));
-    let timer = pin!(sleep(shared.limits.header_timeout));
-    let mut timeouts = Timeouts::new(&shared.limits, &activity, timer);
-    let is_to_end = || shared.draining.initialized() || endings.as_ref().is_some_and(|endings| endings.has_changed().unwrap_or(false));
-    let mut shutdown = pin!(async {
-        let others = async {
-            if let Some(mut endings) = endings.clone()
-                && endings.changed().await.is_ok()
-            {
-                return;
-            }
-            // Only the listener's shutdown ends this connection.
-            std::future::pending::<()>().await;
-        };
-        tokio::select! {
-            _ = shared.draining.wait() => {}
-            () = others => {}
-        }
-        if activity.is_waiting() {
-            sleep(IDLE_CLOSE_DELAY).await;
-        }
-    });
-    let mut has_listened = false;
-    let mut is_draining = false;
-    let mut turn = pin!(shared.turns.acquire());
-    let mut others = Others::default();
-    poll_fn(|cx| {
-        let mut polled = if activity.http2.is_set() {
-            // Each response has its own task, which wakes this one. Let all ready tasks run, then send their output in one write.
-            ready!(others.poll(cx));
-            activity.gathers.set(true);
-            let polled = connection.as_mut().poll(cx);
-            activity.gathers.set(false);
-            if polled.is_pending() && activity.has_gathered.is_set() {
-                connection.as_mut().poll(cx)
-            } else {
-                polled
-            }
-        } else if !activity.background.is_set() {
-            connection.as_mut().poll(cx)
-        } else if let Poll::Ready(_turn) = turn.as_mut().poll(cx) {
-            turn.set(shared.turns.acquire());
-            // The permit is held for one poll, which ends when the buffers are full.
-            connection.as_mut().poll(cx)
-        } else {
-            Poll::Pending
-        };
-        // The task's waker never changes. After it is registered, polling is needed only when the shutdown starts.
-        if !is_draining && (!has_listened || is_to_end()) {
-            has_listened = true;
-            is_draining = shutdown.as_mut().poll(cx).is_ready();
-            if is_draining && polled.is_pending() {
-                timeouts.drain();
-                connection.as_mut().graceful_shutdown();
-                polled = connection.as_mut().poll(cx);
-            }
-        }
-        if let Poll::Ready(outcome) = polled {
-            // Clients cause these errors, so they are logged only at debug level.
-            if let Err(err) = outcome {
-                tracing::debug!(target: "metcd::serve::connection", %remote, error = ?err, "connection failed");
-            }
-            return Poll::Ready(());
-        }
-        if activity.read_budget.end_round(activity.write_stalled.is_set()) {
-            cx.waker().wake_by_ref();
-        }
-        match ready!(timeouts.poll(cx)) {
-            Phase::Head(_) if !is_draining => {
-                shared.stats.note_head_timeout();
-                activity.head_late.set(true);
-                // This poll sends the 408 response.
-                let _ = connection.as_mut().poll(cx);
-            }
-            Phase::Write(_) => shared.stats.note_write_timeout(),
-            Phase::Head(_) | Phase::Idle(_) | Phase::Service | Phase::HalfClosed(_) => {}
-        }
-        Poll::Ready(())
-    })
-    .await;
+    let connection = shared.http.serve_connection(TokioIo::new(io), service);
+    drive(pin!(connection), remote, &activity, endings, shared).await;
 }
 
 /// Service wrapper that tracks requests in flight.

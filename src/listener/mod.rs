@@ -28,6 +28,7 @@ mod authority;
 mod body;
 mod connection;
 mod date;
+mod driver;
 mod frames;
 pub(crate) mod fuzzing;
 mod io;
@@ -172,7 +173,7 @@ async fn accept_all<S: HttpService>(listener: &Listener<Listening>, service: S, 
             Err(err) if matches!(err.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset | Interrupted) => {}
             Err(err) => {
                 shared.stats.note_accept_error();
-                tracing::warn!(target: "metcd::serve", error = %err, "cannot accept a connection, retrying in 100 ms");
+                tracing::warn!(error = %err, "cannot accept a connection, retrying in 100 ms");
                 sleep(Duration::from_millis(100)).await;
             }
         }
@@ -237,7 +238,6 @@ async fn drain(shared: &ListenerShared) {
     if timeout(shared.limits.shutdown_grace, gone.as_mut()).await.is_err() {
         let left = shared.stats.view().open;
         tracing::warn!(
-            target: "metcd::serve",
             connections = left,
             "shutdown grace period expired, aborting the remaining connections"
         );

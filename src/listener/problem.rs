@@ -71,9 +71,8 @@ pub(super) fn invalid_headers(member: &AtomicU64) -> Vec<u8> {
 }
 
 fn document(status: u16, title: &str, code: &str, detail: &str, more: &str, member: &AtomicU64) -> Vec<u8> {
-    let body = format!(
-        r#"{{"type":"about:blank","title":"{title}","status":{status},"detail":"{detail}","code":"{code}","outcome":"not_applied"}}"#
-    );
+    let body = serde_json::json!({"type": "about:blank", "title": title, "status": status, "detail": detail, "code": code, "outcome": "not_applied"});
+    let body = body.to_string();
     let member = match member.load(Relaxed) {
         0 => String::new(),
         id => format!("metcd-member: {id}\r\n"),
@@ -126,7 +125,6 @@ pub(super) async fn reject_plain(mut stream: TcpStream, remote: SocketAddr, memb
         && tls.may_warn()
     {
         tracing::warn!(
-            target: "metcd::serve::problem",
             %remote, user, token,
             "a token or password was sent in plaintext and may have been intercepted: replace it"
         );

@@ -57,7 +57,7 @@ impl Slots {
         task.abort();
         // Wait until the task has released its permit and its descriptor.
         let _ = task.await;
-        tracing::debug!(target: "metcd::serve::slots", "connection limit reached, closed the oldest unprotected connection");
+        tracing::debug!("connection limit reached, closed the oldest unprotected connection");
         Some(())
     }
 }

@@ -1,4 +1,4 @@
-//! The client and metrics listeners. They accept requests during startup and report a failed start: see [`router::Starting`].
+//! The client and metrics listeners. They accept requests during startup and report a failed start: see [`router::ClientService`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,7 +23,7 @@ const MAX_METRICS_CONNECTIONS: usize = 32;
 
 /// Serves clients while the member starts.
 pub(super) struct Clients {
-    api: router::Starting,
+    api: router::ClientService,
     member: Arc<AtomicU64>,
     stats: Arc<ServeStats>,
     running: oneshot::Sender<Arc<NodeShared>>,
@@ -59,7 +59,7 @@ impl Clients {
             metrics_listeners.push(listener(config, "metrics", "listen.metrics_urls", *url).await?);
         }
         let member = Arc::new(AtomicU64::new(id.unwrap_or(0)));
-        let api = router::Starting::new(config, member.clone());
+        let api = router::ClientService::new(config, member.clone());
         let stats = Arc::new(ServeStats::default());
         let tls = certificate::acceptor(config, &stats)?;
         let (running, is_running) = oneshot::channel();

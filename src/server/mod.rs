@@ -8,6 +8,7 @@ mod cluster_check;
 mod contacts;
 mod conversion;
 pub mod descriptors;
+mod error;
 mod etcd_lines;
 pub mod files;
 mod first_admin;
@@ -19,6 +20,7 @@ mod level;
 mod lost_files;
 mod memory;
 mod open_ports;
+mod options;
 mod peer_port;
 mod peer_thread;
 mod peer_tls;
@@ -30,7 +32,7 @@ mod stop;
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -45,21 +47,24 @@ use peer_port::PeerPort;
 use peer_thread::PeerThread;
 use stop::Running;
 
+pub use self::error::ServerError;
+use self::error::no_transport;
 use self::first_admin::bootstrap_auth;
+use self::options::{
+    advertised_info, backup_destination, election_timeout, protocol_options, replica_options, serve_limits, transport_limits,
+};
 use crate::api::node::Node;
 use crate::api::router;
 use crate::api::{Administration, Api};
 use crate::backup;
 use crate::config::Config;
-use crate::datadir::advertised::{Advertised, AdvertisedInfo};
-use crate::datadir::{self, DataDir, DataDirError, origin};
-use crate::listener::ServeLimits;
-use crate::recovery::{self, RecoveryError};
-use crate::replication::consensus::{self, Consensus};
+use crate::datadir::{self, DataDir, origin};
+use crate::recovery;
+use crate::replication::consensus::Consensus;
 use crate::replication::raft_loop::{self, NodeShared, Phase, SharedParts};
 use crate::replication::replica::admission::Admissions;
-use crate::replication::replica::{self, Fatal, Replica, Verdict};
-use crate::replication::transport::{Identity, PeerServer, Transport, TransportLimits};
+use crate::replication::replica::{Fatal, Replica, Verdict};
+use crate::replication::transport::{Identity, PeerServer, Transport};
 use crate::state::level::THIRD;
 use crate::telemetry::LogHandle;
 use crate::tls::Security;
@@ -68,77 +73,6 @@ use crate::tls::Security;
 const STOP_WITHIN: Duration = Duration::from_secs(9);
 /// Far longer than any single operation on a slow disk or during engine compaction.
 const HANG_TIMEOUT: Duration = Duration::from_secs(60);
-/// Maximum time for which a removed member still receives messages or votes in the old configuration.
-const LINGER: Duration = Duration::from_secs(10);
-/// Time for which a snapshot is kept for further requests of followers.
-const OFFER_TICKS: u64 = 600;
-/// Limit of unapplied entries in memory. The replay at startup has its own limits.
-const MAX_UNAPPLIED_BYTES: usize = 128 << 20;
-
-/// The reason why a member failed to start or stopped. Each message includes the remedy.
-#[derive(Debug, thiserror::Error)]
-pub enum ServerError {
-    /// The data directory cannot be used.
-    #[error(transparent)]
-    DataDir(#[from] DataDirError),
-    /// The stored data cannot be recovered.
-    #[error(transparent)]
-    Recovery(#[from] RecoveryError),
-    /// The log and the state are inconsistent.
-    #[error(transparent)]
-    Start(#[from] consensus::StartError),
-    /// A listener cannot be bound.
-    #[error(
-        "cannot listen on {address} for {what}: {source}. {} Choose another with {flag}",
-        bind_hint(source)
-    )]
-    #[expect(missing_docs, reason = "the message describes the fields")]
-    Listen {
-        what: &'static str,
-        flag: &'static str,
-        address: std::net::SocketAddr,
-        source: std::io::Error,
-    },
-    /// An operating system error.
-    #[error("{0}")]
-    Io(#[from] std::io::Error),
-    /// The member cannot create or join its cluster.
-    #[error("{0}")]
-    Refused(String),
-    /// The running member failed.
-    #[error("{0}")]
-    Failed(String),
-    /// A setting, or a file that it refers to, is invalid.
-    #[error("{0}")]
-    Config(String),
-    /// The member has discarded a cluster without data. The caller starts the process again, because the engines can still be open.
-    #[error("an older cluster lists this member, whose own cluster had no data and was discarded: start this member again")]
-    StartAgain,
-    /// Like `StartAgain`, for a cluster from the data of etcd that has never had a leader.
-    #[error("the conversion of etcd's data has got no majority and was discarded: start this member again")]
-    ConvertAgain,
-}
-
-impl ServerError {
-    /// Returns whether the start cannot succeed without a change of the configuration.
-    pub fn is_configuration(&self) -> bool {
-        matches!(
-            self,
-            ServerError::Config(_) | ServerError::DataDir(DataDirError::Mismatch { .. } | DataDirError::Foreign { .. })
-        )
-    }
-}
-
-/// Returns the likely cause of a bind error.
-fn bind_hint(error: &std::io::Error) -> &'static str {
-    if error.kind() == std::io::ErrorKind::AddrNotAvailable {
-        "Does this machine have that address?"
-    } else if error.kind() == std::io::ErrorKind::PermissionDenied {
-        "Ports below 1024 require privileges."
-    } else {
-        "Is another process using the port?"
-    }
-}
 
 /// Runs a member until `stop` resolves or the member fails.
 pub async fn run(config: Config, log: LogHandle, stop: impl Future<Output = ()>) -> Result<(), ServerError> {
@@ -164,11 +98,11 @@ pub async fn run(config: Config, log: LogHandle, stop: impl Future<Output = ()>)
     let mut stop = pin!(stop);
     let settle = async {
         let port = PeerPort::bind(&config).await?;
-        let settled = first_start::find_identity(&config, &mut data_dir, data_of_etcd, &port, &clients).await?;
+        let (settled, listening) = first_start::find_identity(&config, &mut data_dir, data_of_etcd, &port, &clients).await?;
         if config.as_etcd.is_some() {
             data_dir.seal(&datadir::etcd::Marker::of(&config))?;
         }
-        Ok((settled, port))
+        Ok(Prepared { settled, listening, port })
     };
     let settled = tokio::select! {
         settled = settle => settled.map(Some),
@@ -264,15 +198,28 @@ fn failed_in_stopping(shared: &NodeShared) -> Option<Fatal> {
     }
 }
 
-/// Opens the data and starts Raft, the peer listener and the background tasks.
+/// A member that knows its cluster.
+struct Prepared {
+    settled: Settled,
+    /// The service of the first start, which still responds on the peer port.
+    listening: Option<Listening>,
+    port: PeerPort,
+}
+
+/// Opens the data, and starts the member. The numbered steps have a required order.
 async fn start(
     config: Arc<Config>,
     log: LogHandle,
     data_dir: &mut DataDir,
-    ((settled, listening), mut port): ((Settled, Option<Listening>), PeerPort),
+    prepared: Prepared,
     clients: &Clients,
     signals: Arc<cluster_check::Signals>,
 ) -> Result<(Running, Option<backup::Service>), ServerError> {
+    let Prepared {
+        settled,
+        listening,
+        mut port,
+    } = prepared;
     let Settled { id, cluster_id, peer_urls } = settled;
     clients.set_member(id);
     port.limits.member.store(id, Ordering::Relaxed);
@@ -284,6 +231,8 @@ async fn start(
     let name = config.node.name.clone().unwrap_or_else(|| crate::config::default_name(id));
     log.set_node(&name);
     memory::warn_of_large_quota(&config);
+
+    // 1. The log and the store. A member whose log is missing must not create an empty one, with which it could vote twice (rule 9).
     data_dir.check_log()?;
     let found = recovery::open(&config, data_dir, None)?;
     if found.state.applied().index == 0 {
@@ -303,9 +252,11 @@ async fn start(
     let committed_index = found.committed_index;
     let first_token = first_admin::read_root_token(&config.auth).map_err(ServerError::Config)?;
 
+    // 2. Raft. It gets no requests from peers or clients yet.
     let (unknown_peers_tx, unknown_peers_rx) = channel(1);
     let protocol = start_protocol(&config, data_dir, &identity, &name, found, unknown_peers_tx, port.security.clone())?;
-    let (shared, transport) = (protocol.shared, protocol.transport);
+    let shared = protocol.shared;
+    let transport = protocol.transport;
     if is_restart && !config.node.witness {
         shared.clone().catch_up_after_restart(election_timeout(&config));
     }
@@ -320,11 +271,12 @@ async fn start(
         signals.clone(),
     ));
     let peer_app = PeerServer::new(peer_service, identity.clone(), transport_limits(&config), Some(transport.clone()));
+    // This future accepts no connection until step 3 spawns it.
     let serve_peers = port.serve(peer_app, closing(shared.clone()))?;
     drop(port);
 
     tokio::spawn(peers::ask_unknown_peers(shared.clone(), transport.clone(), unknown_peers_rx));
-    spawn_while_running(&shared, release_memory());
+    // Without a member table, the addresses of the peers must come from elsewhere.
     if applied_index == 0 {
         tokio::spawn(join::find_peers(
             config.clone(),
@@ -334,36 +286,61 @@ async fn start(
             transport.clone(),
         ));
     }
-    spawn_while_running(&shared, peers::ask_who_departed(shared.clone(), transport.clone()));
-    spawn_while_running(
-        &shared,
-        backup_peers::follow(config.backup.max_lag, shared.clone(), transport.clone()),
-    );
-    tokio::spawn(lost_files::watch(data_dir.path(), shared.clone()));
-    tokio::spawn(free_space::watch(config.clone(), shared.clone()));
-    spawn_while_running(&shared, full_store::watch(shared.clone()));
-    spawn_while_running(&shared, raft_loop::count_quotas(shared.clone()));
-    spawn_while_running(&shared, keep_addresses(shared.clone(), transport.clone()));
-    spawn_while_running(&shared, open_ports::warn_of(config.unauthenticated_ports(), shared.clone()));
-    spawn_while_running(&shared, level::follow(config.clone(), shared.clone()));
+    spawn_maintenance(&config, data_dir, &shared, &transport);
     if datadir::etcd::is_converting(data_dir.path()) {
-        let (path, timeout) = (data_dir.path().to_owned(), election_timeout(&config));
+        let path = data_dir.path().to_owned();
+        let timeout = election_timeout(&config);
         spawn_while_running(&shared, conversion::follow(path, timeout, shared.clone(), signals.clone()));
     }
+
+    // 3. The peer port. Both services accept on the same sockets, so the service of the first start must close now.
     if let Some(listening) = listening {
         listening.close().await;
     }
     let check = cluster_check::Checker::new(config.clone(), cluster_id, shared.clone(), transport.clone(), signals);
     // The responses to peers contain the report of the check.
     let peer_server = protocol.peer_thread.handle().spawn(serve_peers);
+
+    // 4. The clients, after the check for another cluster with the same members has started.
     check.start(committed_index).await;
     tracing::info!(id, client = %config.advertise.client_url, peer = %config.advertise.peer_url, "serving");
     let administration = administration(&config, data_dir.path(), first_token, &node);
     let api = Api::new(node.clone(), config.clone(), administration);
-    spawn_while_running(&shared, api.clone().take_samples());
+    serve_clients(config, api, &shared, clients, log);
+    let running = Running {
+        shared,
+        node,
+        transport,
+        threads: protocol.threads,
+        peer_thread: protocol.peer_thread,
+        peer_server,
+    };
+    Ok((running, protocol.backup))
+}
+
+/// Starts the background tasks that depend on nothing but Raft. Their order does not matter.
+fn spawn_maintenance(config: &Arc<Config>, data_dir: &DataDir, shared: &Arc<NodeShared>, transport: &Transport) {
+    spawn_while_running(shared, release_memory());
+    spawn_while_running(shared, peers::ask_who_departed(shared.clone(), transport.clone()));
+    spawn_while_running(
+        shared,
+        backup_peers::follow(config.backup.max_lag, shared.clone(), transport.clone()),
+    );
+    tokio::spawn(lost_files::watch(data_dir.path(), shared.clone()));
+    tokio::spawn(free_space::watch(config.clone(), shared.clone()));
+    spawn_while_running(shared, full_store::watch(shared.clone()));
+    spawn_while_running(shared, raft_loop::count_quotas(shared.clone()));
+    spawn_while_running(shared, keep_addresses(shared.clone(), transport.clone()));
+    spawn_while_running(shared, open_ports::warn_of(config.unauthenticated_ports(), shared.clone()));
+    spawn_while_running(shared, level::follow(config.clone(), shared.clone()));
+}
+
+/// Passes the waiting and all further client requests to the API.
+fn serve_clients(config: Arc<Config>, api: Api, shared: &NodeShared, clients: &Clients, log: LogHandle) {
+    spawn_while_running(shared, api.clone().take_samples());
     let connections = clients.stats();
     spawn_while_running(
-        &shared,
+        shared,
         api.clone().count_rejected_connections(move || connections.view().turned_away),
     );
     clients.route_to(router::Service::new(
@@ -374,15 +351,6 @@ async fn start(
     ));
     // A client that waits for this report must not get the responses of a starting member.
     tokio::spawn(readiness::report(config, api));
-    let running = Running {
-        shared,
-        node,
-        transport,
-        threads: protocol.threads,
-        peer_thread: protocol.peer_thread,
-        peer_server,
-    };
-    Ok((running, protocol.backup))
 }
 
 /// Sets up the local administrator token and the initial root token.
@@ -399,11 +367,14 @@ fn administration(config: &Config, data_dir: &std::path::Path, first_token: Opti
         tokio::spawn(first_admin::finish_restore(node.clone(), data_dir.to_owned()));
     }
     let is_known = node.reader().is_auth_enabled() || (first_token.is_none() && config.cluster.join_token_file.is_none());
-    let awaits_auth = (!is_known).then(|| Arc::new(AtomicBool::new(true)));
-    if let Some(awaits_auth) = awaits_auth.clone() {
+    let mut awaits_auth = None;
+    // The cluster requires authentication, but this member has no users yet. It would serve every caller until it has them.
+    if !is_known {
+        let is_waiting = Arc::new(AtomicBool::new(true));
+        awaits_auth = Some(is_waiting.clone());
         match first_token {
-            Some(hash) => drop(tokio::spawn(bootstrap_auth(node.clone(), hash, is_restored, awaits_auth))),
-            None => spawn_while_running(node.shared(), first_admin::learn_users(node.clone(), awaits_auth)),
+            Some(hash) => drop(tokio::spawn(bootstrap_auth(node.clone(), hash, is_restored, is_waiting))),
+            None => spawn_while_running(node.shared(), first_admin::learn_users(node.clone(), is_waiting)),
         }
     }
     tokio::spawn(open_ports::warn_without_authentication(
@@ -422,20 +393,6 @@ struct Protocol {
     threads: raft_loop::Threads,
     peer_thread: PeerThread,
     backup: Option<backup::Service>,
-}
-
-/// Returns the destination of the continuous backup, if one is configured. A witness has no keys and never uploads.
-fn backup_destination(config: &Config) -> Result<Option<backup::Destination>, ServerError> {
-    let (url, key_file) = (
-        config.backup.url.as_ref().filter(|_| !config.node.witness),
-        config.backup.key_file.as_deref(),
-    );
-    let destination = url.map(|url| backup::Destination::new(url, key_file, config.backup.max_bandwidth));
-    destination.transpose().map_err(|error| ServerError::Config(error.to_string()))
-}
-
-fn no_transport(error: reqwest::Error) -> ServerError {
-    ServerError::Refused(format!("cannot create an HTTP client: {error}"))
 }
 
 fn start_protocol(
@@ -549,79 +506,6 @@ async fn closing(shared: Arc<NodeShared>) {
         .phases()
         .wait_for(|phase| matches!(phase, Phase::Closed | Phase::Failed(_)))
         .await;
-}
-
-fn protocol_options(config: &Config, identity: &Identity) -> consensus::Options {
-    consensus::Options {
-        id: identity.member,
-        boot: identity.boot,
-        heartbeat_ticks: config.raft.heartbeat_ticks,
-        election_ticks: config.raft.election_ticks,
-        max_inflight: config.raft.max_inflight,
-        max_message_bytes: config.raft.max_message_bytes,
-        max_unapplied_bytes: MAX_UNAPPLIED_BYTES,
-        batch_delay_ms: config.raft.batch_delay.as_millis() as u64,
-        linger_ticks: (LINGER.as_millis() / config.raft.tick.as_millis().max(1)) as u64,
-        seed: identity.incarnation ^ identity.boot,
-        witness: config.node.witness,
-    }
-}
-
-fn election_timeout(config: &Config) -> Duration {
-    config.raft.tick * config.raft.election_ticks as u32
-}
-
-fn transport_limits(config: &Config) -> TransportLimits {
-    TransportLimits {
-        control_timeout: election_timeout(config),
-        append_timeout: 4 * election_timeout(config),
-        ..TransportLimits::default()
-    }
-}
-
-fn serve_limits(config: &Config, member: Arc<AtomicU64>) -> ServeLimits {
-    ServeLimits {
-        member,
-        max_connections: config.limits.max_connections,
-        header_timeout: config.limits.header_timeout,
-        expose_remote_addr: config.log.access_log,
-        ..ServeLimits::default()
-    }
-}
-
-/// Returns the name and URLs that this member publishes.
-fn advertised_info(config: &Config, name: &str) -> AdvertisedInfo {
-    AdvertisedInfo {
-        name: name.to_owned(),
-        client_url: config.advertise.client_url.clone(),
-        peer_url: Some(config.advertise.peer_url.clone()),
-    }
-}
-
-fn replica_options(config: &Config, identity: &Identity, name: &str, data_dir: &DataDir, store_survives_crashes: bool) -> replica::Options {
-    replica::Options {
-        id: identity.member,
-        boot: identity.boot,
-        incarnation: identity.incarnation,
-        feature_level: level::advertised(&config.cluster),
-        tick_ms: config.raft.tick.as_millis() as u64,
-        heartbeat_ticks: config.raft.heartbeat_ticks,
-        election_ticks: config.raft.election_ticks as u64,
-        snapshot_entries: config.raft.snapshot_entries,
-        keep_entries: config.raft.keep_entries,
-        offer_ticks: OFFER_TICKS,
-        store_survives_crashes,
-        applies_unsynced: config.store.backend == crate::config::StoreBackend::Memory,
-        retain_history_ms: config.history.retain.as_millis() as u64,
-        retain_revisions: config.history.retain_revisions,
-        compaction_interval_ms: config
-            .as_etcd
-            .as_ref()
-            .map_or(0, |etcd| etcd.compaction_interval.as_millis() as u64),
-        retain_idempotency_ms: config.idempotency.retain.as_millis() as u64,
-        own: advertised_info(config, name),
-        advertised: Advertised::read(data_dir.path()),
-    }
 }
 
 /// Makes the allocator return freed memory. mimalloc purges after one second, but only when a page-sized block is freed. An idle member

@@ -121,11 +121,11 @@ impl From<HeaderRecord> for SnapshotMeta {
 }
 
 pub(super) fn push_frame(out: &mut Vec<u8>, kind: u8, payload: &[u8]) -> Result<(), SnapshotError> {
-    let too_large = || corrupt(format!("a record of {} bytes is too large for a snapshot", payload.len()));
-    let length = u32::try_from(payload.len())
-        .ok()
-        .filter(|_| payload.len() <= MAX_FRAME)
-        .ok_or_else(too_large)?;
+    // A reader rejects a larger frame, so the snapshot could not be restored.
+    if payload.len() > MAX_FRAME {
+        return Err(corrupt(format!("a record of {} bytes is too large for a snapshot", payload.len())));
+    }
+    let length = payload.len() as u32;
     let start = out.len();
     out.push(kind);
     out.extend_from_slice(&length.to_be_bytes());

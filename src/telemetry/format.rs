@@ -10,6 +10,7 @@ use tracing_subscriber::fmt::FmtContext;
 use tracing_subscriber::fmt::format::{Format, FormatEvent, FormatFields, Full, Json, JsonFields, Writer};
 use tracing_subscriber::registry::LookupSpan;
 
+use crate::config::log_targets::released_name;
 use crate::text::escape::{visible, visible_json};
 
 /// The member name. A joining member sets it after it receives its ID.
@@ -32,6 +33,7 @@ where
     fn format_event(&self, ctx: &FmtContext<'_, S, N>, mut writer: Writer<'_>, event: &Event<'_>) -> fmt::Result {
         let mut line = format!("{} ", self.node.read());
         self.rest.format_event(ctx, Writer::new(&mut line), event)?;
+        rename_target(&mut line, event, " ", ": ");
         writeln!(writer, "{}", visible(line.strip_suffix('\n').unwrap_or(&line).as_bytes(), false))
     }
 }
@@ -44,6 +46,7 @@ where
     fn format_event(&self, ctx: &FmtContext<'_, S, JsonFields>, mut writer: Writer<'_>, event: &Event<'_>) -> fmt::Result {
         let mut line = String::new();
         self.rest.format_event(ctx, Writer::new(&mut line), event)?;
+        rename_target(&mut line, event, "\"target\":\"", "\"");
         let rest = line.strip_prefix('{').ok_or(fmt::Error)?;
         let node = serde_json::to_string(self.node.read().as_str()).map_err(|_| fmt::Error)?;
         write!(writer, "{{\"node\":{},{}", visible_json(&node), visible_json(rest))
@@ -77,7 +80,7 @@ where
             // Access and audit events have no message.
             "msg": source["fields"]["message"].as_str().unwrap_or(meta.target()),
             "node": *self.node.read(),
-            "target": meta.target(),
+            "target": released_name(meta.target()).as_deref().unwrap_or(meta.target()),
         });
         let fields = ["fields", "span"].into_iter().filter_map(|part| source[part].as_object()).flatten();
         for (name, value) in fields.filter(|(name, _)| *name != "message") {
@@ -89,5 +92,13 @@ where
             line[name] = value.clone();
         }
         writeln!(writer, "{}", visible_json(&line.to_string()))
+    }
+}
+
+/// Shows the released name of the target, which stands between `before` and `after` in the line.
+fn rename_target(line: &mut String, event: &Event<'_>, before: &str, after: &str) {
+    let module = event.metadata().target();
+    if let Some(name) = released_name(module) {
+        *line = line.replacen(&format!("{before}{module}{after}"), &format!("{before}{name}{after}"), 1);
     }
 }

@@ -366,4 +366,28 @@ mod tests {
         assert!(log.lines().count() == 1 && log.contains("shown"), "{log}");
         assert!(access.contains("GET /a"), "the filter does not apply to the access log");
     }
+
+    #[test]
+    fn a_moved_module_has_two_names_in_filters_and_its_released_name_in_lines() {
+        const MODULE: &str = "metcd::replication::transport::duplex::sender";
+        for format in [LogFormat::Text, LogFormat::Json, LogFormat::Zap] {
+            for (filter, is_logged) in [
+                ("metcd::replication=debug", true),
+                ("metcd::transport=debug", true),
+                ("metcd::transport::stream=debug,metcd::transport=off", true),
+                ("metcd=off,metcd::replication=debug", true),
+                ("metcd::replication=debug,metcd::transport=off", false),
+                ("metcd::transport::inbound=debug", false),
+                ("metcd::replica=debug", false),
+                ("debug,metcd::replica=off", true),
+            ] {
+                let (log, _) = logged(format, |handle| {
+                    handle.set_filter(filter).unwrap();
+                    tracing::debug!(target: MODULE, "sent");
+                });
+                assert_eq!(log.contains("metcd::transport::stream"), is_logged, "{filter}: {log}");
+                assert!(!log.contains(MODULE), "{log}");
+            }
+        }
+    }
 }

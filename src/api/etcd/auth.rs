@@ -15,7 +15,7 @@ use super::proto::etcdserverpb::{
 };
 use super::services::{Requests, one};
 use super::status::{Code, Status};
-use super::{Front, error, range};
+use super::{Handlers, error, range};
 use crate::api::{
     ANONYMOUS, AuthError, Authenticated, Caller, Conditions, Credentials, DeleteNamed, FailedRequest, KeyAccess, KeySpan, LoginLifetime,
     NewPassword, Permission, PutRole, PutUser,
@@ -27,7 +27,7 @@ const ROOT: &str = "root";
 /// The response to a change. All of them have only a header, so their encoding is the same.
 type Done = AuthEnableResponse;
 
-impl Front {
+impl Handlers {
     /// Dispatches a call of the `Auth` service.
     pub(super) async fn answer_auth(&self, call: &RpcCall, method: &str, messages: Requests<'_>) -> Result<ResponseFrames, Status> {
         match method {

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::message::{ResponseFrames, Stream};
 use super::status::Status;
-use super::{Front, error};
+use super::{Handlers, error};
 use crate::api::{Api, Caller, ClaimedUser, Consistency, Context, Credentials, Stages};
 use crate::listener::Remote;
 
@@ -164,7 +164,7 @@ fn parse_timeout(text: &[u8]) -> Option<Duration> {
     })
 }
 
-impl Front {
+impl Handlers {
     /// Creates a call with the client's deadline.
     pub(super) fn call(&self, bounds: Bounds) -> RpcCall {
         RpcCall {

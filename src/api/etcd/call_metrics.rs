@@ -260,7 +260,6 @@ impl Drop for Call {
             let (method, took) = (format!("/{}", self.method.name), format!("{took:?}"));
             // The message and the fields are those that queries for etcd's slow requests use.
             tracing::warn!(
-                target: "metcd::etcd::call_metrics",
                 code = self.code.name(),
                 "response type" = method,
                 "time spent" = took,

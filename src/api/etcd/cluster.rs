@@ -6,11 +6,11 @@ use super::proto::etcdserverpb::{
     MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
 };
 use super::status::{Code, Status};
-use super::{Front, error};
+use super::{Handlers, error};
 use crate::api::{self, CommandError, ConflictCode, MemberUpdate, NewMember, Progress, RequestError};
 use crate::config::{Config, parse_etcd_peer_url, parse_peer_url};
 
-impl Front {
+impl Handlers {
     pub(super) async fn member_add(&self, call: &RpcCall, request: MemberAddRequest) -> Result<MemberAddResponse, Status> {
         let MemberAddRequest { peer_ur_ls, is_learner } = request;
         let member = NewMember {

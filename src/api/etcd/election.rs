@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, stream};
 use tokio::time::Instant;
 
-use super::Front;
+use super::Handlers;
 use super::header::{pair, signed};
 use super::lock::{failed, lock_failed};
 use super::message::Stream;
@@ -21,7 +21,7 @@ use crate::v1::lock_of_entry;
 const RECHECK_INTERVAL: Duration = Duration::from_secs(300);
 const NOT_LEADER: &str = "election: not leader";
 
-impl Front {
+impl Handlers {
     pub(super) async fn campaign(&self, request: CampaignRequest) -> Result<CampaignResponse, Status> {
         let CampaignRequest { name, lease, value } = request;
         let acquired = self.acquire(name.clone(), lease, Some(value)).await;
@@ -68,13 +68,13 @@ impl Front {
     /// Streams the current leader, then each change.
     pub(super) fn observe(&self, request: LeaderRequest) -> Stream<LeaderResponse> {
         let observer = Observer {
-            front: self.clone(),
+            handlers: self.clone(),
             election: self.lock_named(request.name),
             seen: None,
         };
         let leaders = stream::unfold(observer, |mut observer| async {
             let leader = observer.next().await.map_err(failed);
-            let leader = leader.inspect_err(|status| observer.front.note_failure("v3electionpb.Election/Observe", status));
+            let leader = leader.inspect_err(|status| observer.handlers.note_failure("v3electionpb.Election/Observe", status));
             Some((leader, observer))
         });
         leaders.boxed()
@@ -108,7 +108,7 @@ fn given(leader: Option<LeaderKey>) -> Result<LeaderKey, Status> {
 
 /// Tracks the leader of an election and its value.
 struct Observer {
-    front: Front,
+    handlers: Handlers,
     election: Lock,
     seen: Option<Queue>,
 }
@@ -122,7 +122,7 @@ impl Observer {
             };
             queue.entries.truncate(1);
             let has_changed = self.seen.as_ref().is_none_or(|seen| seen.entries != queue.entries);
-            let leader = self.front.leader_of(&queue).filter(|_| has_changed);
+            let leader = self.handlers.leader_of(&queue).filter(|_| has_changed);
             self.seen = Some(queue);
             if let Some(leader) = leader {
                 return Ok(leader);

@@ -75,16 +75,16 @@ impl Etcd {
         let (parts, mut body) = request.into_parts();
         // Exactly one slash, as in `Kind::of`. Otherwise a call could bypass the audit log.
         let name = parts.uri.path().strip_prefix('/').unwrap_or_default();
-        let front = &self.front;
+        let handlers = &self.handlers;
         // Callers without permissions get no read-ahead memory and keep the write timeout.
-        let is_accepted = || front.may_buffer_for(&caller_of(&parts));
+        let is_accepted = || handlers.may_buffer_for(&caller_of(&parts));
         if has_request_stream(name) && is_accepted() {
-            body = front.shared.read_ahead.wrap(body);
+            body = handlers.shared.read_ahead.wrap(body);
         }
         let options = ReadOptions {
-            max_bytes: front.max_message_bytes(name),
-            gzip: is_gzip(&parts.headers).then(|| front.shared.gzip.clone()),
-            stall_timeout: (!has_request_stream(name)).then_some(front.config.limits.header_timeout),
+            max_bytes: handlers.max_message_bytes(name),
+            gzip: is_gzip(&parts.headers).then(|| handlers.shared.gzip.clone()),
+            stall_timeout: (!has_request_stream(name)).then_some(handlers.config.limits.header_timeout),
         };
         let messages = message::read(body, options);
         let mut authenticated = None;
@@ -103,7 +103,7 @@ impl Etcd {
         }
         if is_stream && is_accepted() {
             // The stream of a paused client stays open. Messages are produced only when the client reads.
-            response.extensions_mut().insert(front.stream_write_timeout(name));
+            response.extensions_mut().insert(handlers.stream_write_timeout(name));
         }
         response
     }

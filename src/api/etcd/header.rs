@@ -1,11 +1,11 @@
 //! Converts response headers and key-value pairs to etcd's format, which uses signed integers.
 
-use super::Front;
+use super::Handlers;
 use super::proto::etcdserverpb::ResponseHeader;
 use super::proto::mvccpb;
 use crate::api::KeyValue;
 
-impl Front {
+impl Handlers {
     /// Returns this member's response header for `revision`.
     pub(super) fn header(&self, revision: u64) -> Option<ResponseHeader> {
         let (cluster_id, raft_term) = self.api.etcd_cluster_and_term(self.api.term());

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 
-use super::Front;
+use super::Handlers;
 use super::idle::Owner;
 use super::message::Stream;
 use super::proto::health::health_check_response::ServingStatus;
@@ -49,18 +49,18 @@ async fn next_status(api: &Api, service: &str, sent: Option<ServingStatus>) -> S
     }
 }
 
-impl Front {
+impl Handlers {
     /// Sends the status and each change of it.
     pub(super) fn watch_health(&self, request: HealthCheckRequest) -> Stream<HealthCheckResponse> {
         let start = Some((self.clone(), request.service, None));
         let statuses = stream::unfold(start, |state| async move {
-            let (front, service, sent) = state?;
+            let (handlers, service, sent) = state?;
             let next = tokio::select! {
                 biased;
-                status = next_status(&front.api, &service, sent) => Ok(status),
-                evicted = front.idle_as(Owner::Health) => Err(evicted),
+                status = next_status(&handlers.api, &service, sent) => Ok(status),
+                evicted = handlers.idle_as(Owner::Health) => Err(evicted),
             };
-            let state = next.as_ref().ok().map(|status| (front, service, Some(*status)));
+            let state = next.as_ref().ok().map(|status| (handlers, service, Some(*status)));
             Some((next.map(response), state))
         });
         statuses.boxed()

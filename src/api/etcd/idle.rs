@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::status::{Code, Status};
-use super::{Front, error};
+use super::{Handlers, error};
 use crate::api::Caller;
 
 const MAX_UNAUTHENTICATED: usize = 1024;
@@ -71,7 +71,7 @@ impl Drop for Entry<'_> {
     }
 }
 
-impl Front {
+impl Handlers {
     /// Returns whether the streams of a caller may hold memory while the client does not read.
     pub(super) fn may_buffer_for(&self, caller: &Caller) -> bool {
         self.accepts(caller) && !self.api.is_unprivileged(caller)
@@ -87,7 +87,7 @@ impl Front {
         self.idle_as(owner).await
     }
 
-    /// Like [`Front::idle`], for a given owner.
+    /// Like [`Handlers::idle`], for a given owner.
     pub(super) async fn idle_as(&self, owner: Owner) -> Status {
         let max = match owner {
             Owner::Unauthenticated => MAX_UNAUTHENTICATED,

@@ -63,7 +63,7 @@ struct RpcCall {
 impl RpcCall {
     /// Maximum size of a JSON request: the largest message in base64, plus field names.
     fn max_bytes(&self, etcd: &Etcd) -> usize {
-        etcd.front.max_message_bytes(&self.name) * 3 / 2
+        etcd.handlers.max_message_bytes(&self.name) * 3 / 2
     }
 }
 
@@ -96,8 +96,8 @@ impl Etcd {
         }
         let headers = metadata(&parts.headers);
         let head = Head::of(parts, &headers);
-        if parts.version == Version::HTTP_2 && has_request_stream(&call.name) && self.front.accepts(&head.caller()) {
-            body = self.front.shared.read_ahead.wrap(body);
+        if parts.version == Version::HTTP_2 && has_request_stream(&call.name) && self.handlers.accepts(&head.caller()) {
+            body = self.handlers.shared.read_ahead.wrap(body);
         }
         if call.is_stream {
             return stream::serve(self, call, head, body).await;

@@ -12,7 +12,7 @@ use super::proto::etcdserverpb::{
 };
 use super::status::Status;
 use super::write::{delete, put};
-use super::{Front, error, range, txn};
+use super::{Handlers, error, range, txn};
 use crate::api::{RangePage, RangeQuery, RangeStream};
 
 /// Maximum size of a streamed message that contains more than one key. It is below the default receive limit of clients.
@@ -20,7 +20,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// A range response above this size is encoded in pieces, which are still in the CPU's cache when they are sent.
 const PIECE_BYTES: usize = 128 << 10;
 
-impl Front {
+impl Handlers {
     pub(super) async fn range(&self, call: &RpcCall, request: RangeRequest) -> Result<RangeResponse, Status> {
         let serializable = request.serializable;
         let query = range::query(request)?;
@@ -56,7 +56,7 @@ impl Front {
         let is_current = query.revision.is_none();
         let pages = self.api.stream_range(&call.read(serializable), query, limit).await;
         let pages = Pages {
-            front: self.clone(),
+            handlers: self.clone(),
             pages: pages.map_err(error::refused)?,
             is_current,
             count: None,
@@ -128,7 +128,7 @@ fn check_size(request: &impl Message, max_bytes: u64) -> Result<(), Status> {
 
 /// State of a streamed range.
 struct Pages {
-    front: Front,
+    handlers: Handlers,
     pages: RangeStream,
     is_current: bool,
     /// Number of keys in the whole range, taken from the first page.
@@ -148,14 +148,14 @@ impl Pages {
         let revision = if self.is_current {
             page.revision
         } else {
-            self.front.api.revision()
+            self.handlers.api.revision()
         };
         let mut message = RangeResponse {
             kvs: page.kvs.into_iter().map(pair).collect(),
             ..RangeResponse::default()
         };
         if self.pages.is_over() {
-            message.header = self.front.header(revision);
+            message.header = self.handlers.header(revision);
             message.more = page.more;
             message.count = signed(count);
         }

@@ -9,10 +9,10 @@ use super::proto::etcdserverpb::{
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use super::status::{Code, Status};
-use super::{Front, error};
+use super::{Handlers, error};
 use crate::api::{CommandError, LeaseGrant, MAX_TTL, RequestError};
 
-impl Front {
+impl Handlers {
     pub(super) async fn lease_grant(&self, call: &RpcCall, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Status> {
         let LeaseGrantRequest { ttl, id } = request;
         let ttl = u64::try_from(ttl).unwrap_or(0).max(1);

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::call::RpcCall;
 use super::proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use super::status::Status;
-use super::{Front, error};
+use super::{Handlers, error};
 use crate::api::{Acquired, Claim, DeleteRange, Dialect, FailedRequest, KeySpan, LeaseGrant, Lock, LockError, Tenure};
 
 /// TTL of the lease granted for a request without a lease. It is never renewed.
@@ -27,7 +27,7 @@ pub(super) fn lock_failed(error: LockError, lost: &'static str) -> Status {
     }
 }
 
-impl Front {
+impl Handlers {
     pub(super) async fn lock(&self, request: LockRequest) -> Result<LockResponse, Status> {
         let acquired = self.acquire(request.name, request.lease, None).await;
         let acquired = acquired.map_err(|error| lock_failed(error, "mutex: session is expired"))?;

@@ -12,14 +12,14 @@ use super::proto::etcdserverpb::{
     StatusResponse, alarm_request::AlarmAction, downgrade_request::DowngradeAction,
 };
 use super::status::{Code, Status};
-use super::{CLUSTER_VERSION, Front, VERSION, error, range};
+use super::{CLUSTER_VERSION, Handlers, VERSION, error, range};
 use crate::api::{CommandError, EtcdBackup, EtcdBackupError, RequestError, Role};
 use crate::listener::WriteTimeout;
 
 /// Maximum size of the blob in a snapshot message, as in etcd.
 const BLOB_BYTES: usize = 32 << 10;
 
-impl Front {
+impl Handlers {
     pub(super) async fn alarm(&self, call: &RpcCall, request: AlarmRequest) -> Result<AlarmResponse, Status> {
         let alarms = match AlarmAction::try_from(request.action) {
             Ok(AlarmAction::Get) => self.alarms(call)?,

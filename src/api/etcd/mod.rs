@@ -20,6 +20,7 @@ mod error;
 pub(crate) mod fuzzing;
 mod grpc;
 mod gzip;
+mod handlers;
 mod header;
 mod health;
 mod idle;
@@ -39,15 +40,15 @@ mod txn;
 mod watch;
 mod write;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 pub use self::call::caller_of;
 pub use self::grpc::{check_health, check_health_of, is_grpc, is_health_check, unavailable};
+use self::handlers::Handlers;
 pub use self::json::caller_of_json;
 pub use self::paths::is_call;
 pub use self::services::Kind;
-use crate::api::{Api, Caller, ClaimedUser};
+use crate::api::{Api, Caller};
 use crate::config::Config;
 pub(crate) use crate::etcd_proto as proto;
 
@@ -59,30 +60,9 @@ pub(crate) const CLUSTER_VERSION: &str = "3.7.0";
 /// The services of etcd. Cheap to clone.
 #[derive(Clone)]
 pub struct Etcd {
-    front: Front,
+    handlers: Handlers,
     json: Arc<json::Calls>,
     calls: Arc<call_metrics::CallMetrics>,
-}
-
-/// State shared by the handlers.
-#[derive(Clone)]
-struct Front {
-    api: Api,
-    config: Arc<Config>,
-    caller: Caller,
-    /// Client address, if known.
-    address: Option<SocketAddr>,
-    /// Receives the user name of `Authenticate` for the audit log.
-    claimed_user: Option<ClaimedUser>,
-    shared: Arc<Resources>,
-}
-
-/// Resources that all calls of a member share.
-#[derive(Default)]
-struct Resources {
-    idle_streams: idle::IdleStreams,
-    read_ahead: read_ahead::ReadAhead,
-    gzip: gzip::Gzip,
 }
 
 impl Etcd {
@@ -91,7 +71,7 @@ impl Etcd {
         let descriptions = json::descriptions();
         let slow_calls = config.as_etcd.as_ref().and_then(|as_etcd| as_etcd.slow_calls);
         Etcd {
-            front: Front {
+            handlers: Handlers {
                 api,
                 config,
                 caller: Caller::Anonymous,

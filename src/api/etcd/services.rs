@@ -11,34 +11,34 @@ use super::call_metrics::Call;
 use super::kv::frame_range;
 use super::message::{ResponseFrames, Stream, decode, decode_all, encode_all, frame};
 use super::status::{Code, Status};
-use super::{Etcd, Front, error, health, maintenance};
+use super::{Etcd, Handlers, error, health, maintenance};
 use crate::api::Caller;
 use crate::telemetry::{AUDIT_TARGET, admit_rejection};
 
 impl Etcd {
     /// Serves a method such as `etcdserverpb.KV/Range` within the client's deadline.
     pub(super) async fn answer(&self, name: &str, head: Head<'_>, messages: Stream<Bytes>) -> Result<ResponseFrames, Status> {
-        let front = Front {
+        let handlers = Handlers {
             caller: head.caller(),
             address: head.address,
             claimed_user: head.claimed_user.cloned(),
-            ..self.front.clone()
+            ..self.handlers.clone()
         };
         let counted = self.calls.start(name);
-        let answer = match Bounds::of(&front.api, head.headers) {
+        let answer = match Bounds::of(&handlers.api, head.headers) {
             Ok(bounds) => {
                 let served = async {
                     if !name.starts_with("grpc.health.") {
-                        front.api.settle().await;
+                        handlers.api.settle().await;
                     }
-                    front.serve(name, bounds, messages, counted.as_ref()).await
+                    handlers.serve(name, bounds, messages, counted.as_ref()).await
                 };
-                bounds.bound(&front.api, served).await
+                bounds.bound(&handlers.api, served).await
             }
             Err(status) => Err(status),
         };
-        let answer = answer.map(|answer| front.keep_token_alive(answer));
-        let answer = answer.inspect_err(|status| front.note_failure(name, status));
+        let answer = answer.map(|answer| handlers.keep_token_alive(answer));
+        let answer = answer.inspect_err(|status| handlers.note_failure(name, status));
         match counted {
             Some(counted) => counted.finish(answer),
             None => answer,
@@ -109,7 +109,7 @@ impl Kind {
     }
 }
 
-impl Front {
+impl Handlers {
     /// Returns the maximum request size of a method.
     pub(super) fn max_message_bytes(&self, name: &str) -> usize {
         if OPEN.contains(&name) {
@@ -145,7 +145,7 @@ impl Front {
 
     /// Audits a rejection that is not visible in the response status.
     pub(super) fn audit_rejection(&self, name: &str) {
-        let Front { api, caller, address, .. } = self;
+        let Handlers { api, caller, address, .. } = self;
         let client = address.map(tracing::field::display);
         let (user, token) = (api.name_of(caller), caller.token());
         if !admit_rejection(address.map(|address| address.ip()), user.as_deref()) {
@@ -155,58 +155,57 @@ impl Front {
     }
 
     async fn serve(&self, name: &str, bounds: Bounds, messages: Stream<Bytes>, counted: Option<&Call>) -> Result<ResponseFrames, Status> {
-        let front = self;
-        let call = &front.call(bounds);
-        if !front.api.is_auth_state_current() && !name.starts_with("grpc.health.") {
+        let call = &self.call(bounds);
+        if !self.api.is_auth_state_current() && !name.starts_with("grpc.health.") {
             let context = call.read(name == "etcdserverpb.Maintenance/Status");
-            Box::pin(front.api.wait_for_auth_state(&context)).await.map_err(error::refused)?;
+            Box::pin(self.api.wait_for_auth_state(&context)).await.map_err(error::refused)?;
         }
-        if front.api.is_auth_enabled() && !OPEN.contains(&name) {
+        if self.api.is_auth_enabled() && !OPEN.contains(&name) {
             // The credentials are a token or a certificate, so authentication returns the same caller.
-            front.api.authenticate_caller(&call.context()).await.map_err(error::refused)?;
+            self.api.authenticate_caller(&call.context()).await.map_err(error::refused)?;
         }
         let messages = Requests {
-            front,
+            handlers: self,
             stream: messages,
             counted,
         };
         match name {
-            "etcdserverpb.KV/Range" => Ok(frame_range(front.range(call, first(messages).await?).await?)),
-            "etcdserverpb.KV/RangeStream" => Ok(encode_all(front.range_stream(call, first(messages).await?).await?)),
-            "etcdserverpb.KV/Put" => one(messages, |request| front.put(call, request)).await,
-            "etcdserverpb.KV/DeleteRange" => one(messages, |request| front.delete_range(call, request)).await,
-            "etcdserverpb.KV/Txn" => one(messages, |request| front.txn(call, request)).await,
-            "etcdserverpb.KV/Compact" => one(messages, |request| front.compact(call, request)).await,
-            "etcdserverpb.Watch/Watch" => Ok(ResponseFrames::Many(front.watch(decode_all(messages.into_stream())))),
-            "etcdserverpb.Lease/LeaseGrant" => one(messages, |request| front.lease_grant(call, request)).await,
-            "etcdserverpb.Lease/LeaseRevoke" => one(messages, |request| front.lease_revoke(call, request)).await,
-            "etcdserverpb.Lease/LeaseKeepAlive" => Ok(encode_all(front.lease_keep_alive(decode_all(messages.into_stream())))),
-            "etcdserverpb.Lease/LeaseTimeToLive" => one(messages, |request| front.lease_time_to_live(call, request)).await,
-            "etcdserverpb.Lease/LeaseLeases" => one(messages, |request| front.lease_leases(call, request)).await,
-            "etcdserverpb.Cluster/MemberAdd" => one(messages, |request| front.member_add(call, request)).await,
-            "etcdserverpb.Cluster/MemberRemove" => one(messages, |request| front.member_remove(call, request)).await,
-            "etcdserverpb.Cluster/MemberUpdate" => one(messages, |request| front.member_update(call, request)).await,
-            "etcdserverpb.Cluster/MemberList" => one(messages, |request| front.member_list(call, request)).await,
-            "etcdserverpb.Cluster/MemberPromote" => one(messages, |request| front.member_promote(call, request)).await,
-            "etcdserverpb.Maintenance/Alarm" => one(messages, |request| front.alarm(call, request)).await,
-            "etcdserverpb.Maintenance/Status" => one(messages, |request| front.status(call, request)).await,
-            "etcdserverpb.Maintenance/Defragment" => one(messages, |request| front.defragment(call, request)).await,
-            "etcdserverpb.Maintenance/Hash" => one(messages, |request| front.hash(call, request)).await,
-            "etcdserverpb.Maintenance/HashKV" => one(messages, |request| front.hash_kv(call, request)).await,
-            "etcdserverpb.Maintenance/MoveLeader" => one(messages, |request| front.move_leader(call, request)).await,
-            "etcdserverpb.Maintenance/Snapshot" => Ok(encode_all(front.snapshot(call, first(messages).await?).await?)),
+            "etcdserverpb.KV/Range" => Ok(frame_range(self.range(call, first(messages).await?).await?)),
+            "etcdserverpb.KV/RangeStream" => Ok(encode_all(self.range_stream(call, first(messages).await?).await?)),
+            "etcdserverpb.KV/Put" => one(messages, |request| self.put(call, request)).await,
+            "etcdserverpb.KV/DeleteRange" => one(messages, |request| self.delete_range(call, request)).await,
+            "etcdserverpb.KV/Txn" => one(messages, |request| self.txn(call, request)).await,
+            "etcdserverpb.KV/Compact" => one(messages, |request| self.compact(call, request)).await,
+            "etcdserverpb.Watch/Watch" => Ok(ResponseFrames::Many(self.watch(decode_all(messages.into_stream())))),
+            "etcdserverpb.Lease/LeaseGrant" => one(messages, |request| self.lease_grant(call, request)).await,
+            "etcdserverpb.Lease/LeaseRevoke" => one(messages, |request| self.lease_revoke(call, request)).await,
+            "etcdserverpb.Lease/LeaseKeepAlive" => Ok(encode_all(self.lease_keep_alive(decode_all(messages.into_stream())))),
+            "etcdserverpb.Lease/LeaseTimeToLive" => one(messages, |request| self.lease_time_to_live(call, request)).await,
+            "etcdserverpb.Lease/LeaseLeases" => one(messages, |request| self.lease_leases(call, request)).await,
+            "etcdserverpb.Cluster/MemberAdd" => one(messages, |request| self.member_add(call, request)).await,
+            "etcdserverpb.Cluster/MemberRemove" => one(messages, |request| self.member_remove(call, request)).await,
+            "etcdserverpb.Cluster/MemberUpdate" => one(messages, |request| self.member_update(call, request)).await,
+            "etcdserverpb.Cluster/MemberList" => one(messages, |request| self.member_list(call, request)).await,
+            "etcdserverpb.Cluster/MemberPromote" => one(messages, |request| self.member_promote(call, request)).await,
+            "etcdserverpb.Maintenance/Alarm" => one(messages, |request| self.alarm(call, request)).await,
+            "etcdserverpb.Maintenance/Status" => one(messages, |request| self.status(call, request)).await,
+            "etcdserverpb.Maintenance/Defragment" => one(messages, |request| self.defragment(call, request)).await,
+            "etcdserverpb.Maintenance/Hash" => one(messages, |request| self.hash(call, request)).await,
+            "etcdserverpb.Maintenance/HashKV" => one(messages, |request| self.hash_kv(call, request)).await,
+            "etcdserverpb.Maintenance/MoveLeader" => one(messages, |request| self.move_leader(call, request)).await,
+            "etcdserverpb.Maintenance/Snapshot" => Ok(encode_all(self.snapshot(call, first(messages).await?).await?)),
             "etcdserverpb.Maintenance/Downgrade" => Err(maintenance::reject_downgrade(&first(messages).await?)),
-            "v3lockpb.Lock/Lock" => one(messages, |request| front.lock(request)).await,
-            "v3lockpb.Lock/Unlock" => one(messages, |request| front.unlock(call, request)).await,
-            "v3electionpb.Election/Campaign" => one(messages, |request| front.campaign(request)).await,
-            "v3electionpb.Election/Proclaim" => one(messages, |request| front.proclaim(request)).await,
-            "v3electionpb.Election/Leader" => one(messages, |request| front.leader(request)).await,
-            "v3electionpb.Election/Observe" => Ok(encode_all(front.observe(first(messages).await?))),
-            "v3electionpb.Election/Resign" => one(messages, |request| front.resign(request)).await,
-            "grpc.health.v1.Health/Check" => one(messages, |request| health::check(Some(&front.api), request)).await,
-            "grpc.health.v1.Health/Watch" => Ok(encode_all(front.watch_health(first(messages).await?))),
+            "v3lockpb.Lock/Lock" => one(messages, |request| self.lock(request)).await,
+            "v3lockpb.Lock/Unlock" => one(messages, |request| self.unlock(call, request)).await,
+            "v3electionpb.Election/Campaign" => one(messages, |request| self.campaign(request)).await,
+            "v3electionpb.Election/Proclaim" => one(messages, |request| self.proclaim(request)).await,
+            "v3electionpb.Election/Leader" => one(messages, |request| self.leader(request)).await,
+            "v3electionpb.Election/Observe" => Ok(encode_all(self.observe(first(messages).await?))),
+            "v3electionpb.Election/Resign" => one(messages, |request| self.resign(request)).await,
+            "grpc.health.v1.Health/Check" => one(messages, |request| health::check(Some(&self.api), request)).await,
+            "grpc.health.v1.Health/Watch" => Ok(encode_all(self.watch_health(first(messages).await?))),
             _ => match name.strip_prefix("etcdserverpb.Auth/") {
-                Some(method) => front.answer_auth(call, method, messages).await,
+                Some(method) => self.answer_auth(call, method, messages).await,
                 None => Err(Status::unimplemented(format!("unknown method {name}"))),
             },
         }
@@ -215,7 +214,7 @@ impl Front {
 
 /// The request messages of a call.
 pub(super) struct Requests<'a> {
-    front: &'a Front,
+    handlers: &'a Handlers,
     stream: Stream<Bytes>,
     counted: Option<&'a Call>,
 }
@@ -234,7 +233,7 @@ pub(super) async fn first<Q: Message + Default>(mut messages: Requests<'_>) -> R
     let message = tokio::select! {
         biased;
         message = messages.stream.next() => message,
-        status = messages.front.idle() => return Err(status),
+        status = messages.handlers.idle() => return Err(status),
     };
     let message = message.ok_or_else(|| Status::internal("the request has no message"))??;
     if let Some(counted) = messages.counted {

@@ -25,7 +25,7 @@ use super::proto::etcdserverpb::watch_create_request::FilterType;
 use super::proto::etcdserverpb::watch_request::RequestUnion;
 use super::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use super::status::Status;
-use super::{Front, error, range};
+use super::{Handlers, error, range};
 use crate::api::{self, Caller, CommandError, FailedRequest, KeySpan, RequestError, WatchFilter, WatchMark, check_key_size};
 
 /// Cancel reason for a negative start revision. A compacted start revision is reported in `compact_revision` instead.
@@ -33,7 +33,7 @@ const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted"
 /// Watch ID of a message that concerns no watch or all watches.
 const NO_WATCH: i64 = -1;
 
-impl Front {
+impl Handlers {
     /// Serves a watch stream and returns its framed responses.
     pub(super) fn watch(&self, requests: Stream<WatchRequest>) -> Stream<Framed> {
         let session = Session::new(self.clone(), requests);
@@ -47,7 +47,7 @@ impl Front {
 
 /// A stream of watches.
 struct Session {
-    front: Front,
+    handlers: Handlers,
     /// `None` after the client has closed its side. The watches continue.
     requests: Option<Stream<WatchRequest>>,
     open: BTreeMap<i64, Open>,
@@ -73,9 +73,9 @@ enum Step {
 }
 
 impl Session {
-    fn new(front: Front, requests: Stream<WatchRequest>) -> Session {
+    fn new(handlers: Handlers, requests: Stream<WatchRequest>) -> Session {
         Session {
-            front,
+            handlers,
             requests: Some(requests),
             open: BTreeMap::new(),
             feeds: FuturesUnordered::new(),
@@ -107,7 +107,7 @@ impl Session {
     /// Checks the permission again before events are sent. It may have been revoked while a slow client was not reading.
     fn confirm(&self, message: &Message) -> Result<(), FailedRequest> {
         match self.open.get(&message.response.watch_id) {
-            Some(open) if !message.events.is_empty() => self.front.api.confirm_watch(&self.front.caller, &open.span),
+            Some(open) if !message.events.is_empty() => self.handlers.api.confirm_watch(&self.handlers.caller, &open.span),
             Some(_) | None => Ok(()),
         }
     }
@@ -129,7 +129,7 @@ impl Session {
         let step = tokio::select! {
             request = request => Step::Request(request),
             Some(feed) = self.feeds.next() => Step::Feed(feed),
-            status = self.front.idle(), if self.open.is_empty() => return Err(status),
+            status = self.handlers.idle(), if self.open.is_empty() => return Err(status),
         };
         match step {
             Step::Request(None) => self.requests = None,
@@ -161,7 +161,7 @@ impl Session {
             }
         };
         let span = filter.span.clone();
-        match feed::open(&self.front, filter, from).await {
+        match feed::open(&self.handlers, filter, from).await {
             Ok((watch, revision)) => {
                 let id = self.created(wanted, revision);
                 self.begin(id, watch, span, fragment, progress_notify);
@@ -174,12 +174,12 @@ impl Session {
     /// Reports a failed create request. A compacted watch is created and canceled immediately. Errors of one watch leave the stream open.
     fn not_opened(&mut self, wanted: i64, rejection: RequestError) -> Result<(), Status> {
         if let RequestError::State(CommandError::Compacted { compacted_revision }) = rejection {
-            let id = self.created(wanted, self.front.api.revision());
+            let id = self.created(wanted, self.handlers.api.revision());
             self.canceled(id, compacted_revision, "");
         } else if let RequestError::State(CommandError::Auth(_)) = rejection {
             // The response status does not show this rejection. The HTTP layer already audits anonymous callers.
-            if self.front.caller != Caller::Anonymous {
-                self.front.audit_rejection("etcdserverpb.Watch/Watch");
+            if self.handlers.caller != Caller::Anonymous {
+                self.handlers.audit_rejection("etcdserverpb.Watch/Watch");
             }
             self.refuse(&not_permitted(rejection));
         } else if let RequestError::TooManyWatchers { .. } = rejection {
@@ -194,7 +194,7 @@ impl Session {
     fn created(&mut self, wanted: i64, revision: u64) -> i64 {
         let id = if wanted == 0 { self.free_id() } else { wanted };
         let message = WatchResponse {
-            header: self.front.header(revision),
+            header: self.handlers.header(revision),
             watch_id: id,
             created: true,
             ..WatchResponse::default()
@@ -212,7 +212,7 @@ impl Session {
             _feed: feed,
         };
         self.open.insert(id, open);
-        let progress = progress_notify.then_some(self.front.config.etcd.progress_interval);
+        let progress = progress_notify.then_some(self.handlers.config.etcd.progress_interval);
         self.run(Feed::new(id, watch, progress, canceled));
     }
 
@@ -226,7 +226,7 @@ impl Session {
 
     fn refuse(&mut self, reason: &str) {
         let message = WatchResponse {
-            header: self.front.header(self.front.api.revision()),
+            header: self.handlers.header(self.handlers.api.revision()),
             watch_id: NO_WATCH,
             created: true,
             canceled: true,
@@ -245,7 +245,7 @@ impl Session {
 
     fn canceled(&mut self, id: i64, compact_revision: u64, reason: &str) {
         let message = WatchResponse {
-            header: self.front.header(self.front.api.revision()),
+            header: self.handlers.header(self.handlers.api.revision()),
             watch_id: id,
             canceled: true,
             compact_revision: compact_revision.cast_signed(),
@@ -267,7 +267,7 @@ impl Session {
             Update::Progress(revision) => self.progress(id, revision),
             Update::Changes(changes) => {
                 let Some(open) = self.open.get(&id) else { return Ok(()) };
-                message::push(&mut self.messages, &self.front, id, &changes, open.fragment);
+                message::push(&mut self.messages, &self.handlers, id, &changes, open.fragment);
             }
             Update::Refused(RequestError::State(CommandError::Compacted { compacted_revision })) => {
                 self.cancel(id, compacted_revision, "");
@@ -285,7 +285,7 @@ impl Session {
 
     fn progress(&mut self, watch_id: i64, revision: u64) {
         let message = WatchResponse {
-            header: self.front.header(revision),
+            header: self.handlers.header(revision),
             watch_id,
             ..WatchResponse::default()
         };

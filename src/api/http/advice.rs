@@ -76,7 +76,7 @@ pub(crate) fn detail(problem: &Problem, parts: &Parts) -> Option<String> {
             Some(format!("Watch a prefix with `GET /v1/watch?prefix={}`", mistake.parameter("key")?))
         }
         Problem::MethodNotAllowed { .. } => mistake.of_method(),
-        Problem::InvalidRequest(detail) if detail.starts_with("invalid JSON body") => mistake.example(),
+        Problem::InvalidJson(_) => mistake.example(),
         Problem::Refused(RequestError::State(CommandError::NotFound)) => mistake.of_missing_key(),
         Problem::Refused(RequestError::State(CommandError::LeaseNotFound { .. })) if mistake.key().is_some() || route == Route::Txn => {
             Some("A lease that `?ttl=` created cannot be used for other keys".to_owned())

@@ -1,26 +1,30 @@
 //! Users, roles and tokens: `/v1/auth`.
 
-use axum::response::Response;
-use http::{StatusCode, header};
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
+use http::{Method, StatusCode, header};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::call::{HttpCall, Reply};
 use super::conditions::ConditionHeaders;
-use super::error::ApiError;
+use super::error::{ApiError, Reply};
+use super::extract::{EmptyBody, JsonBody, LoginBody, Name, NoQuery, Reader, Requester, TokenId, Unconditional};
 use super::json::{Object, each, invalid, optional_bytes, parse};
 use super::lease::ttl_ms;
-use super::params::decimal;
+use super::state::App;
 use super::{respond, span};
 use crate::api::{
-    AuthStatus, Authenticated, Caller, ClaimedUser, Context, DeleteNamed, KeyAccess, KeySpan, LoginLifetime, NewPassword, NewToken,
+    Api, AuthStatus, Authenticated, Caller, ClaimedUser, Context, DeleteNamed, KeyAccess, KeySpan, LoginLifetime, NewPassword, NewToken,
     Permission, PutRole, PutUser, RoleInfo, RoleNames, UserInfo, check_key,
 };
 use crate::v1::{self, Access, seconds};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct PermissionJson {
+pub(crate) struct PermissionJson {
     access: Access,
     key: Option<String>,
     key_base64: Option<String>,
@@ -33,22 +37,24 @@ struct PermissionJson {
 }
 
 /// `GET /v1/auth`
-pub(super) async fn status(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.finish_read_params()?;
-    let status = describe_status(call.app.api.auth_status(&context).await?);
-    Ok(respond::ok(&status))
+pub(crate) async fn status(State(api): State<Api>, caller: Reader, _: NoQuery) -> Reply<Json<v1::AuthStatus>> {
+    let status = describe_status(api.auth_status(&caller.context()).await?);
+    Ok(Json(status))
 }
 
 /// `PUT /v1/auth`
-pub(super) async fn enable(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.finish_params()?;
-    call.reject_conditions()?;
-    let v1::EnableAuth { enabled } = call.read_json(context.deadline).await?;
-    let mut status = describe_status(call.app.api.enable_auth(&context, enabled).await?);
+pub(crate) async fn enable(
+    State(app): State<Arc<App>>,
+    caller: Requester,
+    _: NoQuery,
+    _: Unconditional,
+    JsonBody(v1::EnableAuth { enabled }): JsonBody<v1::EnableAuth>,
+) -> Reply<Json<v1::AuthStatus>> {
+    let mut status = describe_status(app.api.enable_auth(&caller.context(), enabled).await?);
     if enabled {
-        status.warnings = call.app.config.unauthenticated_ports();
+        status.warnings = app.config.unauthenticated_ports();
     }
-    Ok(respond::ok(&status))
+    Ok(Json(status))
 }
 
 fn describe_status(status: AuthStatus) -> v1::AuthStatus {
@@ -60,82 +66,91 @@ fn describe_status(status: AuthStatus) -> v1::AuthStatus {
 }
 
 /// `GET /v1/auth/me`
-pub(super) async fn oneself(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.finish_read_params()?;
-    let Some(user) = call.app.api.oneself(&context).await? else {
+pub(crate) async fn oneself(State(api): State<Api>, caller: Reader, _: NoQuery) -> Reply<Json<Value>> {
+    let context = caller.context();
+    let Some(user) = api.oneself(&context).await? else {
         // Authentication is disabled, or the caller uses the admin token from the data directory.
-        return Ok(respond::ok(&json!({"user": null, "roles": ["root"], "permissions": []})));
+        return Ok(Json(json!({"user": null, "roles": ["root"], "permissions": []})));
     };
     let mut permissions = Vec::new();
     for role in &user.roles {
         // A concurrently deleted role grants no permissions.
-        if let Ok(role) = call.app.api.role(&context, role).await {
+        if let Ok(role) = api.role(&context, role).await {
             permissions.extend(role.permissions.iter().map(describe_permission));
         }
     }
     let body = json!({"user": user.name, "roles": user.roles, "permissions": permissions});
-    Ok(respond::ok(&body))
+    Ok(Json(body))
 }
 
 /// `POST /v1/auth/login`
-pub(super) async fn login(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.finish_params()?;
-    call.reject_conditions()?;
-    let v1::Login { user, password } = call.read_login(context.deadline).await?;
-    if let Some(claimed) = call.parts.extensions.get::<ClaimedUser>() {
-        claimed.set(&user);
-    }
-    let created = call.app.api.login(&context, &user, &password, LoginLifetime::HalfADay).await?;
+pub(crate) async fn login(
+    State(api): State<Api>,
+    caller: Requester,
+    _: NoQuery,
+    _: Unconditional,
+    Extension(claimed): Extension<ClaimedUser>,
+    LoginBody(v1::Login { user, password }): LoginBody,
+) -> Reply {
+    claimed.set(&user);
+    let created = api.login(&caller.context(), &user, &password, LoginLifetime::HalfADay).await?;
     let mut response = describe_new(&created);
     response.extensions_mut().insert(Authenticated(Caller::with_token(&created.text)));
     Ok(response)
 }
 
 /// `POST /v1/auth/check`
-pub(super) async fn check(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.finish_read_params()?;
+pub(crate) async fn check(
+    State(api): State<Api>,
+    caller: Reader,
+    _: NoQuery,
+    JsonBody(mut fields): JsonBody<Map<String, Value>>,
+) -> Reply<Json<Value>> {
     // The body is a permission with an optional `user` field.
-    let mut fields: Map<String, Value> = call.read_json(context.deadline).await?;
     let user = match fields.remove("user") {
         None | Some(Value::Null) => None,
         Some(Value::String(user)) => Some(user),
         Some(_) => return Err(invalid("`user` must be a string")),
     };
     let wanted = permission(parse(Value::Object(fields).to_string().as_bytes())?)?;
-    let missing = call.app.api.missing_permissions(&context, user, &wanted).await?;
+    let missing = api.missing_permissions(&caller.context(), user, &wanted).await?;
     let missing: Vec<Value> = missing.iter().map(describe_permission).collect();
-    Ok(respond::ok(&json!({"allowed": missing.is_empty(), "missing": missing})))
+    Ok(Json(json!({"allowed": missing.is_empty(), "missing": missing})))
 }
 
 // ---- users
 
 /// `GET /v1/auth/users`
-pub(super) async fn users(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.finish_read_params()?;
-    let users: Vec<_> = call.app.api.users(&context).await?.iter().map(describe_user).collect();
-    Ok(respond::ok(&v1::Users { users }))
+pub(crate) async fn users(State(api): State<Api>, caller: Reader, _: NoQuery) -> Reply<Json<v1::Users>> {
+    let users: Vec<_> = api.users(&caller.context()).await?.iter().map(describe_user).collect();
+    Ok(Json(v1::Users { users }))
 }
 
 /// `GET /v1/auth/users/{name}`
-pub(super) async fn user(call: &mut HttpCall<'_>) -> Reply {
-    let name = name(call)?;
-    let context = call.finish_read_params()?;
-    let user = call.app.api.user(&context, &name).await?;
-    Ok(tagged(respond::ok(&describe_user(&user)), user.revision))
+pub(crate) async fn user(State(api): State<Api>, Name(name): Name, caller: Reader, _: NoQuery) -> Reply {
+    let user = api.user(&caller.context(), &name).await?;
+    Ok(tagged(Json(describe_user(&user)), user.revision))
 }
 
 /// `PUT` and `PATCH /v1/auth/users/{name}`
-pub(super) async fn put_user(call: &mut HttpCall<'_>) -> Reply {
-    let is_patch = call.parts.method == http::Method::PATCH;
-    let name = name(call)?;
-    let context = call.finish_params()?;
-    let conditions = ConditionHeaders::parse(call.headers())?.to_command();
+pub(crate) async fn put_user(
+    State(api): State<Api>,
+    Name(name): Name,
+    caller: Requester,
+    _: NoQuery,
+    method: Method,
+    conditions: ConditionHeaders,
+    JsonBody(update): JsonBody<v1::UserUpdate>,
+) -> Reply {
+    let context = caller.context();
+    let is_patch = method == Method::PATCH;
+    let conditions = conditions.to_command();
     let v1::UserUpdate {
         roles,
         certificate,
         password,
         old_password,
-    } = call.read_json(context.deadline).await?;
+    } = update;
     let password = match &password {
         None => NewPassword::Same,
         Some(None) => NewPassword::Removed,
@@ -151,8 +166,8 @@ pub(super) async fn put_user(call: &mut HttpCall<'_>) -> Reply {
                 "`old_password` requires a PATCH with `password`, without other fields or conditions",
             ));
         }
-        call.app.api.change_password(&context, &name, &old, new).await?;
-        return respond_with_user(call, context, &name, false).await;
+        api.change_password(&context, &name, &old, new).await?;
+        return respond_with_user(&api, context, &name, false).await;
     }
     let put = PutUser {
         name: name.clone(),
@@ -164,21 +179,27 @@ pub(super) async fn put_user(call: &mut HttpCall<'_>) -> Reply {
         password: None,
         bcrypt: String::new(),
     };
-    let created = call.app.api.put_user(&context, put, password).await?.created;
-    respond_with_user(call, context, &name, created).await
+    let created = api.put_user(&context, put, password).await?.created;
+    respond_with_user(&api, context, &name, created).await
 }
 
 /// Responds with the current state of the user.
-async fn respond_with_user(call: &HttpCall<'_>, context: Context<'_>, name: &str, created: bool) -> Reply {
-    let user = call.app.api.user(&applied_here(context), name).await?;
-    Ok(tagged(respond::json(created_or_ok(created), &describe_user(&user)), user.revision))
+async fn respond_with_user(api: &Api, context: Context<'_>, name: &str, created: bool) -> Reply {
+    let user = api.user(&applied_here(context), name).await?;
+    Ok(tagged((created_or_ok(created), Json(describe_user(&user))), user.revision))
 }
 
 /// `DELETE /v1/auth/users/{name}`
-pub(super) async fn delete_user(call: &mut HttpCall<'_>) -> Reply {
-    let (context, delete) = deletion(call)?;
-    call.app.api.delete_user(&context, delete).await?;
-    Ok(respond::empty(StatusCode::NO_CONTENT))
+pub(crate) async fn delete_user(
+    State(api): State<Api>,
+    Name(name): Name,
+    caller: Requester,
+    _: NoQuery,
+    conditions: ConditionHeaders,
+) -> Reply<StatusCode> {
+    let conditions = conditions.to_command();
+    api.delete_user(&caller.context(), DeleteNamed { name, conditions }).await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 fn describe_user(user: &UserInfo) -> v1::User {
@@ -192,42 +213,50 @@ fn describe_user(user: &UserInfo) -> v1::User {
 // ---- roles
 
 /// `GET /v1/auth/roles`
-pub(super) async fn roles(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.finish_read_params()?;
-    let roles: Vec<_> = call.app.api.roles(&context).await?.iter().map(describe_role).collect();
-    Ok(respond::ok(&v1::Roles { roles }))
+pub(crate) async fn roles(State(api): State<Api>, caller: Reader, _: NoQuery) -> Reply<Json<v1::Roles>> {
+    let roles: Vec<_> = api.roles(&caller.context()).await?.iter().map(describe_role).collect();
+    Ok(Json(v1::Roles { roles }))
 }
 
 /// `GET /v1/auth/roles/{name}`
-pub(super) async fn role(call: &mut HttpCall<'_>) -> Reply {
-    let name = name(call)?;
-    let context = call.finish_read_params()?;
-    let role = call.app.api.role(&context, &name).await?;
-    Ok(tagged(respond::ok(&describe_role(&role)), role.revision))
+pub(crate) async fn role(State(api): State<Api>, Name(name): Name, caller: Reader, _: NoQuery) -> Reply {
+    let role = api.role(&caller.context(), &name).await?;
+    Ok(tagged(Json(describe_role(&role)), role.revision))
 }
 
 /// `PUT /v1/auth/roles/{name}`
-pub(super) async fn put_role(call: &mut HttpCall<'_>) -> Reply {
-    let name = name(call)?;
-    let context = call.finish_params()?;
-    let conditions = ConditionHeaders::parse(call.headers())?.to_command();
-    let role: v1::RoleUpdate<Object<PermissionJson>> = call.read_json(context.deadline).await?;
+pub(crate) async fn put_role(
+    State(api): State<Api>,
+    Name(name): Name,
+    caller: Requester,
+    _: NoQuery,
+    conditions: ConditionHeaders,
+    JsonBody(role): JsonBody<v1::RoleUpdate<Object<PermissionJson>>>,
+) -> Reply {
+    let context = caller.context();
+    let conditions = conditions.to_command();
     let put = PutRole {
         name: name.clone(),
         permissions: each("permissions", role.permissions, permission)?,
         conditions,
     };
-    let created = call.app.api.put_role(&context, put).await?.created;
+    let created = api.put_role(&context, put).await?.created;
     let context = applied_here(context);
-    let role = call.app.api.role(&context, &name).await?;
-    Ok(tagged(respond::json(created_or_ok(created), &describe_role(&role)), role.revision))
+    let role = api.role(&context, &name).await?;
+    Ok(tagged((created_or_ok(created), Json(describe_role(&role))), role.revision))
 }
 
 /// `DELETE /v1/auth/roles/{name}`
-pub(super) async fn delete_role(call: &mut HttpCall<'_>) -> Reply {
-    let (context, delete) = deletion(call)?;
-    call.app.api.delete_role(&context, delete).await?;
-    Ok(respond::empty(StatusCode::NO_CONTENT))
+pub(crate) async fn delete_role(
+    State(api): State<Api>,
+    Name(name): Name,
+    caller: Requester,
+    _: NoQuery,
+    conditions: ConditionHeaders,
+) -> Reply<StatusCode> {
+    let conditions = conditions.to_command();
+    api.delete_role(&caller.context(), DeleteNamed { name, conditions }).await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 fn permission(json: PermissionJson) -> Result<Permission, ApiError> {
@@ -292,9 +321,8 @@ fn describe_permission(permission: &Permission) -> Value {
 // ---- tokens
 
 /// `GET /v1/auth/tokens`
-pub(super) async fn tokens(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.finish_read_params()?;
-    let tokens = call.app.api.tokens(&context).await?;
+pub(crate) async fn tokens(State(api): State<Api>, caller: Reader, _: NoQuery) -> Reply<Json<v1::Tokens<Value>>> {
+    let tokens = api.tokens(&caller.context()).await?;
     let tokens = tokens.iter().map(|(token, left_ms)| {
         let mut described = json!(v1::Token {
             id: token.id.to_string(),
@@ -309,16 +337,19 @@ pub(super) async fn tokens(call: &mut HttpCall<'_>) -> Reply {
         }
         described
     });
-    Ok(respond::ok(&v1::Tokens { tokens: tokens.collect() }))
+    Ok(Json(v1::Tokens { tokens: tokens.collect() }))
 }
 
 /// `POST /v1/auth/tokens`
-pub(super) async fn create_token(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.finish_params()?;
-    call.reject_conditions()?;
-    let v1::TokenRequest { user, label, ttl } = call.read_json(context.deadline).await?;
+pub(crate) async fn create_token(
+    State(api): State<Api>,
+    caller: Requester,
+    _: NoQuery,
+    _: Unconditional,
+    JsonBody(v1::TokenRequest { user, label, ttl }): JsonBody<v1::TokenRequest>,
+) -> Reply {
     let ttl_ms = ttl.map(ttl_ms).transpose()?;
-    let created = call.app.api.create_token(&context, user, label, ttl_ms).await?;
+    let created = api.create_token(&caller.context(), user, label, ttl_ms).await?;
     Ok(describe_new(&created))
 }
 
@@ -330,31 +361,23 @@ fn describe_new(created: &NewToken) -> Response {
         token: created.text.clone(),
     };
     let ttl = created.ttl_ms.map(seconds);
-    respond::json(StatusCode::CREATED, &v1::CreatedToken { token, ttl })
+    (StatusCode::CREATED, Json(v1::CreatedToken { token, ttl })).into_response()
 }
 
 /// `DELETE /v1/auth/tokens/{id}`
-pub(super) async fn delete_token(call: &mut HttpCall<'_>) -> Reply {
-    let id = decimal(&call.argument).ok_or_else(|| invalid("a token ID must be a decimal number: the digits after `mct_`"))?;
-    let context = call.finish_params()?;
-    call.reject_conditions()?;
-    call.read_nothing(context.deadline).await?;
-    call.app.api.delete_token(&context, id).await?;
-    Ok(respond::empty(StatusCode::NO_CONTENT))
+pub(crate) async fn delete_token(
+    State(api): State<Api>,
+    TokenId(id): TokenId,
+    caller: Requester,
+    _: NoQuery,
+    _: Unconditional,
+    _: EmptyBody,
+) -> Reply<StatusCode> {
+    api.delete_token(&caller.context(), id).await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 // ---- helpers
-
-fn name(call: &HttpCall<'_>) -> Result<String, ApiError> {
-    String::from_utf8(call.argument.to_vec()).map_err(|_| invalid("the name is not valid UTF-8"))
-}
-
-fn deletion<'a>(call: &mut HttpCall<'a>) -> Result<(Context<'a>, DeleteNamed), ApiError> {
-    let name = name(call)?;
-    let context = call.finish_params()?;
-    let conditions = ConditionHeaders::parse(call.headers())?.to_command();
-    Ok((context, DeleteNamed { name, conditions }))
-}
 
 /// Returns a context for reading back a change that this member has applied. It skips the permission check, because the change may have
 /// revoked the caller's credentials.
@@ -369,7 +392,6 @@ fn created_or_ok(created: bool) -> StatusCode {
 }
 
 /// Sets the `ETag` to the auth revision of the last change, for use in `If-Match`.
-fn tagged(mut response: Response, revision: u64) -> Response {
-    response.headers_mut().insert(header::ETAG, respond::etag(revision, false));
-    response
+fn tagged(response: impl IntoResponse, revision: u64) -> Response {
+    ([(header::ETAG, respond::etag(revision, false))], response).into_response()
 }

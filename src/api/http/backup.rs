@@ -1,22 +1,24 @@
 //! Backups: `GET /v1/snapshot` streams a consistent snapshot with embedded checksums. `GET /status` reports the continuous backup.
 
 use std::io;
+use std::sync::Arc;
 
 use axum::body::Body;
+use axum::extract::State;
 use futures_util::stream;
 use http::{HeaderValue, header};
 use serde_json::{Value, json};
 
-use super::call::{HttpCall, Reply};
-use super::error::ApiError;
+use super::error::{ApiError, Reply};
+use super::extract::{NoQuery, Reader};
 use super::respond;
+use super::state::App;
 use crate::api::BackupStatus;
 use crate::listener::WriteTimeout;
 
 /// `GET /v1/snapshot`
-pub(super) async fn snapshot(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.finish_read_params()?;
-    let backup = call.app.api.backup(&context).await?;
+pub(crate) async fn snapshot(State(app): State<Arc<App>>, caller: Reader, _: NoQuery) -> Reply {
+    let backup = app.api.backup(&caller.context()).await?;
     let (revision, estimate) = (backup.revision(), backup.estimated_bytes());
     // An error aborts the body. Restore rejects a snapshot without its trailer.
     let body = Body::from_stream(stream::unfold(backup, |mut backup| async move {
@@ -30,9 +32,7 @@ pub(super) async fn snapshot(call: &mut HttpCall<'_>) -> Reply {
     // The exact length is not known in advance.
     let headers = response.headers_mut();
     headers.insert(&respond::METCD_SNAPSHOT_BYTES_ESTIMATE, HeaderValue::from(estimate));
-    response
-        .extensions_mut()
-        .insert(WriteTimeout(Some(call.app.config.limits.max_stream)));
+    response.extensions_mut().insert(WriteTimeout(Some(app.config.limits.max_stream)));
     if let Ok(name) = HeaderValue::try_from(format!("attachment; filename=\"metcd-{revision}.snapshot\"")) {
         response.headers_mut().insert(header::CONTENT_DISPOSITION, name);
     }

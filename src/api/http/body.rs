@@ -1,29 +1,124 @@
 //! Reads request bodies with size and time limits. No data beyond the size limit is buffered.
 
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
-use hyper::body::Body as _;
-use parking_lot::Mutex;
+use hyper::body::{Body as HttpBody, Frame, SizeHint};
+use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
 
 use super::error::{ApiError, Problem};
+use crate::api::Stages;
 use crate::listener::is_body_timeout;
 
 /// Limits for draining an unread body, which allows the client to receive the response.
 const DRAIN_TIME: Duration = Duration::from_secs(5);
 const DRAIN_BYTES: usize = 64 << 20;
 
-/// The body of one request.
+/// The measurements of a request, which the pipeline reads after the handler has consumed the request.
+#[derive(Default)]
+pub(crate) struct Measurements {
+    pub(crate) stages: Stages,
+    /// The number of bytes that were read from the body.
+    pub(crate) received: AtomicU64,
+    /// The body was dropped before its end. An HTTP/1 connection may not be reusable.
+    pub(crate) has_unread_body: AtomicBool,
+}
+
+/// A request body that counts its bytes, and that is drained if it is dropped early.
 pub(crate) struct RequestBody {
-    /// Never locked, only accessed through `&mut`. The mutex makes the type `Sync`.
-    body: Mutex<Body>,
+    body: Body,
     /// The request has `Expect: 100-continue` and was not read, so the client has not started sending.
     awaits_continue: bool,
     done: bool,
-    received: u64,
+    measurements: Arc<Measurements>,
+}
+
+impl RequestBody {
+    /// `expects_continue`: the request has `Expect: 100-continue`.
+    pub(crate) fn new(body: Body, expects_continue: bool, measurements: Arc<Measurements>) -> RequestBody {
+        RequestBody {
+            body,
+            awaits_continue: expects_continue,
+            done: false,
+            measurements,
+        }
+    }
+
+    /// Returns the body for a handler.
+    pub(crate) fn into_body(self) -> Body {
+        if self.is_end_stream() {
+            return Body::empty();
+        }
+        Body::new(self)
+    }
+
+    /// Returns the plain body, for a stream that can outlive the response headers.
+    pub(crate) fn into_stream(mut self) -> Body {
+        std::mem::take(&mut self.body)
+    }
+}
+
+impl HttpBody for RequestBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        self.awaits_continue = false;
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
+        match &frame {
+            Some(Ok(frame)) => {
+                let bytes = frame.data_ref().map_or(0, Bytes::len);
+                self.measurements.received.fetch_add(bytes as u64, Ordering::Relaxed);
+            }
+            // A slow client can still be sending.
+            Some(Err(cause)) if is_body_timeout(cause) => {}
+            Some(Err(_)) | None => self.done = true,
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.done || self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+impl Drop for RequestBody {
+    fn drop(&mut self) {
+        if self.is_end_stream() {
+            return;
+        }
+        self.measurements.has_unread_body.store(true, Ordering::Relaxed);
+        // If the server closed the connection while the client is sending, the client's kernel would discard the response.
+        if !self.awaits_continue
+            && let Ok(runtime) = Handle::try_current()
+        {
+            runtime.spawn(drain(std::mem::take(&mut self.body)));
+        }
+    }
+}
+
+async fn drain(mut body: Body) {
+    let mut left = DRAIN_BYTES;
+    let drained = async {
+        while let Some(Ok(frame)) = body.frame().await
+            && left > 0
+        {
+            left = left.saturating_sub(frame.data_ref().map_or(0, Bytes::len));
+        }
+    };
+    // Any remaining data is dropped with the connection.
+    let _ = timeout_at(Instant::now() + DRAIN_TIME, drained).await;
 }
 
 /// Limits for reading a body.
@@ -36,104 +131,35 @@ pub(super) struct BodyLimits {
     pub(super) deadline: Instant,
 }
 
-impl RequestBody {
-    /// `expects_continue`: the request has `Expect: 100-continue`.
-    pub(crate) fn new(body: Body, expects_continue: bool) -> RequestBody {
-        RequestBody {
-            body: Mutex::new(body),
-            awaits_continue: expects_continue,
-            done: false,
-            received: 0,
-        }
+/// Copies the complete body, because a slice would pin the read buffer of the connection. Fails with `too_large` as soon as
+/// `Content-Length` or the received data exceeds the limit.
+pub(super) async fn read(body: &mut Body, limits: BodyLimits, too_large: fn(u64) -> Problem) -> Result<Bytes, ApiError> {
+    let declared = body.size_hint().lower();
+    if declared > limits.max_bytes {
+        return Err(too_large(limits.max_bytes).into());
     }
-
-    /// Returns the number of bytes read.
-    pub(crate) fn received(&self) -> u64 {
-        self.received
-    }
-
-    /// Takes the body for a handler that reads it directly.
-    pub(crate) fn take(&mut self) -> Body {
-        (self.awaits_continue, self.done) = (false, true);
-        std::mem::take(self.body.get_mut())
-    }
-
-    /// Copies the complete body, because a slice would pin the read buffer of the connection. Fails with `too_large` as soon as
-    /// `Content-Length` or the received data exceeds the limit.
-    pub(super) async fn read(&mut self, limits: BodyLimits, too_large: fn(u64) -> Problem) -> Result<Bytes, ApiError> {
-        let declared = self.body.get_mut().size_hint().lower();
-        if declared > limits.max_bytes {
+    // Reserve at most 64 KiB, so that a header cannot cause a large allocation.
+    let mut bytes = Vec::with_capacity(usize::try_from(declared).unwrap_or(0).min(64 << 10));
+    while !body.is_end_stream() {
+        let until = limits.deadline.min(Instant::now() + limits.idle);
+        let frame = match timeout_at(until, body.frame()).await {
+            Ok(Some(Ok(frame))) => frame,
+            Ok(None) => break,
+            Ok(Some(Err(cause))) if is_body_timeout(&cause) => return Err(Problem::RequestTimeout.into()),
+            Ok(Some(Err(cause))) => {
+                tracing::debug!(%cause, "request body was aborted");
+                return Err(Problem::InvalidRequest("the request body is incomplete".to_owned()).into());
+            }
+            Err(_elapsed) => return Err(Problem::RequestTimeout.into()),
+        };
+        // Trailers are ignored.
+        let Some(chunk) = frame.data_ref() else { continue };
+        if (bytes.len() + chunk.len()) as u64 > limits.max_bytes {
             return Err(too_large(limits.max_bytes).into());
         }
-        // Reserve at most 64 KiB, so that a header cannot cause a large allocation.
-        let mut bytes = Vec::with_capacity(usize::try_from(declared).unwrap_or(0).min(64 << 10));
-        while let Some(chunk) = self.next(limits).await? {
-            if (bytes.len() + chunk.len()) as u64 > limits.max_bytes {
-                return Err(too_large(limits.max_bytes).into());
-            }
-            bytes.extend_from_slice(&chunk);
-        }
-        Ok(bytes.into())
+        bytes.extend_from_slice(chunk);
     }
-
-    async fn next(&mut self, limits: BodyLimits) -> Result<Option<Bytes>, ApiError> {
-        let body = self.body.get_mut();
-        if self.done || body.is_end_stream() {
-            self.done = true;
-            return Ok(None);
-        }
-        self.awaits_continue = false;
-        let until = limits.deadline.min(Instant::now() + limits.idle);
-        loop {
-            match timeout_at(until, body.frame()).await {
-                Ok(Some(Ok(frame))) => {
-                    // Trailers are ignored.
-                    if let Ok(data) = frame.into_data() {
-                        self.received += data.len() as u64;
-                        return Ok(Some(data));
-                    }
-                }
-                Ok(None) => {
-                    self.done = true;
-                    return Ok(None);
-                }
-                Ok(Some(Err(cause))) if is_body_timeout(&cause) => return Err(Problem::RequestTimeout.into()),
-                Ok(Some(Err(cause))) => {
-                    tracing::debug!(target: "metcd::http::body", %cause, "request body was aborted");
-                    self.done = true;
-                    return Err(Problem::InvalidRequest("the request body is incomplete".to_owned()).into());
-                }
-                Err(_elapsed) => return Err(Problem::RequestTimeout.into()),
-            }
-        }
-    }
-
-    /// Drains the rest of the body in the background, within limits. If the server closed the connection while the client is sending, the
-    /// client's kernel would discard the response.
-    ///
-    /// Returns whether data was left unread. In that case an HTTP/1 connection may not be reusable.
-    pub(crate) fn discard(self) -> bool {
-        let mut body = self.body.into_inner();
-        if self.done || body.is_end_stream() {
-            return false;
-        }
-        if self.awaits_continue {
-            return true;
-        }
-        tokio::spawn(async move {
-            let mut left = DRAIN_BYTES;
-            let drained = async {
-                while let Some(Ok(frame)) = body.frame().await
-                    && left > 0
-                {
-                    left = left.saturating_sub(frame.data_ref().map_or(0, Bytes::len));
-                }
-            };
-            // Any remaining data is dropped with the connection.
-            let _ = timeout_at(Instant::now() + DRAIN_TIME, drained).await;
-        });
-        true
-    }
+    Ok(bytes.into())
 }
 
 #[cfg(test)]
@@ -156,8 +182,7 @@ mod tests {
     }
 
     async fn read(body: Body, limits: BodyLimits) -> Result<Bytes, Problem> {
-        RequestBody::new(body, false)
-            .read(limits, too_large)
+        super::read(&mut RequestBody::new(body, false, Arc::default()).into_body(), limits, too_large)
             .await
             .map_err(|error| error.problem)
     }

@@ -1,72 +1,127 @@
 //! `GET /v1/changes`: the history of a key range, newest first.
 
-use http::StatusCode;
+use axum::Json;
+use axum::extract::State;
+use axum::response::Response;
+use serde::Serialize;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use super::call::{HttpCall, Reply};
-use super::json::{self, invalid};
-use super::{respond, span, watch};
-use crate::api::{HistoryPage, HistoryQuery, PastChange, PrevValues};
+use super::error::{ApiError, Reply};
+use super::extract::{FromQuery, Query, Reader};
+use super::json::invalid;
+use super::objects::{BytesField, Kv};
+use super::params::Params;
+use super::{respond, span};
+use crate::api::{Api, Event, EventKind, HistoryPage, HistoryQuery, PrevValues};
 
 const DEFAULT_LIMIT: u64 = 100;
 const MAX_LIMIT: u64 = 1000;
 /// A page ends after the revision that reaches this size.
 const MAX_PAGE_BYTES: usize = 8 << 20;
 
-/// `GET /v1/changes`
-pub(super) async fn changes(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.read_context()?;
-    let (key, range) = (call.params.bytes("key"), span::from_params(&mut call.params)?);
-    let limit = call.params.number("limit")?.unwrap_or(DEFAULT_LIMIT);
-    let before = call.params.revision("before")?;
-    let want_prev = call.params.flag("prev")?;
-    let with_values = match call.params.bytes("values").as_deref() {
-        None | Some(b"true") => true,
-        Some(b"false") => false,
-        Some(_) => return Err(invalid("`values` must be `true` or `false`")),
-    };
-    call.params.finish()?;
-    if !(1..=MAX_LIMIT).contains(&limit) {
-        return Err(invalid(format!("`limit` must be 1 to {MAX_LIMIT}")));
-    }
-    let query = HistoryQuery {
-        span: span::of_key_or_range(key, range)?,
-        before,
-        limit: limit as usize,
-        want_prev,
-        max_bytes: MAX_PAGE_BYTES,
-    };
-    let encode = move |page| respond_with_page(&page, with_values);
-    let prev_values = if with_values { PrevValues::Loaded } else { PrevValues::Omitted };
-    Ok(call.app.api.history_with(&context, query, prev_values, encode).await?)
+pub(crate) struct ChangesOptions {
+    query: HistoryQuery,
+    with_values: bool,
 }
 
-fn respond_with_page(page: &HistoryPage, with_values: bool) -> axum::response::Response {
-    let mut body = Vec::new();
-    json::write_list(
-        &mut body,
-        "{\"changes\":",
-        &page.changes,
-        |body, PastChange { time_ms, user, change }| {
-            json::write_number(body, "{\"revision\":", change.revision);
-            for (name, text) in [(",\"time\":", &time_ms.and_then(rfc_3339)), (",\"user\":", user)] {
-                if let Some(text) = text {
-                    body.extend_from_slice(name.as_bytes());
-                    json::write_text(body, text);
-                }
-            }
-            json::write_list(body, ",\"events\":", change.events.iter(), |body, event| {
-                watch::write_event(body, event, with_values)
-            });
-            body.push(b'}');
-        },
-    );
-    if let Some(next) = page.next {
-        json::write_number(&mut body, ",\"next\":", next);
+impl FromQuery for ChangesOptions {
+    fn from_query(params: &mut Params) -> Result<Self, ApiError> {
+        let key = params.bytes("key");
+        let range = span::from_params(params)?;
+        let limit = params.number("limit")?.unwrap_or(DEFAULT_LIMIT);
+        let before = params.revision("before")?;
+        let want_prev = params.flag("prev")?;
+        let with_values = match params.bytes("values").as_deref() {
+            None | Some(b"true") => true,
+            Some(b"false") => false,
+            Some(_) => return Err(invalid("`values` must be `true` or `false`")),
+        };
+        params.finish()?;
+        if !(1..=MAX_LIMIT).contains(&limit) {
+            return Err(invalid(format!("`limit` must be 1 to {MAX_LIMIT}")));
+        }
+        let query = HistoryQuery {
+            span: span::of_key_or_range(key, range)?,
+            before,
+            limit: limit as usize,
+            want_prev,
+            max_bytes: MAX_PAGE_BYTES,
+        };
+        Ok(ChangesOptions { query, with_values })
     }
-    body.push(b'}');
-    respond::at_revision(respond::with_body(StatusCode::OK, respond::JSON, body), page.revision)
+}
+
+/// `GET /v1/changes`
+pub(crate) async fn changes(State(api): State<Api>, caller: Reader, Query(options): Query<ChangesOptions>) -> Reply {
+    let ChangesOptions { query, with_values } = options;
+    let encode = move |page| respond_with_page(&page, with_values);
+    let prev_values = if with_values { PrevValues::Loaded } else { PrevValues::Omitted };
+    Ok(api.history_with(&caller.context(), query, prev_values, encode).await?)
+}
+
+#[derive(Serialize)]
+struct PageJson<'a> {
+    changes: Vec<ChangeJson<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<u64>,
+}
+
+#[derive(Serialize)]
+struct ChangeJson<'a> {
+    revision: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    time: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    user: Option<&'a str>,
+    events: Vec<EventJson<'a>>,
+}
+
+/// The same object as in a watch.
+#[derive(Serialize)]
+struct EventJson<'a> {
+    #[serde(flatten)]
+    change: KeyChange<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    prev: Option<Kv<'a>>,
+}
+
+#[derive(Serialize)]
+#[serde(tag = "type", content = "kv", rename_all = "lowercase")]
+enum KeyChange<'a> {
+    Put(Kv<'a>),
+    Delete {
+        #[serde(flatten)]
+        key: BytesField<'a>,
+        mod_revision: u64,
+    },
+}
+
+fn respond_with_page(page: &HistoryPage, with_values: bool) -> Response {
+    let changes = page.changes.iter().map(|past| ChangeJson {
+        revision: past.change.revision,
+        time: past.time_ms.and_then(rfc_3339),
+        user: past.user.as_deref(),
+        events: past.change.events.iter().map(|event| describe(event, with_values)).collect(),
+    });
+    let body = PageJson {
+        changes: changes.collect(),
+        next: page.next,
+    };
+    respond::at_revision(Json(body), page.revision)
+}
+
+fn describe(event: &Event, with_values: bool) -> EventJson<'_> {
+    EventJson {
+        change: match event.kind {
+            EventKind::Put => KeyChange::Put(Kv::of(&event.kv, with_values)),
+            EventKind::Delete => KeyChange::Delete {
+                key: BytesField("key", &event.kv.key),
+                mod_revision: event.kv.mod_revision,
+            },
+        },
+        prev: event.prev.as_ref().map(|prev| Kv::of(prev, with_values)),
+    }
 }
 
 /// Formats milliseconds since 1970 as `2026-12-31T23:59:59.999Z`.

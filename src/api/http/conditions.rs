@@ -61,7 +61,7 @@ impl Tags {
 
 /// The condition headers of a request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct ConditionHeaders {
+pub(crate) struct ConditionHeaders {
     /// `If-Match`
     pub(super) if_match: Option<Tags>,
     /// `If-None-Match`

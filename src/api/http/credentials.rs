@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use http::header::{AUTHORIZATION, HeaderMap, HeaderValue, USER_AGENT, WWW_AUTHENTICATE};
 use http::request::Parts;
 
-use super::App;
+use super::state::App;
 use crate::api::{Caller, Credentials};
 use crate::listener::Remote;
 

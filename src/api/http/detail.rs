@@ -8,6 +8,7 @@ pub(super) fn of(problem: &Problem) -> String {
     match problem {
         Problem::Refused(rejection) => of_rejection(rejection),
         Problem::InvalidRequest(detail)
+        | Problem::InvalidJson(detail)
         | Problem::InvalidKey(detail)
         | Problem::CrossOrigin(detail)
         | Problem::UnknownHost(detail)

@@ -3,37 +3,60 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use axum::Json;
 use axum::body::Body;
+use axum::extract::State;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use http::{HeaderValue, StatusCode, header};
+use http::{HeaderMap, HeaderValue, StatusCode, header};
+use serde::Serialize;
 use tokio::time::Instant;
 
 use super::accept::{Form, negotiate};
-use super::call::{HttpCall, Reply};
-use super::error::{ApiError, Problem};
-use super::json::{self, invalid};
-use super::{lock, respond, watch};
-use crate::api::{Dialect, KeyValue, Lock, Queue};
+use super::error::{ApiError, Problem, Reply};
+use super::extract::{FromQuery, Query, Reader};
+use super::json::invalid;
+use super::lock::LockName;
+use super::objects::{self, BytesField, LockEntry, StreamError};
+use super::params::Params;
+use super::{respond, watch};
+use crate::api::{Api, Dialect, KeyValue, Lock, Queue};
 
 /// Idle time after which an observer confirms the leader with a quorum and sends an empty message.
 const CONFIRM_EVERY: Duration = Duration::from_secs(10);
 
+pub(crate) struct LeaderOptions {
+    raw: bool,
+    observe: bool,
+}
+
+impl FromQuery for LeaderOptions {
+    fn from_query(params: &mut Params) -> Result<Self, ApiError> {
+        Ok(LeaderOptions {
+            raw: params.flag("raw")?,
+            observe: params.flag("observe")?,
+        })
+    }
+}
+
 /// `GET /v1/elections/{name}`
-pub(super) async fn leader(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.read_context()?;
-    let (raw, observe) = (call.params.flag("raw")?, call.params.flag("observe")?);
-    call.params.finish()?;
+pub(crate) async fn leader(
+    State(api): State<Api>,
+    LockName(name): LockName,
+    caller: Reader,
+    Query(LeaderOptions { raw, observe }): Query<LeaderOptions>,
+    headers: HeaderMap,
+) -> Reply {
+    let context = caller.context();
     if observe && (raw || context.consistency.serializable) {
         return Err(invalid("`observe` excludes `raw` and `consistency=serializable`"));
     }
-    let name = lock::name(call.argument.clone())?;
-    let election = call.app.api.lock(&context, name.clone(), Dialect::Native);
-    let mut queue = call.app.api.queue(&context, &name, Dialect::Native, 1).await?;
+    let election = api.lock(&context, name.clone(), Dialect::Native);
+    let mut queue = api.queue(&context, &name, Dialect::Native, 1).await?;
     queue.entries.truncate(1);
     let revision = queue.revision;
     if observe {
-        let form = negotiate(call.headers(), Form::EventStream, Form::Ndjson);
+        let form = negotiate(&headers, Form::EventStream, Form::Ndjson);
         let observer = Observer {
             election,
             form,
@@ -45,7 +68,7 @@ pub(super) async fn leader(call: &mut HttpCall<'_>) -> Reply {
         return Ok(respond::at_revision(watch::respond_with(form, body), revision));
     }
     if !raw {
-        return Ok(lock::respond_with_json(encode(&queue, queue.entries.first()), revision));
+        return Ok(respond::at_revision(Json(describe(&queue, queue.entries.first())), revision));
     }
     let leader = queue.entries.pop().ok_or(ApiError {
         revision: Some(revision),
@@ -58,15 +81,20 @@ pub(super) async fn leader(call: &mut HttpCall<'_>) -> Reply {
     Ok(respond::at_revision(response, revision))
 }
 
-fn encode(queue: &Queue, leader: Option<&KeyValue>) -> Vec<u8> {
-    let mut out = Vec::with_capacity(256);
-    json::write_number(&mut out, "{\"revision\":", queue.revision);
-    out.push(b',');
-    json::write_bytes(&mut out, "name", &queue.name);
-    out.extend_from_slice(b",\"leader\":");
-    lock::write_entry(&mut out, leader);
-    out.push(b'}');
-    out
+#[derive(Serialize)]
+struct ElectionJson<'a> {
+    revision: u64,
+    #[serde(flatten)]
+    name: BytesField<'a>,
+    leader: Option<LockEntry<'a>>,
+}
+
+fn describe<'a>(queue: &'a Queue, leader: Option<&'a KeyValue>) -> ElectionJson<'a> {
+    ElectionJson {
+        revision: queue.revision,
+        name: BytesField("name", &queue.name),
+        leader: leader.map(LockEntry::of),
+    }
 }
 
 /// The state of a stream.
@@ -108,19 +136,19 @@ impl Observer {
             lease: 0,
             ..leader.clone()
         });
-        let json = encode(&self.seen, leader.as_ref());
-        match self.form == Form::Ndjson {
-            true => [&json[..], b"\n"].concat().into(),
-            false => [b"event: leader\ndata: ", &json[..], b"\n\n"].concat().into(),
+        let json = objects::encode(&describe(&self.seen, leader.as_ref()));
+        if self.form == Form::Ndjson {
+            return format!("{json}\n").into();
         }
+        format!("event: leader\ndata: {json}\n\n").into()
     }
 
     fn error(&self, problem: &Problem) -> Bytes {
-        let error = serde_json::json!({"code": problem.code(), "detail": problem.detail()});
-        match self.form == Form::Ndjson {
-            true => format!("{{\"error\":{error}}}\n").into(),
-            false => format!("event: error\ndata: {error}\n\n").into(),
+        let error = StreamError::of(problem);
+        if self.form == Form::Ndjson {
+            return format!("{}\n", serde_json::json!({"error": error})).into();
         }
+        format!("event: error\ndata: {}\n\n", objects::encode(&error)).into()
     }
 }
 

@@ -1,17 +1,15 @@
 //! The errors of the HTTP API and their status codes.
-//!
-//! The body is `application/problem+json` (RFC 9457) with a stable `code`. For a write, `outcome` is `unknown` if the write may have been
-//! applied or can still be applied. Otherwise it is `not_applied`. Clients rely on this field to retry safely.
 
-use std::fmt::Write as _;
-
-use axum::response::Response;
-use http::request::Parts;
-use http::{HeaderValue, Method, StatusCode, header};
+use axum::body::Body;
+use axum::response::{IntoResponse, Response};
+use http::{HeaderValue, StatusCode, header};
 
 use super::conditions::Tag;
-use super::{advice, detail, lock, respond};
+use super::{detail, respond};
 use crate::api::{AuthError, CommandError, ConflictCode, FailedRequest, KeyValue, LockError, Outcome, RequestError, Unavailable};
+
+/// The result of a handler.
+pub(crate) type Reply<T = Response> = Result<T, ApiError>;
 
 /// An error from the member or from the HTTP layer.
 #[derive(Debug, Clone, PartialEq)]
@@ -20,6 +18,8 @@ pub(crate) enum Problem {
     Refused(RequestError),
     /// 400: malformed request. The detail names the field.
     InvalidRequest(String),
+    /// 400: the body is not the JSON object that the route expects.
+    InvalidJson(String),
     /// 400: the key is missing or has an invalid escape.
     InvalidKey(String),
     /// 400: unsupported query parameter.
@@ -61,10 +61,10 @@ pub(crate) enum Problem {
 }
 
 impl Problem {
-    fn status_and_code(&self) -> (StatusCode, &'static str) {
+    pub(super) fn status_and_code(&self) -> (StatusCode, &'static str) {
         match self {
             Problem::Refused(rejection) => of_rejection(rejection),
-            Problem::InvalidRequest(_) => (StatusCode::BAD_REQUEST, "invalid_request"),
+            Problem::InvalidRequest(_) | Problem::InvalidJson(_) => (StatusCode::BAD_REQUEST, "invalid_request"),
             Problem::InvalidKey(_) => (StatusCode::BAD_REQUEST, "invalid_key"),
             Problem::UnknownParameter { .. } => (StatusCode::BAD_REQUEST, "unknown_parameter"),
             Problem::NoScheme => (StatusCode::UNAUTHORIZED, "unauthenticated"),
@@ -165,7 +165,7 @@ impl Problem {
     }
 
     /// Returns the `outcome` of a failed write: `unknown` if it may still be applied.
-    fn outcome(&self) -> &'static str {
+    pub(super) fn outcome(&self) -> &'static str {
         if let Problem::WaitInterrupted(_) = self {
             return "unknown";
         }
@@ -176,6 +176,14 @@ impl Problem {
             // A failed read after a write does not reveal the outcome of the write.
             Outcome::Unknown | Outcome::NotAMutation => "unknown",
         }
+    }
+
+    /// Returns the revision of the compaction that has caused the error.
+    pub(super) fn compacted_revision(&self) -> Option<u64> {
+        let Problem::Refused(RequestError::State(CommandError::Compacted { compacted_revision })) = self else {
+            return None;
+        };
+        Some(*compacted_revision)
     }
 
     /// Returns the current revision of the key whose condition failed.
@@ -266,28 +274,13 @@ impl ApiError {
         }
         self
     }
+}
 
-    /// Builds the response. If `mutation` is set, the body includes `outcome`.
-    pub(crate) fn into_response(self, mutation: bool) -> Response {
-        self.respond(mutation, self.problem.detail())
-    }
-
-    /// Like [`into_response`](Self::into_response). The message names the request that the client probably meant.
-    pub(crate) fn into_response_to(self, request: &Parts) -> Response {
-        let mutation = !matches!(request.method, Method::GET | Method::HEAD | Method::OPTIONS);
-        self.respond(
-            mutation,
-            advice::detail(&self.problem, request).unwrap_or_else(|| self.problem.detail()),
-        )
-    }
-
-    fn respond(&self, mutation: bool, detail: String) -> Response {
+/// Sets the status and the headers. The body depends on the request, so the pipeline adds it with [`super::problem::write_body`].
+impl IntoResponse for ApiError {
+    fn into_response(self) -> Response {
         let (status, _) = self.problem.status_and_code();
-        let mut response = respond::with_body(
-            status,
-            HeaderValue::from_static("application/problem+json"),
-            self.body(mutation, detail),
-        );
+        let mut response = respond::with_body(status, HeaderValue::from_static("application/problem+json"), Body::empty());
         let headers = response.headers_mut();
         if let Some(revision) = self.revision {
             headers.insert(&respond::METCD_REVISION, HeaderValue::from(revision));
@@ -304,92 +297,7 @@ impl ApiError {
         if let Some(current) = self.problem.current_revision() {
             headers.insert(header::ETAG, respond::etag(current, false));
         }
+        response.extensions_mut().insert(self);
         response
-    }
-
-    fn body(&self, mutation: bool, detail: String) -> String {
-        let (status, code) = self.problem.status_and_code();
-        let detail = serde_json::Value::from(detail);
-        let mut body = format!(
-            r#"{{"type":"about:blank","title":"{}","status":{},"detail":{detail},"code":"{code}""#,
-            status.canonical_reason().unwrap_or("Error"),
-            status.as_u16()
-        );
-        if mutation {
-            let _ = write!(body, r#","outcome":"{}""#, self.problem.outcome());
-        }
-        if let Problem::Refused(RequestError::State(CommandError::Compacted { compacted_revision })) = self.problem {
-            let _ = write!(body, r#","compacted_revision":{compacted_revision}"#);
-        }
-        if let Problem::LockHeld(holder) = &self.problem {
-            let mut entry = Vec::new();
-            lock::write_entry(&mut entry, Some(holder));
-            let _ = write!(body, r#","holder":{}"#, String::from_utf8_lossy(&entry));
-        }
-        if self.health {
-            let _ = write!(body, r#","health":false,"reason":{detail}"#);
-        }
-        body.push('}');
-        body
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::api::TimeoutCause;
-
-    fn body(error: ApiError, mutation: bool) -> serde_json::Value {
-        serde_json::from_str(&error.body(mutation, error.problem.detail())).unwrap()
-    }
-
-    #[test]
-    fn a_problem_has_the_members_of_rfc_9457_and_its_code() {
-        let body = body(Problem::InvalidRequest("`limit` \"x\"".to_owned()).into(), false);
-        assert_eq!(
-            body,
-            serde_json::json!({"type": "about:blank", "title": "Bad Request", "status": 400, "detail": "`limit` \"x\"", "code": "invalid_request"})
-        );
-    }
-
-    #[test]
-    fn the_outcome_is_unknown_only_where_the_change_may_still_happen() {
-        for (rejection, outcome) in [
-            (RequestError::Unavailable(Unavailable::Timeout(TimeoutCause::Command)), "unknown"),
-            (RequestError::Unavailable(Unavailable::Timeout(TimeoutCause::Here)), "unknown"),
-            (RequestError::Internal, "unknown"),
-            (RequestError::Unavailable(Unavailable::NoLeader), "not_applied"),
-            (RequestError::QueueFull, "not_applied"),
-            (
-                RequestError::State(CommandError::PreconditionFailed { current: None }),
-                "not_applied",
-            ),
-        ] {
-            assert_eq!(body(rejection.clone().into(), true)["outcome"], outcome, "{rejection:?}");
-            assert!(body(rejection.into(), false).get("outcome").is_none());
-        }
-        assert_eq!(body(Problem::RequestTimeout.into(), true)["outcome"], "not_applied");
-    }
-
-    #[test]
-    fn headers_follow_the_problem() {
-        let failed = ApiError::at(RequestError::State(CommandError::PreconditionFailed { current: Some(7) }), 9).into_response(true);
-        assert_eq!(failed.status(), 412);
-        assert_eq!(failed.headers()["etag"], "\"7\"");
-        assert_eq!(failed.headers()["metcd-revision"], "9");
-        let full = ApiError::from(RequestError::QueueFull).into_response(true);
-        assert_eq!(
-            (full.status().as_u16(), &full.headers()["retry-after"]),
-            (429, &HeaderValue::from_static("1"))
-        );
-        assert_eq!(full.headers()["content-type"], "application/problem+json");
-    }
-
-    #[test]
-    fn compacted_names_the_revision() {
-        assert_eq!(
-            body(RequestError::State(CommandError::Compacted { compacted_revision: 5 }).into(), false)["compacted_revision"],
-            5
-        );
     }
 }

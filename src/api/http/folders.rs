@@ -1,10 +1,13 @@
 //! `GET /v1/kv?delimiter=/`: lists one level of a key hierarchy.
 
+use axum::Json;
 use axum::response::Response;
+use serde::Serialize;
 
 use super::error::ApiError;
-use super::json::{self, invalid};
-use super::list::{self, Links};
+use super::json::invalid;
+use super::objects::{BytesField, Kv};
+use super::page::{Links, token_after};
 use crate::api::{FolderPage, FolderQuery, RangeQuery};
 
 /// Checks that the range supports a delimiter and builds the query.
@@ -29,17 +32,24 @@ pub(super) fn query(range: RangeQuery, prefix: Option<Vec<u8>>, delimiter: Vec<u
 /// Encodes one page. `counted` is the number of keys with the prefix, from the first page.
 pub(super) fn respond_with_page(query: &FolderQuery, page: &FolderPage, counted: Option<u64>, links: &Links) -> Response {
     let count = counted.unwrap_or(page.count);
-    let next = page
-        .next
-        .as_ref()
-        .map(|last| list::token_after(&query.range, last, page.revision, count));
-    let mut body = Vec::new();
-    json::write_number(&mut body, "{\"revision\":", page.revision);
-    json::write_list(&mut body, ",\"folders\":", &page.folders, |body, folder| {
-        body.push(b'{');
-        json::write_bytes(body, "key", folder);
-        body.push(b'}');
-    });
-    json::write_kvs(&mut body, ",\"kvs\":", &page.kvs, !query.range.keys_only);
-    list::finish_page(body, page.revision, count, next, links)
+    let next = page.next.as_ref().map(|last| token_after(&query.range, last, page.revision, count));
+    let body = PageJson {
+        revision: page.revision,
+        folders: page.folders.iter().map(|folder| BytesField("key", folder)).collect(),
+        kvs: page.kvs.iter().map(|kv| Kv::of(kv, !query.range.keys_only)).collect(),
+        count,
+        more: next.is_some(),
+        next: next.as_deref(),
+    };
+    links.respond(Json(body), page.revision, next.as_deref())
+}
+
+#[derive(Serialize)]
+struct PageJson<'a> {
+    revision: u64,
+    folders: Vec<BytesField<'a>>,
+    kvs: Vec<Kv<'a>>,
+    count: u64,
+    more: bool,
+    next: Option<&'a str>,
 }

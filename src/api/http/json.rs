@@ -1,4 +1,6 @@
-//! JSON encoding directly into a buffer, and strict parsing with errors that name the field.
+//! Strict JSON parsing with errors that name the field, and encoding directly into a buffer.
+//!
+//! Only the hot paths encode directly: gets, lists, transactions and watch events. Other responses use serde and [`super::objects`].
 
 use std::marker::PhantomData;
 
@@ -80,7 +82,7 @@ pub(super) fn write_kvs(out: &mut Vec<u8>, before: &str, kvs: &[KeyValue], with_
 /// Parses a body. Rejects unknown and repeated fields, trailing data and wrong types, and reports the path of the field. Accepts a
 /// byte-order mark and UTF-16.
 pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
-    let body = to_utf8(body).map_err(|error| invalid(format!("invalid JSON body: {error}")))?;
+    let body = to_utf8(body).map_err(|error| Problem::InvalidJson(format!("invalid JSON body: {error}")))?;
     let mut deserializer = serde_json::Deserializer::from_slice(&body);
     let Object(parsed) = serde_path_to_error::deserialize(&mut deserializer).map_err(|error| {
         let path = error.path().to_string();
@@ -89,9 +91,11 @@ pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
         } else {
             format!("`{path}`: ")
         };
-        invalid(format!("invalid JSON body: {at}{}", plain_words(&error.inner().to_string())))
+        Problem::InvalidJson(format!("invalid JSON body: {at}{}", plain_words(&error.inner().to_string())))
     })?;
-    deserializer.end().map_err(|error| invalid(format!("invalid JSON body: {error}")))?;
+    deserializer
+        .end()
+        .map_err(|error| Problem::InvalidJson(format!("invalid JSON body: {error}")))?;
     Ok(parsed)
 }
 
@@ -113,7 +117,7 @@ fn plain_words(message: &str) -> String {
 
 /// Requires a JSON object. By default serde also accepts an array for a struct.
 #[derive(Debug)]
-pub(super) struct Object<T>(pub(super) T);
+pub(crate) struct Object<T>(pub(super) T);
 
 impl<'de, T: DeserializeOwned> Deserialize<'de> for Object<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Object<T>, D::Error> {

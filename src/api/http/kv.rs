@@ -2,96 +2,147 @@
 
 use std::time::Duration;
 
-use axum::response::Response;
+use axum::Json;
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
 use http::{HeaderValue, StatusCode, header};
+use serde::Serialize;
 use tokio::time::Instant;
 
-use super::accept::{Form, negotiate};
-use super::call::{HttpCall, Reply};
+use super::accept::Form;
 use super::conditions::{ConditionHeaders, Tags};
-use super::error::ApiError;
+use super::error::{ApiError, Reply};
+use super::extract::{AcceptedForm, FromQuery, Idempotency, Key, Query, Reader, Requester, Value};
 use super::json::{self, invalid};
+use super::objects::Kv;
+use super::params::Params;
 use super::{lock, respond};
-use crate::api::{self, CommandError, Delete, GetResult, KeyValue, MAX_TTL, Put, RequestError, WriteResult};
+use crate::api::{Api, CommandError, Context, Delete, Fence, GetResult, KeyValue, MAX_TTL, Put, PutResult, RequestError, WriteResult};
 
 /// Upper limit of `?wait=`.
 const MAX_WAIT: Duration = Duration::from_secs(600);
 
-/// `PUT /{key}`
-pub(super) async fn put(call: &mut HttpCall<'_>) -> Reply {
-    api::check_key(&call.argument)?;
-    let context = call.context()?;
-    let ttl = call.params.duration("ttl", false, MAX_TTL)?;
-    let lease = call.params.number("lease")?;
-    let want_prev = call.params.flag("prev")?;
-    let fence = lock::fence(&mut call.params)?;
-    call.params.finish()?;
-    match (lease, ttl) {
-        (Some(_), Some(_)) => return Err(invalid("`ttl` and `lease` exclude each other")),
-        (Some(0), None) => return Err(invalid("`lease` must be a lease ID; omit it for a key without a lease")),
-        _ => {}
-    }
-    if call.headers().contains_key(header::CONTENT_RANGE) {
-        // RFC 9110 §14.5: ignoring the header would replace the value with a fragment.
-        return Err(invalid("`Content-Range` is not supported: send the complete value"));
-    }
-    let given = ConditionHeaders::parse(call.headers())?;
-    let conditions = given.to_command();
-    // Validate the header before the client uploads the body.
-    call.idempotency(conditions.as_ref(), b"")?;
-    let value = call.read_value(context.deadline).await?;
-    let idempotency = call.idempotency(conditions.as_ref(), &value)?;
+/// `PUT /{key}`. The operation [`Api::put`] checks the limits and permissions, and the node sends the command into the proposal channel
+/// ([`Node::propose_as`](crate::api::node::Node::propose_as)).
+pub(crate) async fn put(
+    State(api): State<Api>,
+    Key(key): Key,
+    caller: Requester,
+    Query(options): Query<PutOptions>,
+    conditions: ConditionHeaders,
+    idempotency: Idempotency,
+    Value(value): Value,
+) -> Reply<Stored> {
+    let context = caller.context();
     let put = Put {
-        key: call.argument.clone(),
+        key,
         value,
-        conditions,
-        lease: lease.unwrap_or(0),
-        ttl_ms: ttl.map_or(0, |ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
-        want_prev,
+        conditions: conditions.to_command(),
+        lease: options.lease.unwrap_or(0),
+        ttl_ms: options.ttl.map_or(0, |ttl| ttl.as_millis() as u64),
+        want_prev: options.prev,
         ..Put::default()
     };
-    let api = &call.app.api;
-    let put = match &fence {
+    let idempotency = idempotency.key_for(put.conditions.as_ref(), &put.value);
+    let written = match &options.fence {
         None => api.put(&context, put, idempotency).await.map_err(ApiError::from),
         Some(fence) => Box::pin(api.fenced_put(&context, fence, put, idempotency))
             .await
             .map_err(ApiError::from),
     };
-    let applied = put.map_err(|error| given.explain(error))?;
-    let mut response = match (want_prev, applied.result.created) {
-        (true, _) => with_prev(&applied, applied.result.prev.as_ref()),
-        (false, true) => respond::empty(StatusCode::CREATED),
-        (false, false) => respond::empty(StatusCode::NO_CONTENT),
-    };
-    // The revision of the put is the new mod_revision of the key.
-    response.headers_mut().insert(header::ETAG, respond::etag(applied.revision, false));
-    Ok(respond::applied(&applied, response))
+    Ok(Stored {
+        applied: written.map_err(|error| conditions.explain(error))?,
+        with_prev: options.prev,
+    })
+}
+
+pub(crate) struct PutOptions {
+    ttl: Option<Duration>,
+    lease: Option<u64>,
+    prev: bool,
+    fence: Option<Fence>,
+}
+
+impl FromQuery for PutOptions {
+    fn from_query(params: &mut Params) -> Result<Self, ApiError> {
+        let options = PutOptions {
+            ttl: params.duration("ttl", false, MAX_TTL)?,
+            lease: params.number("lease")?,
+            prev: params.flag("prev")?,
+            fence: lock::fence(params)?,
+        };
+        params.finish()?;
+        if options.lease.is_some() && options.ttl.is_some() {
+            return Err(invalid("`ttl` and `lease` exclude each other"));
+        }
+        if options.lease == Some(0) {
+            return Err(invalid("`lease` must be a lease ID; omit it for a key without a lease"));
+        }
+        Ok(options)
+    }
+}
+
+/// The response to a PUT.
+pub(crate) struct Stored {
+    applied: WriteResult<PutResult>,
+    with_prev: bool,
+}
+
+impl IntoResponse for Stored {
+    fn into_response(self) -> Response {
+        let applied = &self.applied;
+        let mut response = if self.with_prev {
+            with_prev(applied, applied.result.prev.as_ref())
+        } else if applied.result.created {
+            respond::empty(StatusCode::CREATED)
+        } else {
+            respond::empty(StatusCode::NO_CONTENT)
+        };
+        // The revision of the put is the new mod_revision of the key.
+        response.headers_mut().insert(header::ETAG, respond::etag(applied.revision, false));
+        respond::applied(applied, response)
+    }
+}
+
+pub(crate) struct DeleteOptions {
+    prev: bool,
+    fence: Option<Fence>,
+}
+
+impl FromQuery for DeleteOptions {
+    fn from_query(params: &mut Params) -> Result<Self, ApiError> {
+        Ok(DeleteOptions {
+            prev: params.flag("prev")?,
+            fence: lock::fence(params)?,
+        })
+    }
 }
 
 /// `DELETE /{key}`
-pub(super) async fn delete(call: &mut HttpCall<'_>) -> Reply {
-    api::check_key(&call.argument)?;
-    let context = call.context()?;
-    let want_prev = call.params.flag("prev")?;
-    let fence = lock::fence(&mut call.params)?;
-    call.params.finish()?;
-    let given = ConditionHeaders::parse(call.headers())?;
-    let conditions = given.to_command();
-    let idempotency = call.idempotency(conditions.as_ref(), b"")?;
+pub(crate) async fn delete(
+    State(api): State<Api>,
+    Key(key): Key,
+    caller: Requester,
+    Query(options): Query<DeleteOptions>,
+    conditions: ConditionHeaders,
+    idempotency: Idempotency,
+) -> Reply {
+    let context = caller.context();
     let delete = Delete {
-        key: call.argument.clone(),
-        conditions,
-        want_prev,
+        key,
+        conditions: conditions.to_command(),
+        want_prev: options.prev,
     };
-    let api = &call.app.api;
-    let deleted = match &fence {
+    let idempotency = idempotency.key_for(delete.conditions.as_ref(), b"");
+    let deleted = match &options.fence {
         None => api.delete(&context, delete, idempotency).await.map_err(ApiError::from),
         Some(fence) => Box::pin(api.fenced_delete(&context, fence, delete, idempotency))
             .await
             .map_err(ApiError::from),
     };
-    let applied = deleted.map_err(|error| given.explain(error))?;
-    let response = if want_prev {
+    let applied = deleted.map_err(|error| conditions.explain(error))?;
+    let response = if options.prev {
         with_prev(&applied, applied.result.prev.as_ref())
     } else {
         respond::empty(StatusCode::NO_CONTENT)
@@ -99,56 +150,86 @@ pub(super) async fn delete(call: &mut HttpCall<'_>) -> Reply {
     Ok(respond::applied(&applied, response))
 }
 
-/// `{"revision":…,"prev":<KV object or null>}`
+/// The response to a write with `?prev`.
+#[derive(Serialize)]
+struct Previous<'a> {
+    revision: u64,
+    prev: Option<Kv<'a>>,
+}
+
 fn with_prev<T>(applied: &WriteResult<T>, prev: Option<&KeyValue>) -> Response {
-    let mut body = Vec::with_capacity(256);
-    json::write_number(&mut body, "{\"revision\":", applied.revision);
-    body.extend_from_slice(b",\"prev\":");
-    match prev {
-        Some(prev) => json::write_kv(&mut body, prev, true),
-        None => body.extend_from_slice(b"null"),
+    let previous = Previous {
+        revision: applied.revision,
+        prev: prev.map(|prev| Kv::of(prev, true)),
+    };
+    Json(previous).into_response()
+}
+
+pub(crate) struct GetOptions {
+    revision: Option<u64>,
+    wait: Option<Duration>,
+    after: Option<u64>,
+    raw: bool,
+}
+
+impl FromQuery for GetOptions {
+    fn from_query(params: &mut Params) -> Result<Self, ApiError> {
+        let options = GetOptions {
+            revision: params.revision("revision")?,
+            wait: params.duration("wait", true, MAX_WAIT)?,
+            after: params.number("after")?,
+            raw: params.flag("raw")?,
+        };
+        params.finish()?;
+        if options.wait.is_some() && options.revision.is_some() {
+            return Err(invalid("`wait` and `revision` exclude each other"));
+        }
+        if options.wait.is_none() && options.after.is_some() {
+            return Err(invalid("`after` requires `wait`"));
+        }
+        Ok(options)
     }
-    body.push(b'}');
-    respond::with_body(StatusCode::OK, respond::JSON, body)
 }
 
 /// `GET /{key}` and `HEAD /{key}`
-pub(super) async fn get(call: &mut HttpCall<'_>) -> Reply {
-    api::check_key(&call.argument)?;
-    let mut context = call.read_context()?;
-    let revision = call.params.revision("revision")?;
-    let wait = call.params.duration("wait", true, MAX_WAIT)?;
-    let after = call.params.number("after")?;
-    let raw = call.params.flag("raw")?;
-    call.params.finish()?;
-    if wait.is_some() && revision.is_some() {
-        return Err(invalid("`wait` and `revision` exclude each other"));
-    }
-    if wait.is_none() && after.is_some() {
-        return Err(invalid("`after` requires `wait`"));
-    }
-    let conditions = ConditionHeaders::parse(call.headers())?;
-    let form = if raw {
-        Form::Raw
-    } else {
-        negotiate(call.headers(), Form::Raw, Form::Json)
-    };
-    context.consistency.follow(after.unwrap_or(0));
-    let (api, key) = (&call.app.api, &call.argument);
-    let mut seen = api.get(&context, key, revision).await?;
-    let Some(wait) = wait else {
+pub(crate) async fn get(
+    State(api): State<Api>,
+    Key(key): Key,
+    caller: Reader,
+    Query(options): Query<GetOptions>,
+    conditions: ConditionHeaders,
+    AcceptedForm(form): AcceptedForm,
+) -> Reply {
+    let form = if options.raw { Form::Raw } else { form };
+    let mut context = caller.context();
+    context.consistency.follow(options.after.unwrap_or(0));
+    let seen = api.get(&context, &key, options.revision).await?;
+    let Some(wait) = options.wait else {
         return respond_with_key(seen, &conditions, form);
     };
     let until = Instant::now() + wait;
-    if let Some(after) = after {
-        let seen = api.change_after(&context, key, after, seen, until).await?;
+    if let Some(after) = options.after {
+        let seen = Box::pin(api.change_after(&context, &key, after, seen, until)).await?;
         return respond_with_key(seen, &conditions, form);
     }
+    Box::pin(long_poll(&api, &context, &key, seen, conditions, form, until)).await
+}
+
+/// Waits until the key differs from the version that the client has.
+async fn long_poll(
+    api: &Api,
+    context: &Context<'_>,
+    key: &Bytes,
+    mut seen: GetResult,
+    conditions: ConditionHeaders,
+    form: Form,
+    until: Instant,
+) -> Reply {
     let known = conditions.if_none_match.as_ref();
     if !conditions.if_match_holds(seen.kv.as_ref()) || known.is_some_and(|tags| !still_names(tags, seen.kv.as_ref())) {
         return respond_with_key(seen, &conditions, form);
     }
-    while let Some(changed) = api.next_change(&context, key, seen.revision, until).await? {
+    while let Some(changed) = api.next_change(context, key, seen.revision, until).await? {
         seen = changed;
         // `*` or a list can match the new revision too. Keep waiting instead of returning 304 early.
         if !known.is_some_and(|tags| still_names(tags, seen.kv.as_ref())) {

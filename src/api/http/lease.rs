@@ -1,40 +1,44 @@
 //! Leases: `/v1/leases`.
 
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::State;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::StatusCode;
 use serde_json::{Value, json};
 
-use super::call::{HttpCall, Reply};
-use super::error::ApiError;
+use super::error::{ApiError, Reply};
+use super::extract::{Command, EmptyBody, FromQuery, Idempotency, LeaseId, NoQuery, Query, Reader, Requester, Unconditional};
 use super::json::invalid;
-use super::params::decimal;
+use super::params::{Params, decimal};
 use super::respond;
-use crate::api::{LeaseGrant, LeaseInfo, Leases, MAX_TTL};
+use crate::api::{Api, LeaseGrant, LeaseInfo, Leases, MAX_TTL};
 use crate::config::units::read_duration_or_seconds;
-use crate::v1::{Deleted, Grant, Lease, LeaseId, LeaseList, Ttl, seconds};
+use crate::v1::{self, Deleted, Grant, Lease, LeaseList, Ttl, seconds};
 
 /// Returns the requested ID, or 0 if the cluster assigns it.
 fn requested_id(grant: &Grant) -> Result<u64, ApiError> {
     let id = match &grant.id {
         None => return Ok(0),
-        Some(LeaseId::Number(id)) => Some(*id),
-        Some(LeaseId::Text(text)) => decimal(text.as_bytes()),
+        Some(v1::LeaseId::Number(id)) => Some(*id),
+        Some(v1::LeaseId::Text(text)) => decimal(text.as_bytes()),
     };
     id.filter(|&id| id > 0)
         .ok_or_else(|| invalid("`id` must be a positive decimal number; omit it to let the cluster assign an ID"))
 }
 
 /// `POST /v1/leases`
-pub(super) async fn grant(call: &mut HttpCall<'_>) -> Reply {
-    let (context, grant, idempotency) = call.read_command::<Grant>().await?;
-    let (id, ttl_ms) = (requested_id(&grant)?, ttl_ms(grant.ttl)?);
-    let granted = call.app.api.grant_lease(&context, LeaseGrant { ttl_ms, id }, idempotency).await?;
+pub(crate) async fn grant(State(api): State<Api>, caller: Requester, _: NoQuery, Command(grant, idempotency): Command<Grant>) -> Reply {
+    let grant = LeaseGrant {
+        id: requested_id(&grant)?,
+        ttl_ms: ttl_ms(grant.ttl)?,
+    };
+    let granted = api.grant_lease(&caller.context(), grant, idempotency).await?;
     let lease = granted.result;
-    let mut response = respond::json(StatusCode::CREATED, &Lease::new(lease.id, lease.ttl_ms));
-    if let Ok(location) = http::HeaderValue::try_from(format!("/v1/leases/{}", lease.id)) {
-        response.headers_mut().insert(http::header::LOCATION, location);
-    }
+    let location = [(http::header::LOCATION, format!("/v1/leases/{}", lease.id))];
+    let response = (StatusCode::CREATED, location, Json(Lease::new(lease.id, lease.ttl_ms)));
     Ok(respond::applied(&granted, response))
 }
 
@@ -54,11 +58,10 @@ pub(super) fn ttl_ms(ttl: Ttl) -> Result<u64, ApiError> {
 }
 
 /// `GET /v1/leases`
-pub(super) async fn list(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.finish_read_params()?;
-    let Leases { revision, leases } = call.app.api.leases(&context).await?;
+pub(crate) async fn list(State(api): State<Api>, caller: Reader, _: NoQuery) -> Reply {
+    let Leases { revision, leases } = api.leases(&caller.context()).await?;
     let leases = leases.iter().map(describe).collect();
-    let response = respond::ok(&LeaseList { revision, leases });
+    let response = Json(LeaseList { revision, leases });
     Ok(respond::at_revision(response, revision))
 }
 
@@ -72,10 +75,8 @@ fn describe(lease: &LeaseInfo) -> Value {
 }
 
 /// `GET /v1/leases/{id}`
-pub(super) async fn show(call: &mut HttpCall<'_>) -> Reply {
-    let id = lease_id(call)?;
-    let context = call.finish_read_params()?;
-    let lease = call.app.api.lease(&context, id, true).await?;
+pub(crate) async fn show(State(api): State<Api>, LeaseId(id): LeaseId, caller: Reader, _: NoQuery) -> Reply {
+    let lease = api.lease(&caller.context(), id, true).await?;
     let mut described = describe(&lease.info);
     if let Some(remaining_ms) = lease.remaining_ms {
         described["remaining"] = seconds(remaining_ms).into();
@@ -91,39 +92,49 @@ pub(super) async fn show(call: &mut HttpCall<'_>) -> Reply {
     if !others.is_empty() {
         described["keys_base64"] = others.into();
     }
-    Ok(respond::at_revision(respond::ok(&described), lease.revision))
+    Ok(respond::at_revision(Json(described), lease.revision))
+}
+
+pub(crate) struct KeepAliveOptions {
+    remaining: Option<Duration>,
+}
+
+impl FromQuery for KeepAliveOptions {
+    fn from_query(params: &mut Params) -> Result<Self, ApiError> {
+        Ok(KeepAliveOptions {
+            remaining: params.duration("remaining", false, MAX_TTL)?,
+        })
+    }
 }
 
 /// `POST /v1/leases/{id}/keepalive`
-pub(super) async fn keep_alive(call: &mut HttpCall<'_>) -> Reply {
-    let id = lease_id(call)?;
-    let context = call.context()?;
-    let left = call.params.duration("remaining", false, MAX_TTL)?;
-    call.params.finish()?;
-    call.read_nothing(context.deadline).await?;
-    let left_ms = left.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
-    let ttl_ms = call.app.api.keep_lease_alive(&context, id, left_ms).await?;
-    Ok(respond::ok(&Lease::new(id, ttl_ms)))
+pub(crate) async fn keep_alive(
+    State(api): State<Api>,
+    LeaseId(id): LeaseId,
+    caller: Requester,
+    Query(options): Query<KeepAliveOptions>,
+    _: EmptyBody,
+) -> Reply<Json<Lease>> {
+    let left_ms = options.remaining.map(|left| left.as_millis() as u64);
+    let ttl_ms = api.keep_lease_alive(&caller.context(), id, left_ms).await?;
+    Ok(Json(Lease::new(id, ttl_ms)))
 }
 
 /// `DELETE /v1/leases/{id}`
-pub(super) async fn revoke(call: &mut HttpCall<'_>) -> Reply {
-    let id = lease_id(call)?;
-    let context = call.finish_params()?;
-    call.reject_conditions()?;
-    let idempotency = call.idempotency(None, b"")?;
-    let applied = call.app.api.revoke_lease(&context, id, idempotency).await?;
+pub(crate) async fn revoke(
+    State(api): State<Api>,
+    LeaseId(id): LeaseId,
+    caller: Requester,
+    _: NoQuery,
+    _: Unconditional,
+    idempotency: Idempotency,
+) -> Reply {
+    let applied = api.revoke_lease(&caller.context(), id, idempotency.key()).await?;
     let body = Deleted {
         revision: applied.revision,
         deleted: applied.result,
     };
-    Ok(respond::applied(&applied, respond::ok(&body)))
-}
-
-fn lease_id(call: &HttpCall<'_>) -> Result<u64, ApiError> {
-    decimal(&call.argument)
-        .filter(|&id| id > 0)
-        .ok_or_else(|| invalid("a lease ID must be a positive decimal number"))
+    Ok(respond::applied(&applied, Json(body)))
 }
 
 #[cfg(test)]

@@ -1,24 +1,29 @@
 //! Range requests: paginated lists, NDJSON streams and range deletes.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Json;
 use axum::body::Body;
+use axum::extract::State;
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::stream;
-use http::{HeaderName, HeaderValue, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 
 use super::accept::{Form, negotiate};
-use super::call::{HttpCall, Reply};
-use super::error::ApiError;
+use super::error::{ApiError, Reply};
+use super::extract::{FromQuery, Idempotency, Query, Reader, Requester, Unconditional};
 use super::folders;
 use super::json::{self, invalid};
 use super::lock;
-use super::page::PageToken;
+use super::page::{Links, PageToken, token_after};
+use super::params::Params;
 use super::respond;
 use super::span;
-use crate::api::{CHUNK_BYTES, DeleteRange, FolderQuery, KeySpan, RangePage, RangeQuery, RangeStream};
+use super::state::App;
+use crate::api::{Api, CHUNK_BYTES, DeleteRange, Fence, FolderQuery, KeySpan, RangePage, RangeQuery, RangeStream};
 use crate::listener::WriteTimeout;
 use crate::v1::Deleted;
 
@@ -32,26 +37,54 @@ pub(super) const MAX_LIMIT: u64 = 10_000;
 /// A JSON page ends early, with `more`, when its keys and values exceed this.
 const MAX_PAGE_BYTES: usize = 16 << 20;
 
-/// `GET /v1/kv`
-pub(super) async fn list(call: &mut HttpCall<'_>) -> Reply {
-    let mut context = call.read_context()?;
-    let span = span::from_params(&mut call.params)?.unwrap_or_else(|| KeySpan::prefix(b""));
-    let mut query = RangeQuery {
-        revision: call.params.revision("revision")?,
-        descending: descending(call.params.bytes("order").as_deref())?,
-        keys_only: call.params.flag("keys_only")?,
-        count_only: call.params.flag("count_only")?,
-        with_count: true,
-        max_bytes: MAX_PAGE_BYTES,
-        ..RangeQuery::of(span)
-    };
-    let limit = call.params.number("limit")?;
-    let after = call.params.bytes("after");
-    let (prefix, delimiter) = (call.params.bytes("prefix"), call.params.bytes("delimiter"));
-    call.params.finish()?;
-    if limit.is_some_and(|limit| !(1..=MAX_LIMIT).contains(&limit)) {
-        return Err(invalid(format!("`limit` must be 1 to {MAX_LIMIT}")));
+pub(crate) struct ListOptions {
+    query: RangeQuery,
+    limit: Option<u64>,
+    after: Option<Vec<u8>>,
+    prefix: Option<Vec<u8>>,
+    delimiter: Option<Vec<u8>>,
+    /// The query string of the next page, without its token.
+    next_query: String,
+}
+
+impl FromQuery for ListOptions {
+    fn from_query(params: &mut Params) -> Result<Self, ApiError> {
+        let span = span::from_params(params)?.unwrap_or_else(|| KeySpan::prefix(b""));
+        let options = ListOptions {
+            query: RangeQuery {
+                revision: params.revision("revision")?,
+                descending: descending(params.bytes("order").as_deref())?,
+                keys_only: params.flag("keys_only")?,
+                count_only: params.flag("count_only")?,
+                with_count: true,
+                max_bytes: MAX_PAGE_BYTES,
+                ..RangeQuery::of(span)
+            },
+            limit: params.number("limit")?,
+            after: params.bytes("after"),
+            prefix: params.bytes("prefix"),
+            delimiter: params.bytes("delimiter"),
+            next_query: params.without("after"),
+        };
+        params.finish()?;
+        if options.limit.is_some_and(|limit| !(1..=MAX_LIMIT).contains(&limit)) {
+            return Err(invalid(format!("`limit` must be 1 to {MAX_LIMIT}")));
+        }
+        Ok(options)
     }
+}
+
+/// `GET /v1/kv`
+pub(crate) async fn list(State(app): State<Arc<App>>, caller: Reader, Query(options): Query<ListOptions>, headers: HeaderMap) -> Reply {
+    let ListOptions {
+        mut query,
+        limit,
+        after,
+        prefix,
+        delimiter,
+        next_query,
+    } = options;
+    let mut context = caller.context();
     let mut counted = None;
     if let Some(after) = &after {
         counted = continue_after(&mut query, after)?;
@@ -60,30 +93,30 @@ pub(super) async fn list(call: &mut HttpCall<'_>) -> Reply {
     let folders = delimiter
         .map(|delimiter| folders::query(query.clone(), prefix, delimiter))
         .transpose()?;
-    let form = negotiate(call.headers(), Form::Json, Form::Ndjson);
+    let form = negotiate(&headers, Form::Json, Form::Ndjson);
     if form == Form::Ndjson && folders.is_some() {
         return Err(invalid("`delimiter` is not supported with NDJSON: request `application/json`"));
     }
     if form == Form::Ndjson {
         query.with_count = query.count_only || (limit.is_some() && counted.is_none());
-        let range = call.app.api.stream_range(&context, query.clone(), limit).await?;
-        return Ok(stream_range(range, query, counted, call.app.config.limits.max_stream));
+        let range = app.api.stream_range(&context, query.clone(), limit).await?;
+        return Ok(stream_range(range, query, counted, app.config.limits.max_stream));
     }
     query.limit = usize::try_from(limit.unwrap_or(DEFAULT_LIMIT)).unwrap_or(usize::MAX);
     let links = Links {
-        path: match call.headers().contains_key(&X_FORWARDED_PREFIX) {
+        path: match headers.contains_key(&X_FORWARDED_PREFIX) {
             true => "",
             false => PATH,
         },
-        query: call.params.without("after"),
+        query: next_query,
     };
     if let Some(mut folders) = folders {
         folders.range.limit = query.limit;
         let encode = move |query: &FolderQuery, page| folders::respond_with_page(query, &page, counted, &links);
-        return Ok(call.app.api.folders(&context, folders, encode).await?);
+        return Ok(app.api.folders(&context, folders, encode).await?);
     }
     let encode = move |query: &RangeQuery, page| respond_with_page(query, &page, counted, &links);
-    Ok(call.app.api.range(&context, query, encode).await?)
+    Ok(app.api.range(&context, query, encode).await?)
 }
 
 fn descending(order: Option<&[u8]>) -> Result<bool, ApiError> {
@@ -108,29 +141,9 @@ fn continue_after(query: &mut RangeQuery, after: &[u8]) -> Result<Option<u64>, A
     Ok(counted)
 }
 
-/// Builds the `Link` to the next page. The link contains the path, so that scripts can append it to `http://host:port`. If a proxy adds a
-/// path prefix, the link contains only the query.
-pub(super) struct Links {
-    path: &'static str,
-    query: String,
-}
-
-impl Links {
-    pub(super) fn next(&self, token: &str) -> Option<HeaderValue> {
-        let separator = if self.query.is_empty() { "" } else { "&" };
-        HeaderValue::try_from(format!("<{}?{}{separator}after={token}>; rel=\"next\"", self.path, self.query)).ok()
-    }
-}
-
 fn next_token(query: &RangeQuery, page: &RangePage, count: u64) -> Option<String> {
     let last = page.kvs.last().filter(|_| page.more)?;
     Some(token_after(query, &last.key, page.revision, count))
-}
-
-/// Returns the token of the page that starts after `last_key`.
-pub(super) fn token_after(query: &RangeQuery, last_key: &[u8], revision: u64, count: u64) -> String {
-    let last_key = last_key.to_vec();
-    PageToken { revision, count, last_key }.encode(&query.span, query.descending)
 }
 
 fn respond_with_page(query: &RangeQuery, page: &RangePage, counted: Option<u64>, links: &Links) -> Response {
@@ -140,11 +153,6 @@ fn respond_with_page(query: &RangeQuery, page: &RangePage, counted: Option<u64>,
     let mut body = Vec::with_capacity(bytes + 128);
     json::write_number(&mut body, "{\"revision\":", page.revision);
     json::write_kvs(&mut body, ",\"kvs\":", &page.kvs, !query.keys_only);
-    finish_page(body, page.revision, count, next, links)
-}
-
-/// Closes the array `kvs`, appends the pagination fields and builds the response.
-pub(super) fn finish_page(mut body: Vec<u8>, revision: u64, count: u64, next: Option<String>, links: &Links) -> Response {
     json::write_number(&mut body, ",\"count\":", count);
     match &next {
         Some(token) => {
@@ -154,12 +162,11 @@ pub(super) fn finish_page(mut body: Vec<u8>, revision: u64, count: u64, next: Op
         None => body.extend_from_slice(b",\"more\":false,\"next\":null"),
     }
     body.push(b'}');
-    let mut response = respond::at_revision(respond::with_body(StatusCode::OK, respond::JSON, body), revision);
-    response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept"));
-    if let Some(link) = next.and_then(|token| links.next(&token)) {
-        response.headers_mut().insert(header::LINK, link);
-    }
-    response
+    links.respond(
+        respond::with_body(StatusCode::OK, respond::JSON, body),
+        page.revision,
+        next.as_deref(),
+    )
 }
 
 /// The state of an NDJSON response.
@@ -227,27 +234,41 @@ impl Lines {
     }
 }
 
-/// `DELETE /v1/kv`
-pub(super) async fn delete_range(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.context()?;
-    let span = span::from_params(&mut call.params)?;
-    let (start, end) = (call.params.bytes("start"), call.params.bytes("end"));
-    span::reject_bare_start(start.as_deref(), end.as_deref())?;
-    if call.params.is_bare("prefix") {
-        return Err(invalid("`prefix` has no value; to delete all keys, use `prefix=`"));
+pub(crate) struct DeleteOptions {
+    span: KeySpan,
+    fence: Option<Fence>,
+}
+
+impl FromQuery for DeleteOptions {
+    fn from_query(params: &mut Params) -> Result<Self, ApiError> {
+        let span = span::from_params(params)?;
+        span::reject_bare_start(params.bytes("start").as_deref(), params.bytes("end").as_deref())?;
+        if params.is_bare("prefix") {
+            return Err(invalid("`prefix` has no value; to delete all keys, use `prefix=`"));
+        }
+        let fence = lock::fence(params)?;
+        params.finish()?;
+        let Some(span) = span else {
+            return Err(invalid("`prefix`, `start` or `end` is required; `prefix=` deletes all keys"));
+        };
+        Ok(DeleteOptions { span, fence })
     }
-    let fence = lock::fence(&mut call.params)?;
-    call.params.finish()?;
-    let Some(span) = span else {
-        return Err(invalid("`prefix`, `start` or `end` is required; `prefix=` deletes all keys"));
-    };
-    call.reject_conditions()?;
-    let idempotency = call.idempotency(None, b"")?;
+}
+
+/// `DELETE /v1/kv`
+pub(crate) async fn delete_range(
+    State(api): State<Api>,
+    caller: Requester,
+    Query(DeleteOptions { span, fence }): Query<DeleteOptions>,
+    _: Unconditional,
+    idempotency: Idempotency,
+) -> Reply {
+    let context = caller.context();
+    let idempotency = idempotency.key();
     let delete = DeleteRange {
         span,
         ..DeleteRange::default()
     };
-    let api = &call.app.api;
     let applied = match &fence {
         None => api.delete_range(&context, delete, idempotency).await?,
         Some(fence) => Box::pin(api.fenced_delete_range(&context, fence, delete, idempotency)).await?,
@@ -256,15 +277,24 @@ pub(super) async fn delete_range(call: &mut HttpCall<'_>) -> Reply {
         revision: applied.revision,
         deleted: applied.result.deleted,
     };
-    Ok(respond::applied(&applied, respond::ok(&body)))
+    Ok(respond::applied(&applied, Json(body)))
+}
+
+pub(crate) struct HashOptions {
+    revision: Option<u64>,
+}
+
+impl FromQuery for HashOptions {
+    fn from_query(params: &mut Params) -> Result<Self, ApiError> {
+        Ok(HashOptions {
+            revision: params.revision("revision")?,
+        })
+    }
 }
 
 /// `GET /v1/hash`
-pub(super) async fn hash(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.read_context()?;
-    let revision = call.params.revision("revision")?;
-    call.params.finish()?;
-    let (revision, hash) = call.app.api.hash(&context, revision).await?;
+pub(crate) async fn hash(State(api): State<Api>, caller: Reader, Query(HashOptions { revision }): Query<HashOptions>) -> Reply {
+    let (revision, hash) = api.hash(&caller.context(), revision).await?;
     let body = serde_json::json!({"revision": revision, "hash": format!("{hash:032x}")});
-    Ok(respond::at_revision(respond::ok(&body), revision))
+    Ok(respond::at_revision(Json(body), revision))
 }

@@ -3,19 +3,25 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use axum::Json;
+use axum::extract::{FromRequestParts, State};
 use axum::response::Response;
 use bytes::Bytes;
 use http::StatusCode;
+use http::request::Parts;
+use serde::Serialize;
 use serde::de::IgnoredAny;
 use tokio::time::Instant;
 
-use super::call::{HttpCall, Reply};
-use super::error::{ApiError, Problem};
-use super::json::{self, invalid};
+use super::error::{ApiError, Problem, Reply};
+use super::extract::{Description, FromQuery, Idempotency, NoQuery, Query, Reader, Requester, Unconditional};
+use super::json::invalid;
+use super::objects::{BytesField, LockEntry};
 use super::page::PageToken;
 use super::params::Params;
 use super::respond;
-use crate::api::{Acquired, Claim, Context, Dialect, EntryId, Fence, KeySpan, KeyValue, Lock, MAX_KEY_BYTES, MAX_TTL, Queue, Tenure};
+use super::state::HandlerState;
+use crate::api::{Acquired, Api, Claim, Dialect, EntryId, Fence, KeySpan, MAX_KEY_BYTES, MAX_TTL, Queue, Tenure};
 use crate::v1::seconds;
 
 /// Upper limit of `?wait=`.
@@ -33,39 +39,71 @@ const MAX_LIMIT: u64 = 1000;
 const VERBS: &str = "acquire lock campaign keepalive renew refresh proclaim release unlock resign observe";
 const OPTIONS: [&str; 4] = ["ttl", "wait", "lease", "fencing_token"];
 
+/// The name of a lock or election in the path.
+pub(crate) struct LockName(pub(super) Bytes);
+
+impl FromRequestParts<HandlerState> for LockName {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(_: &mut Parts, HandlerState(state): &HandlerState) -> Result<Self, ApiError> {
+        Ok(LockName(name(state.target.argument.clone())?))
+    }
+}
+
+pub(crate) struct AcquireOptions {
+    wait: Option<Duration>,
+    ttl: Option<Duration>,
+    lease: Option<u64>,
+    raw: bool,
+}
+
+impl FromQuery for AcquireOptions {
+    fn from_query(params: &mut Params) -> Result<Self, ApiError> {
+        let options = AcquireOptions {
+            wait: params.duration("wait", true, MAX_WAIT)?,
+            ttl: params.duration("ttl", false, MAX_TTL)?,
+            lease: lease(params)?,
+            raw: params.flag("raw")?,
+        };
+        params.finish()?;
+        if options.lease.is_some() && options.ttl.is_some() {
+            return Err(invalid("`ttl` and `lease` exclude each other"));
+        }
+        Ok(options)
+    }
+}
+
 /// `POST /v1/locks/{name}` and `POST /v1/elections/{name}`
-pub(super) async fn acquire(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.context()?;
-    let wait = call.params.duration("wait", true, MAX_WAIT)?;
-    let ttl = call.params.duration("ttl", false, MAX_TTL)?;
-    let lease = lease(&mut call.params)?;
-    let raw = call.params.flag("raw")?;
-    let has_options = wait.is_some() || ttl.is_some() || lease.is_some();
-    call.params.finish()?;
-    call.reject_conditions()?;
-    let lock = lock(call, &context)?;
-    let retry_key = call.idempotency(None, b"")?.map(|idempotency| idempotency.key);
-    let tenure = match (lease, ttl) {
-        (Some(_), Some(_)) => return Err(invalid("`ttl` and `lease` exclude each other")),
-        (Some(id), None) => Tenure::Lease(id),
-        (None, ttl) => Tenure::Ttl {
+pub(crate) async fn acquire(
+    State(api): State<Api>,
+    LockName(name): LockName,
+    caller: Requester,
+    Query(AcquireOptions { wait, ttl, lease, raw }): Query<AcquireOptions>,
+    _: Unconditional,
+    idempotency: Idempotency,
+    Description(value): Description,
+) -> Reply {
+    let context = caller.context();
+    if wait.is_none() && ttl.is_none() && lease.is_none() {
+        reject_misplaced_request(&name, value.as_deref().unwrap_or_default())?;
+    }
+    let tenure = match lease {
+        Some(id) => Tenure::Lease(id),
+        None => Tenure::Ttl {
             ttl_ms: (ttl.unwrap_or(DEFAULT_TTL).as_millis() as u64).max(1),
-            retry_key,
+            retry_key: idempotency.key().map(|idempotency| idempotency.key),
         },
     };
-    let value = read_value(call, &context).await?;
-    if !has_options {
-        reject_misplaced_request(&call.argument, value.as_deref().unwrap_or_default())?;
-    }
     // Excludes the wait from the slow request log.
-    call.stages.note(|times| times.waited = wait.is_some());
+    context.stages.note(|times| times.waited = wait.is_some());
+    let lock = api.lock(&context, name.clone(), Dialect::Native);
     let until = Some(Instant::now() + wait.unwrap_or_default());
     let acquired = lock.acquire(Claim { tenure, value, until }).await?;
     if raw {
         let token = respond::text(format!("{}\n", acquired.entry.create_revision));
         return Ok(respond::at_revision(token, acquired.revision));
     }
-    Ok(respond_with_holder(&call.argument, &acquired))
+    Ok(respond_with_holder(&name, &acquired))
 }
 
 /// Rejects a POST without options that has them in its body, or a verb at the end of its name. It would acquire an unintended lock.
@@ -93,92 +131,123 @@ fn reject_misplaced_request(name: &[u8], value: &[u8]) -> Result<(), ApiError> {
     }
 }
 
-/// `PUT /v1/locks/{name}` and `PUT /v1/elections/{name}`
-pub(super) async fn renew(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.context()?;
-    let token = call.params.revision("fencing_token")?;
-    // A request that was meant to acquire gets the more useful error.
-    let is_acquisition = token.is_none() && ["ttl", "wait"].into_iter().any(|name| call.params.has(name));
-    if !is_acquisition {
-        call.params.finish()?;
+pub(crate) struct RenewOptions {
+    fencing_token: u64,
+}
+
+impl FromQuery for RenewOptions {
+    fn from_query(params: &mut Params) -> Result<Self, ApiError> {
+        if let Some(fencing_token) = params.revision("fencing_token")? {
+            return Ok(RenewOptions { fencing_token });
+        }
+        // A request that was meant to acquire gets the more useful error.
+        if !params.has("ttl") && !params.has("wait") {
+            params.finish()?;
+        }
+        Err(invalid(
+            "PUT renews and requires `fencing_token`. To acquire or campaign, use POST. To write a key with this path, put `/v1/kv` \
+             before it",
+        ))
     }
-    call.reject_conditions()?;
-    let lock = lock(call, &context)?;
-    let token = token.ok_or_else(|| {
-        invalid("PUT renews and requires `fencing_token`. To acquire or campaign, use POST. To write a key with this path, put `/v1/kv` before it")
-    })?;
-    let value = read_value(call, &context).await?;
-    Ok(respond_with_holder(&call.argument, &Box::pin(lock.renew(token, value)).await?))
+}
+
+/// `PUT /v1/locks/{name}` and `PUT /v1/elections/{name}`
+pub(crate) async fn renew(
+    State(api): State<Api>,
+    LockName(name): LockName,
+    caller: Requester,
+    Query(options): Query<RenewOptions>,
+    _: Unconditional,
+    Description(value): Description,
+) -> Reply {
+    let lock = api.lock(&caller.context(), name.clone(), Dialect::Native);
+    Ok(respond_with_holder(&name, &lock.renew(options.fencing_token, value).await?))
+}
+
+impl FromQuery for EntryId {
+    fn from_query(params: &mut Params) -> Result<Self, ApiError> {
+        let token = params.revision("fencing_token")?;
+        let lease = lease(params)?;
+        params.finish()?;
+        match (token, lease) {
+            (Some(token), None) => Ok(EntryId::Token(token)),
+            (None, Some(lease)) => Ok(EntryId::Lease(lease)),
+            (Some(_), Some(_)) | (None, None) => Err(invalid(
+                "exactly one of `fencing_token` and `lease` is required in the URL, as in `?fencing_token=17`; a GET of this path shows \
+                 the holder",
+            )),
+        }
+    }
 }
 
 /// `DELETE /v1/locks/{name}` and `DELETE /v1/elections/{name}`
-pub(super) async fn release(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.context()?;
-    let (token, lease) = (call.params.revision("fencing_token")?, lease(&mut call.params)?);
-    call.params.finish()?;
-    call.reject_conditions()?;
-    let lock = lock(call, &context)?;
-    let id = match (token, lease) {
-        (Some(token), None) => EntryId::Token(token),
-        (None, Some(lease)) => EntryId::Lease(lease),
-        (Some(_), Some(_)) | (None, None) => {
-            return Err(invalid(
-                "exactly one of `fencing_token` and `lease` is required in the URL, as in `?fencing_token=17`; a GET of this path shows the holder",
-            ));
-        }
-    };
-    let released = Box::pin(lock.release(id, call.idempotency(None, b"")?)).await?;
-    Ok(respond::applied(&released, respond::empty(StatusCode::NO_CONTENT)))
+pub(crate) async fn release(
+    State(api): State<Api>,
+    LockName(name): LockName,
+    caller: Requester,
+    Query(entry): Query<EntryId>,
+    _: Unconditional,
+    idempotency: Idempotency,
+) -> Reply {
+    let lock = api.lock(&caller.context(), name, Dialect::Native);
+    let released = lock.release(entry, idempotency.key()).await?;
+    Ok(respond::applied(&released, StatusCode::NO_CONTENT))
 }
 
 /// `GET /v1/locks/{name}`
-pub(super) async fn show(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.finish_read_params()?;
-    let name = name(call.argument.clone())?;
-    let queue = call.app.api.queue(&context, &name, Dialect::Native, SHOWN_ENTRIES).await?;
-    let mut body = Vec::with_capacity(256);
-    json::write_number(&mut body, "{\"revision\":", queue.revision);
-    body.push(b',');
-    write_queue(&mut body, &queue);
-    body.push(b'}');
-    Ok(respond_with_json(body, queue.revision))
+pub(crate) async fn show(State(api): State<Api>, LockName(name): LockName, caller: Reader, _: NoQuery) -> Reply {
+    let queue = api.queue(&caller.context(), &name, Dialect::Native, SHOWN_ENTRIES).await?;
+    let body = LockJson {
+        revision: queue.revision,
+        queue: describe(&queue),
+    };
+    Ok(respond::at_revision(Json(body), queue.revision))
+}
+
+pub(crate) struct ListOptions {
+    prefix: Bytes,
+    limit: u64,
+    after: Option<Vec<u8>>,
+}
+
+impl FromQuery for ListOptions {
+    fn from_query(params: &mut Params) -> Result<Self, ApiError> {
+        Ok(ListOptions {
+            prefix: params.bytes("prefix").unwrap_or_default().into(),
+            limit: params.number("limit")?.unwrap_or(DEFAULT_LIMIT),
+            after: params.bytes("after"),
+        })
+    }
 }
 
 /// `GET /v1/locks`
-pub(super) async fn list(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.read_context()?;
-    let prefix = Bytes::from(call.params.bytes("prefix").unwrap_or_default());
-    let limit = call.params.number("limit")?.unwrap_or(DEFAULT_LIMIT);
-    let after = call.params.bytes("after");
-    call.params.finish()?;
+pub(crate) async fn list(State(api): State<Api>, caller: Reader, Query(options): Query<ListOptions>) -> Reply {
+    let ListOptions { prefix, limit, after } = options;
     if !(1..=MAX_LIMIT).contains(&limit) {
         return Err(invalid(format!("`limit` must be 1 to {MAX_LIMIT}")));
     }
     let span = KeySpan::prefix(&prefix);
     let after = after.map(|after| PageToken::decode(&after, &span, false)).transpose()?;
     let after = Bytes::from(after.map(|token| token.last_key).unwrap_or_default());
-    let page = call.app.api.locks(&context, prefix, after, limit as usize, SHOWN_ENTRIES).await?;
-    let mut body = Vec::with_capacity(256);
-    json::write_number(&mut body, "{\"revision\":", page.revision);
-    json::write_list(&mut body, ",\"locks\":", &page.queues, |out, queue| {
-        out.push(b'{');
-        write_queue(out, queue);
-        out.push(b'}');
-    });
-    match page.queues.last().filter(|_| page.more) {
-        Some(last) => {
-            let next = PageToken {
-                revision: page.revision,
-                count: 0,
-                last_key: last.name.to_vec(),
-            };
-            body.extend_from_slice(b",\"more\":true,\"next\":");
-            json::write_text(&mut body, &next.encode(&span, false));
-        }
-        None => body.extend_from_slice(b",\"more\":false,\"next\":null"),
+    let page = api.locks(&caller.context(), prefix, after, limit as usize, SHOWN_ENTRIES).await?;
+    let mut next = None;
+    if page.more
+        && let Some(last) = page.queues.last()
+    {
+        let token = PageToken {
+            revision: page.revision,
+            count: 0,
+            last_key: last.name.to_vec(),
+        };
+        next = Some(token.encode(&span, false));
     }
-    body.push(b'}');
-    Ok(respond_with_json(body, page.revision))
+    let body = PageJson {
+        revision: page.revision,
+        locks: page.queues.iter().map(describe).collect(),
+        more: next.is_some(),
+        next,
+    };
+    Ok(respond::at_revision(Json(body), page.revision))
 }
 
 /// Reads `?lock=` and `?fencing_token=` of a write.
@@ -194,7 +263,7 @@ pub(super) fn fence(params: &mut Params) -> Result<Option<Fence>, ApiError> {
 }
 
 /// Validates the name of a lock or election.
-pub(super) fn name(name: Bytes) -> Result<Bytes, ApiError> {
+fn name(name: Bytes) -> Result<Bytes, ApiError> {
     if name.is_empty() || name.ends_with(b"/") {
         let detail = "the name of a lock or election must not be empty or end with `/`; to list them, use `/v1/locks?prefix=`";
         return Err(Problem::InvalidKey(detail.to_owned()).into());
@@ -206,10 +275,6 @@ pub(super) fn name(name: Bytes) -> Result<Bytes, ApiError> {
     Ok(name)
 }
 
-fn lock(call: &HttpCall<'_>, context: &Context<'_>) -> Result<Lock, ApiError> {
-    Ok(call.app.api.lock(context, name(call.argument.clone())?, Dialect::Native))
-}
-
 fn lease(params: &mut Params) -> Result<Option<u64>, ApiError> {
     match params.number("lease")? {
         Some(0) => Err(invalid("`lease` must be a lease ID")),
@@ -217,50 +282,53 @@ fn lease(params: &mut Params) -> Result<Option<u64>, ApiError> {
     }
 }
 
-async fn read_value(call: &mut HttpCall<'_>, context: &Context<'_>) -> Result<Option<Bytes>, ApiError> {
-    Ok(Some(call.read_value(context.deadline).await?).filter(|value| !value.is_empty()))
+#[derive(Serialize)]
+struct HolderJson<'a> {
+    #[serde(flatten)]
+    name: BytesField<'a>,
+    #[serde(flatten)]
+    entry: LockEntry<'a>,
+    ttl: serde_json::Number,
+}
+
+#[derive(Serialize)]
+struct QueueJson<'a> {
+    #[serde(flatten)]
+    name: BytesField<'a>,
+    holder: Option<LockEntry<'a>>,
+    waiters: Vec<LockEntry<'a>>,
+    waiting: usize,
+}
+
+#[derive(Serialize)]
+struct LockJson<'a> {
+    revision: u64,
+    #[serde(flatten)]
+    queue: QueueJson<'a>,
+}
+
+#[derive(Serialize)]
+struct PageJson<'a> {
+    revision: u64,
+    locks: Vec<QueueJson<'a>>,
+    more: bool,
+    next: Option<String>,
 }
 
 fn respond_with_holder(name: &[u8], acquired: &Acquired) -> Response {
-    let mut body = vec![b'{'];
-    json::write_bytes(&mut body, "name", name);
-    body.push(b',');
-    write_entry_fields(&mut body, &acquired.entry);
-    body.extend_from_slice(format!(",\"ttl\":{}}}", seconds(acquired.ttl_ms)).as_bytes());
-    respond_with_json(body, acquired.revision)
-}
-
-pub(super) fn respond_with_json(body: Vec<u8>, revision: u64) -> Response {
-    respond::at_revision(respond::with_body(StatusCode::OK, respond::JSON, body), revision)
-}
-
-/// Appends the fields `name`, `holder`, `waiters` and `waiting`.
-fn write_queue(out: &mut Vec<u8>, queue: &Queue) {
-    json::write_bytes(out, "name", &queue.name);
-    out.extend_from_slice(b",\"holder\":");
-    write_entry(out, queue.entries.first());
-    let waiters = queue.entries.iter().take(queue.with_values).skip(1);
-    json::write_list(out, ",\"waiters\":", waiters, |out, entry| write_entry(out, Some(entry)));
-    json::write_number(out, ",\"waiting\":", queue.entries.len().saturating_sub(1) as u64);
-}
-
-/// Appends an entry of a queue, or `null`.
-pub(super) fn write_entry(out: &mut Vec<u8>, entry: Option<&KeyValue>) {
-    let Some(entry) = entry else {
-        return out.extend_from_slice(b"null");
+    let body = HolderJson {
+        name: BytesField("name", name),
+        entry: LockEntry::of(&acquired.entry),
+        ttl: seconds(acquired.ttl_ms),
     };
-    out.push(b'{');
-    write_entry_fields(out, entry);
-    out.push(b'}');
+    respond::at_revision(Json(body), acquired.revision)
 }
 
-fn write_entry_fields(out: &mut Vec<u8>, entry: &KeyValue) {
-    json::write_bytes(out, "key", &entry.key);
-    out.push(b',');
-    json::write_bytes(out, "value", &entry.value);
-    json::write_number(out, ",\"fencing_token\":", entry.create_revision);
-    if entry.lease != 0 {
-        json::write_number(out, ",\"lease\":\"", entry.lease);
-        out.push(b'"');
+fn describe(queue: &Queue) -> QueueJson<'_> {
+    QueueJson {
+        name: BytesField("name", &queue.name),
+        holder: queue.entries.first().map(LockEntry::of),
+        waiters: queue.entries.iter().take(queue.with_values).skip(1).map(LockEntry::of).collect(),
+        waiting: queue.entries.len().saturating_sub(1),
     }
 }

@@ -1,28 +1,43 @@
 //! Membership and leadership: `/members` and `/leader`.
 
-use axum::response::Response;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use serde_json::{Value, json};
 
-use super::call::{HttpCall, Reply};
-use super::error::ApiError;
+use super::error::{ApiError, Reply};
+use super::extract::{EmptyBody, FromQuery, JsonBody, MemberId, NoQuery, Query, RawBody, Reader, Requester};
 use super::json::{Object, invalid};
-use super::params::decimal;
-use super::respond;
+use super::params::{Params, decimal};
 use super::start_command::start_command;
-use crate::api::{Changed, Context, Leader, Member, MemberUpdate, NewMember, Progress};
+use super::state::App;
+use crate::api::{Api, Changed, Context, Leader, Member, MemberUpdate, NewMember, Progress};
 use crate::config::{MAX_MEMBER_ID, MAX_NAME_BYTES};
 use crate::member_url::{Flaw, MemberUrl};
 use crate::socket_url::SocketUrl;
 use crate::v1;
 
+pub(crate) struct ListOptions {
+    versions: bool,
+}
+
+impl FromQuery for ListOptions {
+    fn from_query(params: &mut Params) -> Result<Self, ApiError> {
+        Ok(ListOptions {
+            versions: params.flag("versions")?,
+        })
+    }
+}
+
 /// `GET /members`
-pub(super) async fn list(call: &mut HttpCall<'_>) -> Reply {
-    let with_versions = call.params.flag("versions")?;
-    let context = call.finish_read_params()?;
-    let found = call.app.api.members(&context).await?;
-    let mut versions = match with_versions {
-        true => Box::pin(call.app.api.versions(&context, &found)).await?.into_iter(),
+pub(crate) async fn list(State(api): State<Api>, caller: Reader, Query(options): Query<ListOptions>) -> Reply<Json<Value>> {
+    let context = caller.context();
+    let found = api.members(&context).await?;
+    let mut versions = match options.versions {
+        true => Box::pin(api.versions(&context, &found)).await?.into_iter(),
         false => Vec::new().into_iter(),
     };
     let members = found.members.iter().map(|(member, health)| v1::Member {
@@ -47,7 +62,7 @@ pub(super) async fn list(call: &mut HttpCall<'_>) -> Reply {
             fields.insert("version".to_owned(), version.into());
         }
     }
-    Ok(respond::ok(&body))
+    Ok(Json(body))
 }
 
 /// Formats a cluster ID as 16 hexadecimal digits. Many JSON parsers would round a 64-bit number.
@@ -72,28 +87,27 @@ fn describe(member: &Member) -> v1::Member {
 /// Builds the response to a membership change.
 fn changed(status: StatusCode, changed: &Changed) -> Response {
     match &changed.member {
-        Some(member) => respond::json(status, &describe(member)),
-        None => respond::json(status, &json!({"id": changed.id})),
+        Some(member) => (status, Json(describe(member))).into_response(),
+        None => (status, Json(json!({"id": changed.id}))).into_response(),
     }
 }
 
 /// Like [`changed`], with the command that starts the new member.
-fn with_command(call: &HttpCall<'_>, context: &Context<'_>, status: StatusCode, added: &Changed) -> Response {
+fn with_command(app: &App, context: &Context<'_>, status: StatusCode, added: &Changed) -> Response {
     let Some(member) = &added.member else {
         return changed(status, added);
     };
-    let api = &call.app.api;
+    let api = &app.api;
     let mut others = api.known_members(context).unwrap_or_default();
     others.retain(|other| other.id != member.id);
-    let command = start_command(&call.app.config, member, &others, api.is_auth_enabled());
+    let command = start_command(&app.config, member, &others, api.is_auth_enabled());
     let member = describe(member);
-    respond::json(status, &v1::AddedMember { member, command })
+    (status, Json(v1::AddedMember { member, command })).into_response()
 }
 
 /// `POST /members`
-pub(super) async fn add(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.finish_params()?;
-    let body = call.read_body(context.deadline).await?;
+pub(crate) async fn add(State(app): State<Arc<App>>, caller: Requester, _: NoQuery, RawBody(body): RawBody) -> Reply {
+    let context = caller.context();
     if body.trim_ascii().is_empty() {
         return Err(invalid(
             r#"the body needs `peer_url`, for example {"peer_url":"http://127.0.0.1:6380"}"#,
@@ -101,21 +115,25 @@ pub(super) async fn add(call: &mut HttpCall<'_>) -> Reply {
     }
     let member = new_member(super::json::parse(&body)?)?;
     let is_running = member.incarnation.is_some();
-    let added = call.app.api.add_member(&context, member).await?;
+    let added = app.api.add_member(&context, member).await?;
     let status = match added.progress {
         Progress::Before => StatusCode::OK,
         Progress::Done | Progress::Underway => StatusCode::CREATED,
     };
     match is_running {
         true => Ok(changed(status, &added)),
-        false => Ok(with_command(call, &context, status, &added)),
+        false => Ok(with_command(&app, &context, status, &added)),
     }
 }
 
 /// `POST /members/replace`
-pub(super) async fn replace(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.finish_params()?;
-    let replace: v1::ReplaceMember<Object<v1::AddMember>> = call.read_json(context.deadline).await?;
+pub(crate) async fn replace(
+    State(app): State<Arc<App>>,
+    caller: Requester,
+    _: NoQuery,
+    JsonBody(replace): JsonBody<v1::ReplaceMember<Object<v1::AddMember>>>,
+) -> Reply {
+    let context = caller.context();
     let add = new_member(replace.add.0).map_err(|error| error.within("add"))?;
     if !add.voter {
         return Err(invalid("`add.role` must be `voter`; to add a learner, use `POST /members`"));
@@ -123,27 +141,27 @@ pub(super) async fn replace(call: &mut HttpCall<'_>) -> Reply {
     if add.id == Some(replace.remove) {
         return Err(invalid("`add.id` must differ from `remove`: member IDs are never reused"));
     }
-    let replaced = call.app.api.replace_member(&context, replace.remove, add).await?;
+    let replaced = app.api.replace_member(&context, replace.remove, add).await?;
     let status = match replaced.progress {
         Progress::Underway => StatusCode::ACCEPTED,
         Progress::Done | Progress::Before => StatusCode::OK,
     };
-    Ok(with_command(call, &context, status, &replaced))
+    Ok(with_command(&app, &context, status, &replaced))
 }
 
 /// `POST /members/{id}/promote`
-pub(super) async fn promote(call: &mut HttpCall<'_>) -> Reply {
-    let id = member_id(call)?;
-    let context = call.finish_params()?;
-    call.read_nothing(context.deadline).await?;
-    Ok(changed(StatusCode::OK, &call.app.api.promote_member(&context, id).await?))
+pub(crate) async fn promote(State(api): State<Api>, MemberId(id): MemberId, caller: Requester, _: NoQuery, _: EmptyBody) -> Reply {
+    Ok(changed(StatusCode::OK, &api.promote_member(&caller.context(), id).await?))
 }
 
 /// `PATCH /members/{id}`
-pub(super) async fn update(call: &mut HttpCall<'_>) -> Reply {
-    let id = member_id(call)?;
-    let context = call.finish_params()?;
-    let update: v1::UpdateMember = call.read_json(context.deadline).await?;
+pub(crate) async fn update(
+    State(api): State<Api>,
+    MemberId(id): MemberId,
+    caller: Requester,
+    _: NoQuery,
+    JsonBody(update): JsonBody<v1::UpdateMember>,
+) -> Reply {
     if update == v1::UpdateMember::default() {
         return Err(invalid("at least one of `peer_url`, `client_url` and `name` is required"));
     }
@@ -154,40 +172,49 @@ pub(super) async fn update(call: &mut HttpCall<'_>) -> Reply {
         peer_url: update.peer_url.map(|url| check_url(PEER_URL, &url)).transpose()?,
         ..MemberUpdate::default()
     };
-    Ok(changed(StatusCode::OK, &call.app.api.update_member(&context, update).await?))
+    Ok(changed(StatusCode::OK, &api.update_member(&caller.context(), update).await?))
+}
+
+pub(crate) struct RemoveOptions {
+    force: bool,
+}
+
+impl FromQuery for RemoveOptions {
+    fn from_query(params: &mut Params) -> Result<Self, ApiError> {
+        Ok(RemoveOptions {
+            force: params.flag("force")?,
+        })
+    }
 }
 
 /// `DELETE /members/{id}`
-pub(super) async fn remove(call: &mut HttpCall<'_>) -> Reply {
-    let id = member_id(call)?;
-    let context = call.context()?;
-    let force = call.params.flag("force")?;
-    call.params.finish()?;
-    call.app.api.remove_member(&context, id, force).await?;
-    Ok(respond::ok(&json!({"id": id, "removed": true})))
+pub(crate) async fn remove(
+    State(api): State<Api>,
+    MemberId(id): MemberId,
+    caller: Requester,
+    Query(RemoveOptions { force }): Query<RemoveOptions>,
+) -> Reply<Json<Value>> {
+    api.remove_member(&caller.context(), id, force).await?;
+    Ok(Json(json!({"id": id, "removed": true})))
 }
 
 /// `GET /leader`
-pub(super) async fn leader(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.finish_read_params()?;
-    Ok(describe_leader(call.app.api.leader(&context).await?))
+pub(crate) async fn leader(State(api): State<Api>, caller: Reader, _: NoQuery) -> Reply<Json<v1::Leader>> {
+    Ok(describe_leader(api.leader(&caller.context()).await?))
 }
 
 /// `POST /leader`
-pub(super) async fn transfer(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.finish_params()?;
-    let v1::Transfer { id: to } = call.read_json(context.deadline).await?;
-    Ok(describe_leader(call.app.api.transfer_leadership(&context, to).await?))
+pub(crate) async fn transfer(
+    State(api): State<Api>,
+    caller: Requester,
+    _: NoQuery,
+    JsonBody(v1::Transfer { id: to }): JsonBody<v1::Transfer>,
+) -> Reply<Json<v1::Leader>> {
+    Ok(describe_leader(api.transfer_leadership(&caller.context(), to).await?))
 }
 
-fn describe_leader(Leader { id, term, client_url }: Leader) -> Response {
-    respond::ok(&v1::Leader { id, term, client_url })
-}
-
-fn member_id(call: &HttpCall<'_>) -> Result<u64, ApiError> {
-    decimal(&call.argument).filter(|&id| id > 0).ok_or_else(|| {
-        invalid("a member ID must be a positive decimal number; for keys that start with `members/`, use `/v1/kv/members/…`")
-    })
+fn describe_leader(Leader { id, term, client_url }: Leader) -> Json<v1::Leader> {
+    Json(v1::Leader { id, term, client_url })
 }
 
 pub(super) fn new_member(add: v1::AddMember) -> Result<NewMember, ApiError> {

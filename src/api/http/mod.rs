@@ -1,7 +1,7 @@
 //! The HTTP API.
 //!
-//! [`crate::api::router`] resolves the route of a request and calls [`handle`]. A handler parses its [`call::HttpCall`], calls the [`Api`],
-//! and returns a response or an [`error::ApiError`], which determines the status code.
+//! [`crate::api::router`] resolves the route of a request and calls its axum handler. A handler gets its inputs from the extractors in
+//! [`extract`], calls the [`Api`](crate::api::Api), and returns a response or an [`error::ApiError`], which determines the status code.
 //!
 //! Invariants:
 //! - The path and the query parameters are decoded once, as bytes. Dot segments and slashes are not normalized.
@@ -11,48 +11,37 @@
 
 pub(crate) mod accept;
 pub(crate) mod advice;
-mod auth;
-mod backup;
+pub(crate) mod auth;
+mod authenticate;
+pub(crate) mod backup;
 pub(crate) mod body;
-pub(crate) mod call;
-mod changes;
+pub(crate) mod changes;
 mod conditions;
 pub(crate) mod credentials;
 mod detail;
-mod election;
+pub(crate) mod election;
 pub(crate) mod error;
+pub(crate) mod extract;
 mod folders;
 pub(crate) mod fuzzing;
 mod json;
-mod kv;
-mod lease;
-mod list;
-mod lock;
-mod member;
+pub(crate) mod kv;
+pub(crate) mod lease;
+pub(crate) mod list;
+pub(crate) mod lock;
+pub(crate) mod member;
+mod objects;
 pub(crate) mod ops;
 mod page;
 pub(crate) mod params;
 pub(crate) mod probes;
+pub(crate) mod problem;
 pub(crate) mod respond;
 pub(crate) mod route;
 mod span;
 mod start_command;
-mod txn;
-mod ui;
-mod usage;
+pub(crate) mod state;
+pub(crate) mod txn;
+pub(crate) mod ui;
+pub(crate) mod usage;
 pub(crate) mod watch;
-
-use std::sync::Arc;
-
-pub(crate) use self::route::handle;
-use crate::api::Api;
-use crate::config::Config;
-use crate::telemetry::LogHandle;
-
-/// The state shared by all handlers.
-pub(crate) struct App {
-    pub(crate) api: Api,
-    pub(crate) config: Arc<Config>,
-    /// Without a handle, `/debug/log` returns 404.
-    pub(crate) log: Option<Arc<LogHandle>>,
-}

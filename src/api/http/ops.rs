@@ -1,16 +1,22 @@
 //! Operational endpoints for operators and dashboards. For uniformity all of them accept `timeout`, even if they never wait.
 
-use axum::response::Response;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use serde_json::json;
 
-use super::call::{HttpCall, Reply};
-use super::error::{ApiError, Problem};
+use super::error::{ApiError, Problem, Reply};
+use super::extract::{Command, FromQuery, NoQuery, Query, RawBody, Requester};
 use super::json::invalid;
 use super::member::cluster_id;
+use super::params::Params;
 use super::respond;
 use super::route::Route;
-use crate::api::{FEATURE_LEVEL, Sample};
+use super::state::App;
+use crate::api::{Api, FEATURE_LEVEL, Sample};
 use crate::config::{Config, Ui};
 use crate::telemetry::LogHandle;
 use crate::v1::Compact;
@@ -19,16 +25,15 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 const OPENAPI: &str = include_str!("openapi.json");
 
 /// `GET /`
-pub(super) async fn welcome(call: &mut HttpCall<'_>) -> Reply {
-    call.finish_params()?;
-    let mut response = match call.app.config.http.ui != Ui::Off && accepts_html(call.headers()) {
+pub(crate) async fn welcome(State(app): State<Arc<App>>, _: Requester, _: NoQuery, headers: HeaderMap) -> Reply {
+    let mut response = match app.config.http.ui != Ui::Off && accepts_html(&headers) {
         true => {
             let mut response = respond::empty(StatusCode::FOUND);
             // A relative URL also works behind the path prefix of a proxy.
             response.headers_mut().insert(header::LOCATION, HeaderValue::from_static("ui"));
             response
         }
-        false => overview(call),
+        false => overview(&app),
     };
     response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept"));
     Ok(response)
@@ -41,9 +46,9 @@ fn accepts_html(headers: &HeaderMap) -> bool {
     types.next() == Some("text/html") && types.next() != Some("image/gif")
 }
 
-fn overview(call: &HttpCall<'_>) -> Response {
-    let (id, url) = (call.app.api.id(), &call.app.config.advertise.client_url);
-    let page = match call.app.config.http.ui {
+fn overview(app: &App) -> Response {
+    let (id, url) = (app.api.id(), &app.config.advertise.client_url);
+    let page = match app.config.http.ui {
         Ui::On | Ui::ReadOnly => format!("in a browser      {url}/ui\n"),
         Ui::Off => String::new(),
     };
@@ -60,11 +65,25 @@ fn overview(call: &HttpCall<'_>) -> Response {
     respond::text(text)
 }
 
+pub(crate) struct StatusOptions {
+    samples: bool,
+}
+
+impl FromQuery for StatusOptions {
+    fn from_query(params: &mut Params) -> Result<Self, ApiError> {
+        Ok(StatusOptions {
+            samples: params.flag("samples")?,
+        })
+    }
+}
+
 /// `GET /status`
-pub(super) async fn status(call: &mut HttpCall<'_>) -> Reply {
-    let with_samples = call.params.flag("samples")?;
-    call.finish_params()?;
-    let status = call.app.api.status(&call.caller)?;
+pub(crate) async fn status(
+    State(app): State<Arc<App>>,
+    caller: Requester,
+    Query(options): Query<StatusOptions>,
+) -> Reply<Json<serde_json::Value>> {
+    let status = app.api.status(caller.identity())?;
     let node = status.node;
     let mut body = json!({
         "id": node.id,
@@ -72,17 +91,17 @@ pub(super) async fn status(call: &mut HttpCall<'_>) -> Reply {
         "version": VERSION,
         "cluster_id": cluster_id(status.cluster_id),
         "role": node.role,
-        "witness": call.app.config.node.witness,
+        "witness": app.config.node.witness,
         "term": node.term,
         "leader": node.leader,
         "commit_index": node.commit_index,
         "applied_index": node.applied_index,
         "revision": status.revision,
         "compacted_revision": status.compacted_revision,
-        "store": {"backend": call.app.config.store.backend.name(), "bytes": status.store_bytes, "max_bytes": call.app.config.limits.max_store_bytes},
-        "writes_refused": call.app.api.quota_error(),
-        "store_warning": call.app.api.store_warning(),
-        "exhausted_limits": super::probes::describe_limits(&call.app.api.exhausted_limits()),
+        "store": {"backend": app.config.store.backend.name(), "bytes": status.store_bytes, "max_bytes": app.config.limits.max_store_bytes},
+        "writes_refused": app.api.quota_error(),
+        "store_warning": app.api.store_warning(),
+        "exhausted_limits": super::probes::describe_limits(&app.api.exhausted_limits()),
         "wal": {
             "engine": node.wal_engine,
             "bytes": node.wal_bytes,
@@ -105,14 +124,14 @@ pub(super) async fn status(call: &mut HttpCall<'_>) -> Reply {
         "uptime_seconds": status.uptime.as_secs(),
         "backup": status.backup.as_ref().map(super::backup::status),
     });
-    if with_samples {
+    if options.samples {
         let describe = |sample: &Sample| {
             let age = sample.at.elapsed().as_millis() as f64 / 1000.0;
             json!({"age_seconds": age, "revision": sample.revision, "term": sample.term, "leader": sample.leader, "lag": sample.lag})
         };
-        body["samples"] = call.app.api.samples(&call.caller)?.iter().map(describe).collect();
+        body["samples"] = app.api.samples(caller.identity())?.iter().map(describe).collect();
     }
-    Ok(respond::ok(&body))
+    Ok(Json(body))
 }
 
 /// Responds to `GET /status` and `GET /metrics` while the first start waits. Returns `None` for all other routes.
@@ -121,6 +140,9 @@ pub(crate) fn without_cluster(route: Route, config: &Config, id: u64, reason: &s
         return Some(respond::text(
             "metcd_ready 0\nmetcd_raft_leader 0\netcd_server_has_leader 0\n".to_owned(),
         ));
+    }
+    if route != Route::Status {
+        return None;
     }
     let mut body = json!({
         "id": id,
@@ -144,21 +166,25 @@ pub(crate) fn without_cluster(route: Route, config: &Config, id: u64, reason: &s
     let counts =
         "term commit_index applied_index revision compacted_revision proposals_pending leases watchers feature_level uptime_seconds";
     counts.split(' ').for_each(|field| body[field] = 0.into());
-    (route == Route::Status).then(|| respond::ok(&body))
+    Some(Json(body).into_response())
 }
 
 /// `GET /openapi.json`
-pub(super) async fn openapi(call: &mut HttpCall<'_>) -> Reply {
-    call.finish_params()?;
-    Ok(respond::with_body(StatusCode::OK, respond::JSON, OPENAPI))
+pub(crate) async fn openapi(_: Requester, _: NoQuery) -> Response {
+    respond::with_body(StatusCode::OK, respond::JSON, OPENAPI)
 }
 
 /// Upper limit of a revision jump. The etcd API uses i64, and JSON numbers are exact only up to 2^53.
 const MAX_LEAP: u64 = 1 << 50;
 
 /// `POST /v1/compact`
-pub(super) async fn compact(call: &mut HttpCall<'_>) -> Reply {
-    let (context, Compact { revision, leap }, idempotency) = call.read_command().await?;
+pub(crate) async fn compact(
+    State(api): State<Api>,
+    caller: Requester,
+    _: NoQuery,
+    Command(Compact { revision, leap }, idempotency): Command<Compact>,
+) -> Reply {
+    let context = caller.context();
     if revision == 0 {
         return Err(invalid("`revision` must be at least 1"));
     }
@@ -166,23 +192,20 @@ pub(super) async fn compact(call: &mut HttpCall<'_>) -> Reply {
         return Err(invalid(format!("`revision` must be at most {MAX_LEAP} with `leap`")));
     }
     let applied = match leap {
-        true => call.app.api.leap(&context, revision, idempotency).await?,
-        false => call.app.api.compact(&context, revision, idempotency).await?,
+        true => api.leap(&context, revision, idempotency).await?,
+        false => api.compact(&context, revision, idempotency).await?,
     };
     let body = json!({"revision": applied.revision, "compacted_revision": applied.result});
-    Ok(respond::applied(&applied, respond::ok(&body)))
+    Ok(respond::applied(&applied, Json(body)))
 }
 
 /// `GET /debug/log`
-pub(super) async fn log_filter(call: &mut HttpCall<'_>) -> Reply {
-    call.finish_params()?;
-    Ok(respond::text(format!("{}\n", log_control(call)?.filter())))
+pub(crate) async fn log_filter(State(app): State<Arc<App>>, caller: Requester, _: NoQuery) -> Reply {
+    Ok(respond::text(format!("{}\n", log_control(&app, &caller)?.filter())))
 }
 
 /// `PUT /debug/log`
-pub(super) async fn set_log_filter(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.finish_params()?;
-    let body = call.read_body(context.deadline).await?;
+pub(crate) async fn set_log_filter(State(app): State<Arc<App>>, caller: Requester, _: NoQuery, RawBody(body): RawBody) -> Reply {
     let filter = std::str::from_utf8(&body)
         .map_err(|_| invalid("the log filter is not valid UTF-8"))?
         .trim();
@@ -191,16 +214,16 @@ pub(super) async fn set_log_filter(call: &mut HttpCall<'_>) -> Reply {
             "the log filter is empty: use, for example, `info` or `info,metcd::http=debug`",
         ));
     }
-    let log = log_control(call)?;
+    let log = log_control(&app, &caller)?;
     log.set_filter(filter)
         .map_err(|why| invalid(format!("invalid log filter: {why}")))?;
-    tracing::info!(target: "metcd::http::ops", filter, "log filter changed");
+    tracing::info!(filter, "log filter changed");
     Ok(respond::text(format!("{}\n", log.filter())))
 }
 
-fn log_control<'a>(call: &HttpCall<'a>) -> Result<&'a LogHandle, ApiError> {
-    call.app.api.authorize_log_filter(&call.caller)?;
-    call.app.log.as_deref().ok_or_else(|| Problem::UnknownRoute(None).into())
+fn log_control<'a>(app: &'a App, caller: &Requester) -> Result<&'a LogHandle, ApiError> {
+    app.api.authorize_log_filter(caller.identity())?;
+    app.log.as_deref().ok_or_else(|| Problem::UnknownRoute(None).into())
 }
 
 #[cfg(test)]

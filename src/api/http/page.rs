@@ -1,11 +1,14 @@
-//! Opaque page tokens. A token contains the revision of the first page, so that all pages are consistent.
+//! Page tokens and links. A token contains the revision of the first page, so that all pages are consistent.
 
+use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use http::{HeaderValue, header};
 
 use super::error::ApiError;
 use super::json::invalid;
-use crate::api::KeySpan;
+use super::respond;
+use crate::api::{KeySpan, RangeQuery};
 
 /// Format version, in the first byte.
 const LAYOUT: u8 = 1;
@@ -58,6 +61,36 @@ impl PageToken {
             last_key: last_key.to_vec(),
         })
     }
+}
+
+/// Builds the `Link` to the next page. The link contains the path, so that scripts can append it to `http://host:port`. If a proxy adds a
+/// path prefix, the link contains only the query.
+pub(super) struct Links {
+    pub(super) path: &'static str,
+    pub(super) query: String,
+}
+
+impl Links {
+    /// Adds the headers of a page. `next` is the token of the next page.
+    pub(super) fn respond(&self, page: impl IntoResponse, revision: u64, next: Option<&str>) -> Response {
+        let mut response = respond::at_revision(page, revision);
+        response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept"));
+        if let Some(link) = next.and_then(|token| self.next(token)) {
+            response.headers_mut().insert(header::LINK, link);
+        }
+        response
+    }
+
+    fn next(&self, token: &str) -> Option<HeaderValue> {
+        let separator = if self.query.is_empty() { "" } else { "&" };
+        HeaderValue::try_from(format!("<{}?{}{separator}after={token}>; rel=\"next\"", self.path, self.query)).ok()
+    }
+}
+
+/// Returns the token of the page that starts after `last_key`.
+pub(super) fn token_after(query: &RangeQuery, last_key: &[u8], revision: u64, count: u64) -> String {
+    let last_key = last_key.to_vec();
+    PageToken { revision, count, last_key }.encode(&query.span, query.descending)
 }
 
 fn digest(body: &[u8], span: &KeySpan, descending: bool) -> [u8; DIGEST_BYTES] {

@@ -10,7 +10,7 @@ use crate::v1::percent;
 /// The only parameter that can be repeated, as in etcd's probes.
 const EXCLUDE: &str = "exclude";
 
-/// The parameters of a request. A handler reads the supported parameters and calls [`finish`](Self::finish) before it has any effect.
+/// The parameters of a request. The extractors read the supported parameters, and the last one calls [`finish`](Self::finish).
 #[derive(Debug, Default)]
 pub(crate) struct Params {
     pairs: Vec<Pair>,
@@ -88,9 +88,14 @@ impl Params {
     }
 
     /// Returns `?timeout=` if it is in `1ms..=max`, without marking it as read. The handler reports an invalid value.
-    pub(super) fn peek_timeout(&self, max: Duration) -> Option<Duration> {
+    pub(crate) fn peek_timeout(&self, max: Duration) -> Option<Duration> {
         let pair = self.pairs.iter().find(|pair| pair.name == b"timeout")?;
         read_duration_or_seconds(std::str::from_utf8(&pair.value).ok()?).filter(|timeout| !timeout.is_zero() && *timeout <= max)
+    }
+
+    /// Reads `?timeout=`.
+    pub(crate) fn timeout(&mut self, max: Duration) -> Result<Option<Duration>, ApiError> {
+        self.duration("timeout", false, max)
     }
 
     /// Returns whether a parameter is present without `=`.

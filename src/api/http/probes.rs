@@ -3,74 +3,44 @@
 //! `/livez` and `/health?serializable=true` are liveness probes. They succeed without a quorum and during startup, because a restart
 //! helps in neither case. Unlike in etcd, a permanent learner passes `/readyz`, because it serves all requests.
 
+pub(super) mod check;
 pub(crate) mod drop_in;
 
-use axum::response::Response;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::{RawQuery, State};
+use axum::response::{IntoResponse, Response};
 use serde_json::json;
 
-use super::call::{HttpCall, Reply};
-use super::error::{ApiError, Problem};
+use self::check::Check;
+use super::error::{ApiError, Problem, Reply};
+use super::extract::{FromQuery, Placeholder, Query, Requester};
 use super::params::Params;
 use super::respond;
 use super::route::Route;
-use crate::api::{Api, Caller, Limit, NodeStatus, RequestError, Role, Unavailable};
-
-/// A readiness check of etcd.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Check {
-    DataCorruption,
-    SerializableRead,
-    LinearizableRead,
-    NonLearner,
-    /// The part of `NonLearner` that `/readyz` includes. It passes on a permanent learner.
-    Promotion,
-}
-
-impl Check {
-    /// Parses a name in the path or in `?exclude=`.
-    pub(super) fn named(name: &[u8]) -> Option<Check> {
-        match name {
-            b"data_corruption" => Some(Check::DataCorruption),
-            b"serializable_read" => Some(Check::SerializableRead),
-            b"linearizable_read" => Some(Check::LinearizableRead),
-            b"non_learner" => Some(Check::NonLearner),
-            _ => None,
-        }
-    }
-
-    async fn run(self, api: &Api, status: &NodeStatus) -> Result<(), RequestError> {
-        match self {
-            Check::DataCorruption => status
-                .quarantined
-                .clone()
-                .map_or(Ok(()), |reason| Err(RequestError::Unavailable(Unavailable::Quarantined(reason)))),
-            Check::SerializableRead => api.ready_for_local_reads(),
-            Check::LinearizableRead => api.works(status).await,
-            Check::NonLearner if status.role == Role::Learner => Err(RequestError::not_ready("this member is a learner")),
-            Check::NonLearner | Check::Promotion => status.check_promotion(),
-        }
-    }
-}
+use super::state::App;
+use crate::api::{Api, Caller, Limit, RequestError, Unavailable};
 
 /// The query of a probe. As in etcd, a probe ignores options and excluded names that do not apply to it.
-struct Options {
+pub(crate) struct Options {
     verbose: bool,
     serializable: bool,
     excluded: Vec<Vec<u8>>,
 }
 
-impl Options {
-    fn parse(params: &mut Params) -> Result<Options, ApiError> {
-        let options = Options {
+impl FromQuery for Options {
+    fn from_query(params: &mut Params) -> Result<Self, ApiError> {
+        Ok(Options {
             // `?verbose=1` is common in Kubernetes.
             verbose: params.bytes("verbose").is_some_and(|value| value != b"false"),
             serializable: params.flag("serializable")?,
             excluded: params.excluded(),
-        };
-        params.finish()?;
-        Ok(options)
+        })
     }
+}
 
+impl Options {
     fn includes(&self, check: Check) -> bool {
         let check = if check == Check::Promotion { Check::NonLearner } else { check };
         !self.excluded.iter().any(|name| Check::named(name) == Some(check))
@@ -83,32 +53,34 @@ pub(crate) fn during_startup(route: Route, query: Option<&str>) -> Option<Respon
         return Some(ok());
     }
     let is_liveness = route == Route::Health && Params::parse(query).and_then(|mut params| params.flag("serializable")) == Ok(true);
-    is_liveness.then(|| respond::ok(&json!({"health": true})))
+    is_liveness.then(|| Json(json!({"health": true})).into_response())
 }
 
 /// `GET /livez` and `GET /livez/{check}`
-pub(super) async fn livez(call: &mut HttpCall<'_>) -> Reply {
-    if call.app.config.etcd.drop_in {
-        return Ok(drop_in::livez(call.parts.uri.query()));
+pub(crate) async fn livez(State(app): State<Arc<App>>, _: Requester, _: Query<Options>, RawQuery(query): RawQuery) -> Response {
+    if app.config.etcd.drop_in {
+        return drop_in::livez(query.as_deref());
     }
-    call.context()?;
-    Options::parse(&mut call.params)?;
-    Ok(ok())
+    ok()
 }
 
 /// `GET /readyz` and `GET /readyz/{check}`
-pub(super) async fn readyz(call: &mut HttpCall<'_>) -> Reply {
-    if call.app.config.etcd.drop_in {
-        return drop_in::readyz(call).await;
+pub(crate) async fn readyz(
+    State(app): State<Arc<App>>,
+    Placeholder(check): Placeholder,
+    _: Requester,
+    Query(options): Query<Options>,
+    RawQuery(query): RawQuery,
+) -> Reply {
+    if app.config.etcd.drop_in {
+        return drop_in::readyz(&app.api, &check, query.as_deref()).await;
     }
-    call.context()?;
-    let options = Options::parse(&mut call.params)?;
-    let api = &call.app.api;
+    let api = &app.api;
     // This route needs no credentials and returns only a part of the status.
     let status = api.status(&Caller::Local)?.node;
     let leader = status.leader.map_or_else(|| "none".to_owned(), |id| id.to_string());
     let (applied, committed) = (status.applied_index, status.commit_index);
-    let single = Check::named(&call.argument);
+    let single = Check::named(&check);
     let checks = match &single {
         Some(check) => std::slice::from_ref(check),
         None => &[
@@ -156,13 +128,17 @@ pub(super) async fn readyz(call: &mut HttpCall<'_>) -> Reply {
 }
 
 /// `GET /health`
-pub(super) async fn health(call: &mut HttpCall<'_>) -> Reply {
-    if call.app.config.etcd.drop_in {
-        return Ok(drop_in::health(call).await);
+pub(crate) async fn health(
+    State(app): State<Arc<App>>,
+    caller: Requester,
+    Query(options): Query<Options>,
+    RawQuery(query): RawQuery,
+) -> Reply {
+    let context = caller.context();
+    if app.config.etcd.drop_in {
+        return Ok(drop_in::health(&app.api, query.as_deref(), context.deadline).await);
     }
-    let context = call.context()?;
-    let options = Options::parse(&mut call.params)?;
-    let api = &call.app.api;
+    let api = &app.api;
     let checked = if !options.serializable {
         api.healthy(context.deadline).await.map_err(|failed| failed.rejection)
     } else if !options.excluded.iter().any(|alarm| alarm == b"CORRUPT")
@@ -197,7 +173,7 @@ fn healthy(api: &Api) -> Response {
     if api.exhausted_limits().contains(&Limit::Idempotency) {
         body["exhausted_limits"] = describe_limits(&[Limit::Idempotency]);
     }
-    respond::ok(&body)
+    Json(body).into_response()
 }
 
 /// Returns the field `exhausted_limits` of `/health` and `/status`.

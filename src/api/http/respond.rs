@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
-use serde::Serialize;
 
 use crate::api::WriteResult;
 
@@ -69,24 +68,13 @@ pub(crate) fn seal(headers: &mut HeaderMap) {
     headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
 }
 
-/// Builds a JSON response.
-pub(crate) fn json(status: StatusCode, value: &impl Serialize) -> Response {
-    // Serialization fails only for a map whose keys are not strings.
-    with_body(status, JSON, serde_json::to_vec(value).unwrap_or_default())
-}
-
-/// Builds a JSON response with status 200.
-pub(super) fn ok(value: &impl Serialize) -> Response {
-    json(StatusCode::OK, value)
-}
-
 /// Builds a plain text response with status 200.
 pub(super) fn text(text: impl Into<Body>) -> Response {
     with_body(StatusCode::OK, HeaderValue::from_static("text/plain; charset=utf-8"), text)
 }
 
 /// Adds the headers of a successful write.
-pub(super) fn applied<T>(applied: &WriteResult<T>, response: Response) -> Response {
+pub(super) fn applied<T>(applied: &WriteResult<T>, response: impl IntoResponse) -> Response {
     let mut response = at_revision(response, applied.revision);
     if applied.replayed {
         response
@@ -97,7 +85,8 @@ pub(super) fn applied<T>(applied: &WriteResult<T>, response: Response) -> Respon
 }
 
 /// Sets `Metcd-Revision`.
-pub(super) fn at_revision(mut response: Response, revision: u64) -> Response {
+pub(super) fn at_revision(response: impl IntoResponse, revision: u64) -> Response {
+    let mut response = response.into_response();
     response.headers_mut().insert(&METCD_REVISION, HeaderValue::from(revision));
     response
 }

@@ -1,14 +1,11 @@
 //! Declares the routes and maps a request target to a [`Route`].
 //!
-//! Keys can contain any byte, so the path is decoded once and matched as bytes. A router that matches the raw path or normalizes it (`//`,
-//! `.`, `%2F`) would confuse keys.
+//! The path is decoded once and matched as bytes. axum's `Router` matches the raw path, so `/h%65alth` and `/members/4/x` would become keys.
 
 use bytes::Bytes;
 
-use super::call::{HttpCall, Reply};
 use super::error::{ApiError, Problem};
-use super::probes::Check;
-use super::{auth, backup, changes, election, kv, lease, list, lock, member, ops, probes, txn, ui, usage, watch};
+use super::probes::check::Check;
 use crate::v1::percent;
 
 /// The properties of a route.
@@ -34,9 +31,9 @@ macro_rules! allowed {
     };
 }
 
-/// Declares each route with its path template, its [`Class`] and the handler of each method.
+/// Declares each route with its path template, its [`Class`] and its methods. `api/router/handlers.rs` has the handlers.
 macro_rules! routes {
-    ($($(#[$doc:meta])* $name:ident $template:literal $class:ident { $($method:ident $handler:path),* })*) => {
+    ($($(#[$doc:meta])* $name:ident $template:literal $class:ident { $($method:ident),* })*) => {
         /// An endpoint.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         #[repr(usize)]
@@ -62,88 +59,77 @@ macro_rules! routes {
                 }
             }
 
+            /// Returns whether the route supports a method.
+            pub(crate) fn allows(self, method: &http::Method) -> bool {
+                let method = if method == http::Method::HEAD { &http::Method::GET } else { method };
+                match self {
+                    $(Route::$name => matches!(*method, $(http::Method::$method |)* http::Method::OPTIONS),)*
+                }
+            }
+
             fn class(self) -> Class {
                 match self {
                     $(Route::$name => Class::$class,)*
                 }
             }
         }
-
-        /// Calls the handler of an authenticated request.
-        pub(crate) async fn handle(call: &mut HttpCall<'_>) -> Reply {
-            let method = if call.parts.method == http::Method::HEAD { "GET" } else { call.parts.method.as_str() };
-            match (call.route, method) {
-                $($((Route::$name, stringify!($method)) => $handler(call).await,)*)*
-                _ => Err(unknown(&call.argument).into()),
-            }
-        }
     };
 }
 
 routes! {
-    ShortKey    "/{key}"                    Store     { GET kv::get, PUT kv::put, DELETE kv::delete }
-    Key         "/v1/kv/{key}"              Store     { GET kv::get, PUT kv::put, DELETE kv::delete }
-    Range       "/v1/kv"                    Store     { GET list::list, DELETE list::delete_range }
-    Txn         "/v1/txn"                   Store     { POST txn::txn }
-    Watch       "/v1/watch"                 Store     { GET watch::watch }
-    Leases      "/v1/leases"                Store     { GET lease::list, POST lease::grant }
-    Lease       "/v1/leases/{id}"           Store     { GET lease::show, DELETE lease::revoke }
-    KeepAlive   "/v1/leases/{id}/keepalive" Store     { POST lease::keep_alive }
-    Locks       "/v1/locks"                 Store     { GET lock::list }
-    Lock        "/v1/locks/{name}"          Store     { GET lock::show, POST lock::acquire, PUT lock::renew, DELETE lock::release }
-    Election    "/v1/elections/{name}"      Store     { GET election::leader, POST lock::acquire, PUT lock::renew, DELETE lock::release }
-    Compact     "/v1/compact"               Store     { POST ops::compact }
-    Changes     "/v1/changes"               Store     { GET changes::changes }
-    Hash        "/v1/hash"                  Store     { GET list::hash }
-    Usage       "/v1/usage"                 Store     { GET usage::usage }
-    Quotas      "/v1/quotas"                Store     { GET usage::quotas, PUT usage::set_quota, DELETE usage::remove_quota }
-    Top         "/v1/top"                   Private   { GET usage::top }
-    Snapshot    "/v1/snapshot"              Store     { GET backup::snapshot }
-    Auth        "/v1/auth"                  OpenReads { GET auth::status, PUT auth::enable }
-    Identity    "/v1/auth/me"               Private   { GET auth::oneself }
-    Login       "/v1/auth/login"            Open      { POST auth::login }
-    Check       "/v1/auth/check"            Private   { POST auth::check }
-    Users       "/v1/auth/users"            Private   { GET auth::users }
-    User        "/v1/auth/users/{name}"     Private   { GET auth::user, PUT auth::put_user, PATCH auth::put_user, DELETE auth::delete_user }
-    Roles       "/v1/auth/roles"            Private   { GET auth::roles }
-    Role        "/v1/auth/roles/{name}"     Private   { GET auth::role, PUT auth::put_role, DELETE auth::delete_role }
-    Tokens      "/v1/auth/tokens"           Private   { GET auth::tokens, POST auth::create_token }
-    Token       "/v1/auth/tokens/{id}"      Private   { DELETE auth::delete_token }
-    Members     "/members"                  Private   { GET member::list, POST member::add }
-    Replace     "/members/replace"          Private   { POST member::replace }
-    Member      "/members/{id}"             Private   { PATCH member::update, DELETE member::remove }
-    Promote     "/members/{id}/promote"     Private   { POST member::promote }
-    Leader      "/leader"                   Private   { GET member::leader, POST member::transfer }
-    Root        "/"                         Open      { GET ops::welcome }
-    Health      "/health"                   Open      { GET probes::health }
-    Livez       "/livez"                    Open      { GET probes::livez }
-    LivezCheck  "/livez/{check}"            Open      { GET probes::livez }
-    Readyz      "/readyz"                   Open      { GET probes::readyz }
-    ReadyzCheck "/readyz/{check}"           Open      { GET probes::readyz }
-    Status      "/status"                   Private   { GET ops::status }
-    Version     "/version"                  Open      { GET served_by_front }
-    Metrics     "/metrics"                  Private   { GET served_by_front }
-    OpenApi     "/openapi.json"             Open      { GET ops::openapi }
-    DebugLog    "/debug/log"                Private   { GET ops::log_filter, PUT ops::set_log_filter }
+    ShortKey    "/{key}"                    Store     { GET, PUT, DELETE }
+    Key         "/v1/kv/{key}"              Store     { GET, PUT, DELETE }
+    Range       "/v1/kv"                    Store     { GET, DELETE }
+    Txn         "/v1/txn"                   Store     { POST }
+    Watch       "/v1/watch"                 Store     { GET }
+    Leases      "/v1/leases"                Store     { GET, POST }
+    Lease       "/v1/leases/{id}"           Store     { GET, DELETE }
+    KeepAlive   "/v1/leases/{id}/keepalive" Store     { POST }
+    Locks       "/v1/locks"                 Store     { GET }
+    Lock        "/v1/locks/{name}"          Store     { GET, POST, PUT, DELETE }
+    Election    "/v1/elections/{name}"      Store     { GET, POST, PUT, DELETE }
+    Compact     "/v1/compact"               Store     { POST }
+    Changes     "/v1/changes"               Store     { GET }
+    Hash        "/v1/hash"                  Store     { GET }
+    Usage       "/v1/usage"                 Store     { GET }
+    Quotas      "/v1/quotas"                Store     { GET, PUT, DELETE }
+    Top         "/v1/top"                   Private   { GET }
+    Snapshot    "/v1/snapshot"              Store     { GET }
+    Auth        "/v1/auth"                  OpenReads { GET, PUT }
+    Identity    "/v1/auth/me"               Private   { GET }
+    Login       "/v1/auth/login"            Open      { POST }
+    Check       "/v1/auth/check"            Private   { POST }
+    Users       "/v1/auth/users"            Private   { GET }
+    User        "/v1/auth/users/{name}"     Private   { GET, PUT, PATCH, DELETE }
+    Roles       "/v1/auth/roles"            Private   { GET }
+    Role        "/v1/auth/roles/{name}"     Private   { GET, PUT, DELETE }
+    Tokens      "/v1/auth/tokens"           Private   { GET, POST }
+    Token       "/v1/auth/tokens/{id}"      Private   { DELETE }
+    Members     "/members"                  Private   { GET, POST }
+    Replace     "/members/replace"          Private   { POST }
+    Member      "/members/{id}"             Private   { PATCH, DELETE }
+    Promote     "/members/{id}/promote"     Private   { POST }
+    Leader      "/leader"                   Private   { GET, POST }
+    Root        "/"                         Open      { GET }
+    Health      "/health"                   Open      { GET }
+    Livez       "/livez"                    Open      { GET }
+    LivezCheck  "/livez/{check}"            Open      { GET }
+    Readyz      "/readyz"                   Open      { GET }
+    ReadyzCheck "/readyz/{check}"           Open      { GET }
+    Status      "/status"                   Private   { GET }
+    Version     "/version"                  Open      { GET }
+    Metrics     "/metrics"                  Private   { GET }
+    OpenApi     "/openapi.json"             Open      { GET }
+    DebugLog    "/debug/log"                Private   { GET, PUT }
     /// The JSON gateway of the etcd API. `api::router` detects it before [`resolve`].
-    Etcd        "/v3/{call}"                Private   { POST served_by_front }
-    Ui          "/ui"                       Open      { GET ui::page }
-    UiFile      "/ui/{file}"                Open      { GET ui::page }
+    Etcd        "/v3/{call}"                Private   { POST }
+    Ui          "/ui"                       Open      { GET }
+    UiFile      "/ui/{file}"                Open      { GET }
     /// Any other path with a reserved first segment.
     Unknown     "unknown"                   Private   {}
 }
 
-/// Marks a route that involves the etcd API. `api::router` serves it without calling [`handle`].
-async fn served_by_front(call: &mut HttpCall<'_>) -> Reply {
-    Err(unknown(&call.argument).into())
-}
-
 impl Route {
-    /// Returns whether the route supports a method.
-    pub(crate) fn allows(self, method: &http::Method) -> bool {
-        self.allow().split(", ").any(|allowed| allowed == method.as_str())
-    }
-
     /// Returns whether the route needs no credentials while authentication is enabled.
     pub(crate) fn is_open(self, method: &http::Method) -> bool {
         let reads = method == http::Method::GET || method == http::Method::HEAD;

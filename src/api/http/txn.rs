@@ -2,23 +2,24 @@
 
 mod response;
 
+use axum::extract::State;
 use http::StatusCode;
 use serde::Deserialize;
 
 use self::response::Shape;
-use super::call::{HttpCall, Reply};
-use super::error::ApiError;
+use super::error::{ApiError, Reply};
+use super::extract::{Command, FromQuery, Query, Requester};
 use super::json::{Object, bytes_of, each, invalid, optional_bytes};
 use super::list::{DEFAULT_LIMIT, MAX_LIMIT};
 use super::lock;
-use super::params::decimal;
+use super::params::{Params, decimal};
 use super::respond;
 use super::span;
-use crate::api::{self, Compare, CompareOp, CompareTarget, DeleteRange, KeySpan, Put, SortBy, Txn, TxnGet, TxnOp, TxnOpBody};
+use crate::api::{self, Api, Compare, CompareOp, CompareTarget, DeleteRange, Fence, KeySpan, Put, SortBy, Txn, TxnGet, TxnOp, TxnOpBody};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct TxnJson {
+pub(crate) struct TxnJson {
     #[serde(default)]
     compare: Vec<Object<CompareJson>>,
     #[serde(default)]
@@ -117,14 +118,29 @@ enum OrderJson {
     Desc,
 }
 
+pub(crate) struct TxnOptions {
+    fence: Option<Fence>,
+}
+
+impl FromQuery for TxnOptions {
+    fn from_query(params: &mut Params) -> Result<Self, ApiError> {
+        Ok(TxnOptions {
+            fence: lock::fence(params)?,
+        })
+    }
+}
+
 /// `POST /v1/txn`
-pub(super) async fn txn(call: &mut HttpCall<'_>) -> Reply {
-    let fence = lock::fence(&mut call.params)?;
-    let (context, txn, idempotency) = call.read_command().await?;
+pub(crate) async fn txn(
+    State(api): State<Api>,
+    caller: Requester,
+    Query(TxnOptions { fence }): Query<TxnOptions>,
+    Command(txn, idempotency): Command<TxnJson>,
+) -> Reply {
+    let context = caller.context();
     let txn = into_command(txn)?;
     api::changes_each_key_once(&txn)?;
     let shape = Shape::of(&txn);
-    let api = &call.app.api;
     let applied = match &fence {
         None => api.txn(&context, txn, idempotency).await?,
         Some(fence) => Box::pin(api.fenced_txn(&context, fence, txn, idempotency)).await?,

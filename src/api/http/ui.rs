@@ -3,12 +3,16 @@
 //! Debug builds read the files from the source tree if it exists, so that edits need no rebuild.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
-use http::{HeaderName, HeaderValue, StatusCode, header};
+use axum::extract::State;
+use axum::response::Response;
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header};
 
-use super::call::{HttpCall, Reply};
-use super::error::Problem;
+use super::error::{Problem, Reply};
+use super::extract::{NoQuery, Placeholder, Requester};
 use super::respond;
+use super::state::App;
 use crate::config::Ui;
 
 /// Allows resources and connections from this server only, and forbids converting strings to markup or code.
@@ -81,15 +85,21 @@ impl File {
 }
 
 /// `GET /ui` and `GET /ui/{file}`
-pub(super) async fn page(call: &mut HttpCall<'_>) -> Reply {
-    call.finish_params()?;
-    let ui = call.app.config.http.ui;
-    let name = std::str::from_utf8(&call.argument).unwrap_or_default();
+pub(crate) async fn page(
+    State(app): State<Arc<App>>,
+    Placeholder(name): Placeholder,
+    _: Requester,
+    _: NoQuery,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Reply {
+    let ui = app.config.http.ui;
+    let name = std::str::from_utf8(&name).unwrap_or_default();
     if ui == Ui::Off && name != CLIENT {
         return Err(Problem::UnknownRoute(None).into());
     }
     // The relative URLs of the Web UI resolve correctly only against `/ui`.
-    if call.parts.uri.path().ends_with('/') {
+    if uri.path().ends_with('/') {
         let mut response = respond::empty(StatusCode::PERMANENT_REDIRECT);
         response.headers_mut().insert(header::LOCATION, HeaderValue::from_static("../ui"));
         return Ok(response);
@@ -103,14 +113,13 @@ pub(super) async fn page(call: &mut HttpCall<'_>) -> Reply {
         let page = String::from_utf8_lossy(&bytes).replacen("data-mode=\"on\"", "data-mode=\"read-only\"", 1);
         bytes = page.into_bytes().into();
     }
-    Ok(respond_with_file(call, file.content_type, bytes))
+    Ok(respond_with_file(&headers, file.content_type, bytes))
 }
 
 /// Browsers must revalidate cached files, because an upgrade can change them.
-fn respond_with_file(call: &HttpCall<'_>, content_type: &'static str, bytes: Cow<'static, [u8]>) -> axum::response::Response {
+fn respond_with_file(request: &HeaderMap, content_type: &'static str, bytes: Cow<'static, [u8]>) -> Response {
     let tag = format!("\"{:016x}\"", xxhash_rust::xxh3::xxh3_64(&bytes));
-    let is_known = call
-        .headers()
+    let is_known = request
         .get(header::IF_NONE_MATCH)
         .is_some_and(|known| known.as_bytes() == tag.as_bytes());
     let mut response = match is_known {

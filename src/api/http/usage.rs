@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
+use axum::Json;
+use axum::extract::State;
 use http::StatusCode;
 
-use super::call::{HttpCall, Reply};
-use super::error::{ApiError, Problem};
+use super::error::{ApiError, Problem, Reply};
+use super::extract::{Command, EmptyBody, FromQuery, Idempotency, NoQuery, Query, Reader, Requester, Unconditional};
 use super::json::invalid;
 use super::params::Params;
 use super::respond;
-use crate::api::{self, CommandError, RequestError, SetQuota, UsageQuery};
+use crate::api::{self, Api, CommandError, RequestError, SetQuota, UsageQuery};
 use crate::v1::usage::{Load, Name, NewQuota, Quota, Quotas, Top, TopEntry, Usage};
 
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(3);
@@ -38,21 +40,40 @@ fn query(params: &mut Params, depth: u64, limit: u64) -> Result<UsageQuery, ApiE
     })
 }
 
+impl FromQuery for UsageQuery {
+    fn from_query(params: &mut Params) -> Result<Self, ApiError> {
+        query(params, 1, 100)
+    }
+}
+
 /// `GET /v1/usage`
-pub(super) async fn usage(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.read_context()?;
-    let query = query(&mut call.params, 1, 100)?;
-    let usage = Usage::from(call.app.api.usage(&context, query).await?);
-    Ok(respond::at_revision(respond::ok(&usage), usage.revision))
+pub(crate) async fn usage(State(api): State<Api>, caller: Reader, Query(query): Query<UsageQuery>) -> Reply {
+    let usage = Usage::from(api.usage(&caller.context(), query).await?);
+    Ok(respond::at_revision(Json(&usage), usage.revision))
+}
+
+pub(crate) struct TopOptions {
+    interval: Duration,
+    query: UsageQuery,
+}
+
+impl FromQuery for TopOptions {
+    fn from_query(params: &mut Params) -> Result<Self, ApiError> {
+        Ok(TopOptions {
+            interval: params.duration("wait", false, MAX_INTERVAL)?.unwrap_or(DEFAULT_INTERVAL),
+            query: query(params, 2, 10)?,
+        })
+    }
 }
 
 /// `GET /v1/top`
-pub(super) async fn top(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.context()?;
-    let interval = call.params.duration("wait", false, MAX_INTERVAL)?.unwrap_or(DEFAULT_INTERVAL);
-    let query = query(&mut call.params, 2, 10)?;
-    let top = call.app.api.top(&context, query, interval).await?;
-    Ok(respond::ok(&Top {
+pub(crate) async fn top(
+    State(api): State<Api>,
+    caller: Requester,
+    Query(TopOptions { interval, query }): Query<TopOptions>,
+) -> Reply<Json<Top>> {
+    let top = api.top(&caller.context(), query, interval).await?;
+    Ok(Json(Top {
         seconds: interval.as_secs_f64(),
         total: load(top.total),
         keys: entries(top.keys, Name::key),
@@ -79,9 +100,8 @@ fn entries<T>(list: Vec<(T, api::Load)>, name: impl Fn(T) -> Name) -> Vec<TopEnt
 }
 
 /// `GET /v1/quotas`
-pub(super) async fn quotas(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.finish_read_params()?;
-    let (revision, reports) = call.app.api.quotas(&context).await?;
+pub(crate) async fn quotas(State(api): State<Api>, caller: Reader, _: NoQuery) -> Reply {
+    let (revision, reports) = api.quotas(&caller.context()).await?;
     let quotas = reports.into_iter().map(|report| Quota {
         name: Name::prefix(report.quota.prefix.to_vec()),
         per_child: report.quota.per_child,
@@ -90,45 +110,51 @@ pub(super) async fn quotas(call: &mut HttpCall<'_>) -> Reply {
         largest_child: report.largest_child.map(Name::prefix),
     });
     let quotas = quotas.collect();
-    Ok(respond::at_revision(respond::ok(&Quotas { revision, quotas }), revision))
+    Ok(respond::at_revision(Json(Quotas { revision, quotas }), revision))
 }
 
 /// Parses the name of a quota into the command that removes it.
-fn named(call: &mut HttpCall<'_>) -> Result<SetQuota, ApiError> {
-    let (prefix, per_child) = (call.params.bytes("prefix"), call.params.flag("per_child")?);
-    call.finish_params()?;
-    let prefix = prefix.ok_or_else(|| invalid("`prefix` is required; `prefix=` matches all keys"))?;
-    Ok(SetQuota {
-        prefix: prefix.into(),
-        per_child,
-        max_bytes: 0,
-    })
+impl FromQuery for SetQuota {
+    fn from_query(params: &mut Params) -> Result<Self, ApiError> {
+        let prefix = params.bytes("prefix");
+        let per_child = params.flag("per_child")?;
+        params.finish()?;
+        let prefix = prefix.ok_or_else(|| invalid("`prefix` is required; `prefix=` matches all keys"))?;
+        Ok(SetQuota {
+            prefix: prefix.into(),
+            per_child,
+            max_bytes: 0,
+        })
+    }
 }
 
 /// `PUT /v1/quotas`
-pub(super) async fn set_quota(call: &mut HttpCall<'_>) -> Reply {
-    let quota = named(call)?;
-    let (context, NewQuota { max_bytes }, idempotency) = call.read_command().await?;
+pub(crate) async fn set_quota(
+    State(api): State<Api>,
+    caller: Requester,
+    Query(quota): Query<SetQuota>,
+    Command(NewQuota { max_bytes }, idempotency): Command<NewQuota>,
+) -> Reply {
     if max_bytes == 0 {
         return Err(invalid("`max_bytes` must be at least 1; use DELETE to remove the quota"));
     }
-    let applied = call
-        .app
-        .api
-        .set_quota(&context, SetQuota { max_bytes, ..quota }, idempotency)
+    let applied = api
+        .set_quota(&caller.context(), SetQuota { max_bytes, ..quota }, idempotency)
         .await?;
-    Ok(respond::applied(&applied, respond::empty(StatusCode::NO_CONTENT)))
+    Ok(respond::applied(&applied, StatusCode::NO_CONTENT))
 }
 
 /// `DELETE /v1/quotas`
-pub(super) async fn remove_quota(call: &mut HttpCall<'_>) -> Reply {
-    let quota = named(call)?;
-    let context = call.context()?;
-    call.reject_conditions()?;
-    call.read_nothing(context.deadline).await?;
-    let idempotency = call.idempotency(None, &[])?;
-    match call.app.api.set_quota(&context, quota, idempotency).await {
-        Ok(applied) => Ok(respond::applied(&applied, respond::empty(StatusCode::NO_CONTENT))),
+pub(crate) async fn remove_quota(
+    State(api): State<Api>,
+    caller: Requester,
+    Query(quota): Query<SetQuota>,
+    _: Unconditional,
+    idempotency: Idempotency,
+    _: EmptyBody,
+) -> Reply {
+    match api.set_quota(&caller.context(), quota, idempotency.key()).await {
+        Ok(applied) => Ok(respond::applied(&applied, StatusCode::NO_CONTENT)),
         Err(failed) if failed.rejection == RequestError::State(CommandError::NotFound) => Err(ApiError {
             problem: Problem::NoSuchQuota,
             ..failed.into()

@@ -17,6 +17,7 @@ use std::io;
 use std::time::Duration;
 
 use axum::body::Body;
+use axum::extract::State;
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::stream;
@@ -27,14 +28,15 @@ use tokio::time::Instant;
 
 pub(crate) use self::patient::comment;
 use super::accept::{Form, negotiate};
-use super::call::{HttpCall, Reply};
-use super::error::{ApiError, Problem};
+use super::error::{ApiError, Problem, Reply};
+use super::extract::{FromQuery, Query, Reader};
 use super::json::{self, invalid};
-use super::params::decimal;
+use super::objects::{self, StreamError};
+use super::params::{Params, decimal};
 use super::respond;
 use super::span;
 use crate::api::{
-    Changes, CommandError, Encoded, Event, EventKind, KeyValue, PrevValues, RequestError, RevisionEvents, Watch, WatchFilter,
+    Api, Changes, CommandError, Encoded, Event, EventKind, KeyValue, PrevValues, RequestError, RevisionEvents, Watch, WatchFilter,
 };
 use crate::listener::{Background, WriteTimeout};
 
@@ -50,16 +52,54 @@ const PIECE_BYTES: usize = 64 << 10;
 /// See [`Feed::gives_way`].
 const MUCH_BYTES: usize = 16 << 10;
 
+pub(crate) struct WatchOptions {
+    from_revision: Option<u64>,
+    filter: WatchFilter,
+    keys_only: bool,
+}
+
+impl FromQuery for WatchOptions {
+    fn from_query(params: &mut Params) -> Result<Self, ApiError> {
+        let from_revision = params.revision("from_revision")?;
+        let key = params.bytes("key");
+        let range = span::from_params(params)?;
+        let (puts, deletes) = match params.bytes("only").as_deref() {
+            None => (true, true),
+            Some(b"put") => (true, false),
+            Some(b"delete") => (false, true),
+            Some(_) => return Err(invalid("`only` must be `put` or `delete`")),
+        };
+        let want_prev = params.flag("prev")?;
+        let keys_only = params.flag("keys_only")?;
+        params.finish()?;
+        let span = span::of_key_or_range(key, range)?;
+        let filter = WatchFilter {
+            span,
+            puts,
+            deletes,
+            want_prev,
+        };
+        Ok(WatchOptions {
+            from_revision,
+            filter,
+            keys_only,
+        })
+    }
+}
+
 /// `GET /v1/watch`
-pub(super) async fn watch(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.read_context()?;
-    let from_revision = call.params.revision("from_revision")?;
-    let (filter, keys_only) = filter(call)?;
-    let resumed = resume_point(call.headers(), from_revision)?;
-    let form = negotiate(call.headers(), Form::EventStream, Form::Ndjson);
+pub(crate) async fn watch(State(api): State<Api>, caller: Reader, Query(options): Query<WatchOptions>, headers: HeaderMap) -> Reply {
+    let context = caller.context();
+    let WatchOptions {
+        from_revision,
+        filter,
+        keys_only,
+    } = options;
+    let resumed = resume_point(&headers, from_revision)?;
+    let form = negotiate(&headers, Form::EventStream, Form::Ndjson);
     let format = Format { form, keys_only };
     let prev_values = if keys_only { PrevValues::Omitted } else { PrevValues::Loaded };
-    let watch = call.app.api.watch(&context, filter, resumed)?.with_prev_values(prev_values);
+    let watch = api.watch(&context, filter, resumed)?.with_prev_values(prev_values);
     if form == Form::Ndjson {
         watch.ready(context.deadline, context.stages).await?;
     } else if let Err(failed) = watch
@@ -94,28 +134,6 @@ pub(crate) fn respond_with(form: Form, body: Body) -> Response {
     // A stalled watcher occupies only its socket buffers, and catches up from history if it reads again within the TCP timeout.
     response.extensions_mut().insert(WriteTimeout(None));
     response
-}
-
-/// Returns the filter and `keys_only`. Must read the last parameters, so that a mistyped `key` is reported as unknown instead of missing.
-fn filter(call: &mut HttpCall<'_>) -> Result<(WatchFilter, bool), ApiError> {
-    let (key, range) = (call.params.bytes("key"), span::from_params(&mut call.params)?);
-    let (puts, deletes) = match call.params.bytes("only").as_deref() {
-        None => (true, true),
-        Some(b"put") => (true, false),
-        Some(b"delete") => (false, true),
-        Some(_) => return Err(invalid("`only` must be `put` or `delete`")),
-    };
-    let want_prev = call.params.flag("prev")?;
-    let keys_only = call.params.flag("keys_only")?;
-    call.params.finish()?;
-    let span = span::of_key_or_range(key, range)?;
-    let filter = WatchFilter {
-        span,
-        puts,
-        deletes,
-        want_prev,
-    };
-    Ok((filter, keys_only))
 }
 
 /// Returns the revision to resume after. `Last-Event-ID` overrides `from_revision`, because a reconnecting browser repeats the original
@@ -282,19 +300,12 @@ impl Format {
 
     /// Encodes the final `error` message. It has no `id`, so that the client resumes after the last change it received.
     fn error(&self, problem: &Problem) -> Bytes {
-        let mut fields = format!(
-            "\"code\":\"{}\",\"detail\":{}",
-            problem.code(),
-            serde_json::Value::from(problem.detail())
-        );
-        if let Problem::Refused(RequestError::State(CommandError::Compacted { compacted_revision })) = problem {
-            fields.push_str(&format!(",\"compacted_revision\":{compacted_revision}"));
-        }
+        let mut error = StreamError::of(problem);
         if self.is_ndjson() {
-            format!("{{\"type\":\"error\",{fields}}}\n").into()
-        } else {
-            format!("event: error\ndata: {{{fields}}}\n\n").into()
+            error.r#type = Some("error");
+            return format!("{}\n", objects::encode(&error)).into();
         }
+        format!("event: error\ndata: {}\n\n", objects::encode(&error)).into()
     }
 
     /// Returns the cached encoding in this format. The first watcher calls `encode`. `keys_only` output is not cached.
@@ -350,7 +361,7 @@ impl Format {
     }
 }
 
-pub(super) fn write_event(out: &mut Vec<u8>, event: &Event, with_values: bool) {
+fn write_event(out: &mut Vec<u8>, event: &Event, with_values: bool) {
     match event.kind {
         EventKind::Put => {
             out.extend_from_slice(b"{\"type\":\"put\",\"kv\":");

@@ -23,6 +23,7 @@ use super::exhausted::Rejections;
 use super::node::Node;
 use super::passwords::{Algorithm, Passwords};
 use super::permits::{Permit, Permits};
+use super::request::Request;
 use super::{Api, CommandError, TimeoutCause, Unavailable, blocking, permissions};
 use crate::replication::raft_loop::{ProposeError, WalShare};
 use crate::replication::replica::{LeaderReply, LeaderRequest};
@@ -30,49 +31,10 @@ use crate::state::auth::command::CallerId;
 use crate::state::auth::reader::KnownPassword;
 use crate::state::auth::share::{Consumer, MIN_SHARE, Tier};
 use crate::state::auth::{AuthError, Credentials};
-use crate::state::command::{Body, CompareTarget, Idempotency, KeySpan, Txn, TxnOpBody};
+use crate::state::command::{Body, CompareTarget, Idempotency, KeySpan, TxnOpBody};
 use crate::state::outcome::{self, Success};
 use crate::state::reader::ReadError;
 use crate::state::{SnapshotView, StateReader, facts, level};
-
-/// The part of a request that determines the required permissions.
-#[derive(Debug, Clone, Copy)]
-pub enum Request<'a> {
-    /// A command for the Raft log.
-    Command(&'a Body),
-    /// A request that the leader handles.
-    Leader(&'a LeaderRequest),
-    /// Reads or long-polls a key.
-    Key(&'a [u8]),
-    /// Reads or watches a range.
-    Range(&'a KeySpan),
-    /// Runs a read-only transaction.
-    Txn(&'a Txn),
-    /// Reads a lease and its keys.
-    Lease(u64),
-    /// Lists all leases.
-    Leases,
-    /// Reads the member list or the leader.
-    Members,
-    /// Reads the hash of the store.
-    Hash,
-    /// Downloads a snapshot.
-    Backup,
-    /// Reads the status of this member.
-    Status,
-    /// Reads the metrics.
-    Figures,
-    /// Reads or changes the log filter.
-    Log,
-    /// Store maintenance, such as a change of quotas, or defragmentation, which has no effect in metcd.
-    Maintenance,
-    /// Reads the caller's identity, or data that all users may read.
-    Identity,
-    /// Reads one user, with its roles and tokens.
-    Account(&'a str),
-    /// Reads all users and roles.
-    Accounts,
-}
 
 impl Request<'_> {
     /// A cluster conflict blocks these requests. Operators need the other requests to resolve it.
@@ -596,8 +558,10 @@ impl AuthorizedNode {
     fn cached_caller(&self, caller: &Caller, address: Option<std::net::IpAddr>) -> Option<Caller> {
         let (user, password) = caller.password()?;
         let known = self.node.reader().password_of(user)?;
-        let is_right = self.passwords.is_cached(password, &known, address);
-        is_right.then(|| Caller::Known(Arc::new(Credentials::compared(user, known.id))))
+        if !self.passwords.is_cached(password, &known, address) {
+            return None;
+        }
+        Some(Caller::Known(Arc::new(Credentials::compared(user, known.id))))
     }
 
     /// Verifies a password that was ignored on arrival, because authentication was not yet enabled on this member.
@@ -618,7 +582,10 @@ impl AuthorizedNode {
         let known = self.node.reader().password_of(user);
         let compared = self.passwords.compare(user, given, known.as_ref(), context).await;
         let is_right = compared.map_err(|failed| self.counted(failed))?;
-        Ok(known.filter(|_| is_right))
+        if !is_right {
+            return Ok(None);
+        }
+        Ok(known)
     }
 
     /// Hashes a new password for storage.

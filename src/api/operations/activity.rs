@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use rand::RngExt as _;
 
-use super::access::Request;
+use super::request::Request;
 use crate::listener::client_address;
 use crate::state::auth::command::CallerId;
 use crate::state::command::{Body, KeySpan, Txn, TxnOpBody};

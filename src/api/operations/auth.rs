@@ -1,9 +1,9 @@
 //! Management of users, roles and tokens.
 
-use super::access::Request;
 use super::authentication::NewPassword;
 use super::context::{Caller, Context};
 use super::error::{FailedRequest, RequestError};
+use super::request::Request;
 use super::{Api, CommandError};
 use crate::replication::raft_loop::Unavailable;
 use crate::state::StateReader;

@@ -8,10 +8,10 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::access::Request;
 use super::context::{Caller, Context};
 use super::error::{FailedRequest, RequestError};
 use super::passwords::{Algorithm, MAX_PASSWORD_BYTES};
+use super::request::Request;
 use super::{Api, AuthDone, CommandError, NewToken, Stages, Unavailable};
 use crate::config::{Config, TokenLifetime};
 use crate::state::auth::command::{AuthChange, ChangePassword, CreateToken};

@@ -57,7 +57,7 @@ impl Backup {
             () = access.shutting_down() => return Err(Unavailable::ShuttingDown.into()),
         };
         let chunk = chunk.map_err(|cause| {
-            tracing::error!(target: "metcd::api::backup", %cause, "backup aborted");
+            tracing::error!(%cause, "backup aborted");
             RequestError::Internal
         })?;
         self.writer = chunk.is_some().then_some(writer);

@@ -153,7 +153,7 @@ impl WriteResult<Success> {
                 result,
             }),
             Err(success) => {
-                tracing::error!(target: "metcd::api::context", ?success, "command returned a result of the wrong type");
+                tracing::error!(?success, "command returned a result of the wrong type");
                 Err(RequestError::Internal.into())
             }
         }

@@ -2,12 +2,21 @@
 
 use bytes::Bytes;
 
-use super::txn::TxnList;
 use crate::replication::raft_loop::{ProposeError, TimeoutCause, Unavailable};
 use crate::replication::replica::LeaderError;
 use crate::state::StateError;
 use crate::state::outcome::{AuthError, CommandError};
 use crate::state::reader::ReadError;
+
+/// The lists of a transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TxnList {
+    Compare,
+    /// The operations that run if all comparisons are true.
+    Then,
+    /// The operations that run otherwise.
+    Else,
+}
 
 /// The cause of a failed request. Each API layer maps it to its own codes and messages. [`outcome`](Self::outcome) is common to all.
 #[derive(Debug, Clone, PartialEq)]
@@ -167,7 +176,7 @@ impl From<ReadError> for FailedRequest {
             ReadError::FutureRevision { current, .. } => RequestError::State(CommandError::FutureRevision { current }),
             ReadError::State(StateError::Replaced) => RequestError::not_ready("this member is installing a snapshot"),
             ReadError::State(cause) => {
-                tracing::error!(target: "metcd::api::error", %cause, "read failed");
+                tracing::error!(%cause, "read failed");
                 RequestError::Internal
             }
         }
@@ -208,7 +217,7 @@ impl From<CommandError> for RequestError {
         if error == CommandError::AlreadyApplied {
             RequestError::Unavailable(Unavailable::Timeout(TimeoutCause::Result))
         } else if error == CommandError::Void {
-            tracing::error!(target: "metcd::api::error", "client command was discarded as void");
+            tracing::error!("client command was discarded as void");
             RequestError::Internal
         } else {
             RequestError::State(error)

@@ -54,7 +54,7 @@ impl Api {
         let export = blocking(move || Ok(Export::new(view))).await?;
         let export = export.map_err(EtcdBackupError::NoAdministrator)?;
         for warning in export.warnings() {
-            tracing::warn!(target: "metcd::api::etcd_backup", revision, "snapshot for etcd: {warning}");
+            tracing::warn!(revision, "snapshot for etcd: {warning}");
         }
         Ok(EtcdBackup {
             permit,
@@ -92,7 +92,7 @@ impl EtcdBackup {
             () = access.shutting_down() => return Err(Unavailable::ShuttingDown.into()),
         };
         let chunk = chunk.map_err(|cause| {
-            tracing::error!(target: "metcd::api::etcd_backup", %cause, "snapshot for etcd aborted");
+            tracing::error!(%cause, "snapshot for etcd aborted");
             RequestError::Internal
         })?;
         self.export = chunk.is_some().then_some(export);

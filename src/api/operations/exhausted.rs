@@ -114,7 +114,7 @@ impl Rejections {
         if count.logged_at.is_none_or(|at| now - at >= REPORTED_FOR) {
             count.logged_at = Some(now);
             drop(counts);
-            tracing::warn!(target: "metcd::api::exhausted", limit = limit.name(), "{}", limit.detail());
+            tracing::warn!(limit = limit.name(), "{}", limit.detail());
         }
     }
 }

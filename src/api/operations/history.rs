@@ -1,9 +1,9 @@
 //! Reads for browsing: folder listings and change history.
 
 use super::Api;
-use super::access::Request;
 use super::context::Context;
 use super::error::FailedRequest;
+use super::request::Request;
 use crate::state::folders::{FolderPage, FolderQuery};
 use crate::state::history::{HistoryPage, HistoryQuery};
 use crate::state::reader::StateReader;

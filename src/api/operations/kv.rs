@@ -1,9 +1,9 @@
 //! Put, delete and get of a single key.
 
 use super::Api;
-use super::access::Request;
 use super::context::{Context, IdempotencyKey, Written};
 use super::error::{FailedRequest, RequestError};
+use super::request::Request;
 use crate::config::LimitsConfig;
 use crate::state::command::{Body, Delete, Put};
 use crate::state::outcome::{DeleteResult, KeyValue, PutResult, Success};

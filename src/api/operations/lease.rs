@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::access::Request;
 use super::context::{Caller, Context, IdempotencyKey, Written};
 use super::error::{FailedRequest, RequestError};
 use super::member::odd_reply;
+use super::request::Request;
 use super::{Api, CommandError};
 use crate::replication::replica::{LeaderReply, LeaderRequest};
 use crate::state::StateReader;

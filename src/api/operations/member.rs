@@ -5,10 +5,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
-use super::access::Request;
 use super::context::{Caller, Context};
 use super::error::{FailedRequest, RequestError};
 use super::node::Node;
+use super::request::Request;
 use super::{Api, TimeoutCause, Unavailable};
 use crate::config::PlainHttp;
 use crate::replication::consensus::PeerProgress;
@@ -318,7 +318,7 @@ fn is_healthy(id: u64, leader: Option<u64>, own: u64, progress: Option<&PeerProg
 
 /// Reports a reply of the wrong type. This is a bug, and the client gets an unknown outcome.
 pub(super) fn odd_reply(reply: &LeaderReply) -> FailedRequest {
-    tracing::error!(target: "metcd::api::member", ?reply, "leader returned a reply of the wrong type");
+    tracing::error!(?reply, "leader returned a reply of the wrong type");
     RequestError::Internal.into()
 }
 

@@ -2,9 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
-use super::access::Request;
 use super::context::Caller;
 use super::error::FailedRequest;
+use super::request::Request;
 use super::{Api, KeySpan, RangeQuery, blocking};
 use crate::replication::raft_loop::HistogramView;
 use crate::replication::transport::PeerMetrics;

@@ -31,6 +31,7 @@ mod passwords;
 mod permissions;
 mod permits;
 mod range;
+mod request;
 mod responder;
 mod samples;
 mod status;
@@ -48,13 +49,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use self::access::AuthorizedNode;
-pub use self::access::Request;
 pub use self::auth::{AuthStatus, NewToken};
 pub use self::authentication::{LoginLifetime, NewPassword};
 use self::authentication::{Renewals, TokenTimes};
 pub use self::backup::Backup;
 pub use self::context::{Authenticated, Caller, ClaimedUser, Consistency, Context, IdempotencyKey, WriteResult, Written};
-pub use self::error::{FailedRequest, Outcome, RequestError};
+pub use self::error::{FailedRequest, Outcome, RequestError, TxnList};
 pub use self::etcd_backup::{EtcdBackup, EtcdBackupError};
 pub use self::exhausted::Limit;
 pub use self::kv::{GetResult, MAX_KEY_BYTES, check_key, check_key_size};
@@ -67,13 +67,14 @@ use self::node::Node;
 pub use self::node::NodeStatus;
 use self::permits::{Permit, Permits};
 pub use self::range::{CHUNK_BYTES, RangeStream};
+pub use self::request::Request;
 pub use self::samples::Sample;
 use self::samples::Samples;
 pub use self::status::Status;
 pub use self::top::{Load, Top};
 #[cfg(any(feature = "fuzzing", debug_assertions))]
 pub(crate) use self::txn::check_txn;
-pub use self::txn::{MAX_TXN_DEPTH, TxnList, changes_each_key_once};
+pub use self::txn::{MAX_TXN_DEPTH, changes_each_key_once};
 pub use self::watch::{NewWatch, Watch};
 use crate::config::Config;
 pub use crate::replication::consensus::{PeerProgress, Role};
@@ -214,7 +215,7 @@ impl WatchPermit {
 /// Runs a potentially large read on the blocking thread pool.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, FailedRequest> + Send + 'static) -> Result<T, FailedRequest> {
     tokio::task::spawn_blocking(work).await.map_err(|cause| {
-        tracing::error!(target: "metcd::api", %cause, "blocking read task failed");
+        tracing::error!(%cause, "blocking read task failed");
         RequestError::Internal
     })?
 }

@@ -209,7 +209,7 @@ impl Passwords {
             }
         });
         if let Err(cause) = begun {
-            tracing::error!(target: "metcd::api::passwords", %cause, "failed to start the password hashing thread");
+            tracing::error!(%cause, "failed to start the password hashing thread");
             return Err(RequestError::Internal.into());
         }
         *thread = Some(wake.clone());

@@ -1,7 +1,7 @@
 //! The permissions that each request requires. Commands are covered by [`facts::needs`], which apply also uses. No other code defines
 //! requirements.
 
-use super::access::Request;
+use super::request::Request;
 use crate::replication::replica::{LeaderRequest, NewMember};
 use crate::state::auth::command::PermissionType;
 use crate::state::auth::needs::{BuiltIn, Need, Span};

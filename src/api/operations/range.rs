@@ -3,9 +3,9 @@
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use super::access::Request;
 use super::context::{Caller, Context, IdempotencyKey, Written};
 use super::error::FailedRequest;
+use super::request::Request;
 use super::txn::max_response_bytes;
 use super::{Api, Unavailable, blocking};
 use crate::state::command::{Body, DeleteRange};

@@ -7,9 +7,9 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Api;
-use super::access::Request;
 use super::context::Caller;
 use super::error::FailedRequest;
+use super::request::Request;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Five minutes. The oldest sample is dropped.

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-use super::access::Request;
 use super::context::{Caller, Context, IdempotencyKey, Written};
 use super::error::{FailedRequest, RequestError};
 use super::node::{AWAITS_PROMOTION, NodeStatus, UNPUBLISHED};
+use super::request::Request;
 use super::{Api, BackupStatus, TimeoutCause, Unavailable, blocking};
 use crate::state::command::{Body, Compact, FEATURE_LEVEL, RevisionJump};
 use crate::state::outcome::Success;

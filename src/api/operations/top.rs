@@ -6,11 +6,11 @@ use std::hash::Hash;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::access::Request;
 use super::activity::{Sample, Samples, Scope};
 use super::context::{Caller, Context};
 use super::error::{FailedRequest, RequestError};
 use super::kv::check_key_size;
+use super::request::Request;
 use super::{ANONYMOUS, Api, Unavailable, blocking};
 use crate::state::auth::command::CallerId;
 use crate::state::usage::{UsageQuery, child_len};

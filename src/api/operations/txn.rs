@@ -8,10 +8,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Api;
-use super::access::Request;
 use super::context::{Context, IdempotencyKey, WriteResult, Written};
 use super::error::RequestError;
+use super::error::TxnList;
 use super::kv::{check_key, check_put};
+use super::request::Request;
 use crate::config::LimitsConfig;
 use crate::state::command::{Body, Txn, TxnOp, TxnOpBody};
 use crate::state::outcome::{CommandError, Success, TxnResult};
@@ -27,16 +28,6 @@ pub const MAX_TXN_DEPTH: usize = 16;
 
 /// Reading up to this many keys is faster than waking a thread.
 const FEW_KEYS: usize = 16;
-
-/// The lists of a transaction.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TxnList {
-    Compare,
-    /// The operations that run if all comparisons are true.
-    Then,
-    /// The operations that run otherwise.
-    Else,
-}
 
 impl Api {
     /// Executes a transaction. Overwrites the limits in `txn`.

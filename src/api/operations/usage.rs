@@ -2,10 +2,10 @@
 
 use tokio::time::{Instant, timeout_at};
 
-use super::access::Request;
 use super::context::{Caller, Context, IdempotencyKey, Written};
 use super::error::{FailedRequest, RequestError};
 use super::kv::check_key_size;
+use super::request::Request;
 use super::{Api, TimeoutCause, Unavailable, blocking};
 use crate::state::command::{Body, KeySpan, SetQuota};
 use crate::state::outcome::Success;

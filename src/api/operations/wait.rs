@@ -2,10 +2,10 @@
 
 use tokio::time::{Instant, sleep_until};
 
-use super::access::Request;
 use super::context::{Caller, Context};
 use super::error::FailedRequest;
 use super::kv::GetResult;
+use super::request::Request;
 use super::{Api, CommandError, Unavailable};
 use crate::state::command::KeySpan;
 use crate::state::reader::ReadError;

@@ -6,9 +6,9 @@ use std::net::IpAddr;
 
 use tokio::time::{Instant, sleep_until};
 
-use super::access::Request;
 use super::context::{Caller, Consistency, Context};
 use super::error::FailedRequest;
+use super::request::Request;
 use super::{Api, Unavailable, WatchPermit};
 use crate::replication::raft_loop::Stages;
 use crate::state::command::KeySpan;

@@ -11,7 +11,7 @@ use axum::response::Response;
 use http::request::Parts;
 use http::{Method, StatusCode};
 
-use super::Frontend;
+use super::layers::ApiLayers;
 use super::secrets::Masked;
 use super::trace::TraceContext;
 use crate::api::etcd::{self, Kind};
@@ -38,7 +38,7 @@ struct Subject {
 }
 
 impl Subject {
-    fn of(front: &Frontend, parts: &Parts, response: &Response, caller: Caller) -> Subject {
+    fn of(layers: &ApiLayers, parts: &Parts, response: &Response, caller: Caller) -> Subject {
         // A login ignores the credentials in its headers, which are often an expired token.
         let (caller, claimed_user) = match (response.extensions().get(), parts.extensions.get::<ClaimedUser>()) {
             (Some(Authenticated(caller)), _) => (caller.clone(), None),
@@ -52,7 +52,7 @@ impl Subject {
                 (caller, name)
             }
         };
-        let user = front.api.name_of(&caller);
+        let user = layers.api.name_of(&caller);
         Subject {
             client: parts.extensions.get::<Remote>().map(|remote| remote.addr),
             // `curl -u TOKEN:` sends a secret as the name.
@@ -60,41 +60,41 @@ impl Subject {
             user,
             token: caller.token(),
             certificate: caller.certificate_user().map(|_| true),
-            is_administrator: front.api.is_administrator(&caller),
+            is_administrator: layers.api.is_administrator(&caller),
         }
     }
 
     /// Applies the rate limit to a failed request. An administrator's request that may still be applied is always logged.
-    fn admit_failure(&self, front: &Frontend, may_be_applied: bool) -> bool {
+    fn admit_failure(&self, layers: &ApiLayers, may_be_applied: bool) -> bool {
         if may_be_applied && self.is_administrator {
             return true;
         }
-        let claimed_user = self.claimed_user.as_deref().filter(|name| front.api.user_exists(name));
+        let claimed_user = self.claimed_user.as_deref().filter(|name| layers.api.user_exists(name));
         admit_rejection(self.client.map(|client| client.ip()), self.user.as_deref().or(claimed_user))
     }
 }
 
 /// Logs an HTTP request if it is subject to auditing. Returns false if the rate limit suppressed the line, in which
 /// case the access log omits the request too.
-pub(super) fn note(front: &Frontend, route: Route, parts: &Parts, response: &Response, trace: &TraceContext) -> bool {
+pub(super) fn note(layers: &ApiLayers, route: Route, parts: &Parts, response: &Response, trace: &TraceContext) -> bool {
     let status = response.status();
     let kind = (route == Route::Etcd).then(|| Kind::of(parts.uri.path()));
     let is_denied = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
-        || kind.is_some_and(|kind| lacks_credentials(front, kind, &front.caller_at(route, parts)));
+        || kind.is_some_and(|kind| lacks_credentials(layers, kind, &layers.caller_at(route, parts)));
     // A password whose check did not finish was a guess too.
     let is_unverified =
-        |caller: Caller| caller.password_user().is_some() && front.api.is_auth_enabled() && front.api.name_of(&caller).is_none();
-    let is_denied = is_denied || (matches!(status.as_u16(), 429 | 503 | 504) && is_unverified(front.caller_at(route, parts)));
+        |caller: Caller| caller.password_user().is_some() && layers.api.is_auth_enabled() && layers.api.name_of(&caller).is_none();
+    let is_denied = is_denied || (matches!(status.as_u16(), 429 | 503 | 504) && is_unverified(layers.caller_at(route, parts)));
     if !is_denied && !kind.map_or_else(|| is_administrative(route, &parts.method), Kind::is_remembered) {
         return true;
     }
-    let subject = Subject::of(front, parts, response, front.caller_at(route, parts));
+    let subject = Subject::of(layers, parts, response, layers.caller_at(route, parts));
     // OPTIONS succeeds without credentials and has no effect.
     let is_served = status.is_success() && !is_denied && parts.method != Method::OPTIONS;
-    if !is_served && !subject.admit_failure(front, matches!(status.as_u16(), 500 | 503 | 504)) {
+    if !is_served && !subject.admit_failure(layers, matches!(status.as_u16(), 500 | 503 | 504)) {
         return false;
     }
-    let url = front.config.log.audit_keys.then(|| Masked(&parts.uri).to_string());
+    let url = layers.config.log.audit_keys.then(|| Masked(&parts.uri).to_string());
     tracing::info!(
         target: AUDIT_TARGET,
         client = subject.client.map(tracing::field::display),
@@ -112,7 +112,7 @@ pub(super) fn note(front: &Frontend, route: Route, parts: &Parts, response: &Res
 }
 
 /// Like [`note`], for a gRPC call. Also counts served anonymous calls.
-pub(super) fn note_grpc(front: &Frontend, parts: &Parts, response: &Response) -> bool {
+pub(super) fn note_grpc(layers: &ApiLayers, parts: &Parts, response: &Response) -> bool {
     let code = response
         .headers()
         .get(GRPC_STATUS)
@@ -120,17 +120,17 @@ pub(super) fn note_grpc(front: &Frontend, parts: &Parts, response: &Response) ->
         .unwrap_or("0");
     let (caller, kind) = (etcd::caller_of(parts), Kind::of(parts.uri.path()));
     // PermissionDenied, Unauthenticated
-    let is_denied = matches!(code, "7" | "16") || lacks_credentials(front, kind, &caller);
+    let is_denied = matches!(code, "7" | "16") || lacks_credentials(layers, kind, &caller);
     let is_served = code == "0" && !is_denied;
     if is_served && kind == Kind::Ordinary && caller == Caller::Anonymous {
-        front.anonymous.fetch_add(1, Ordering::Relaxed);
+        layers.anonymous.fetch_add(1, Ordering::Relaxed);
     }
     if !is_denied && !kind.is_remembered() {
         return true;
     }
-    let subject = Subject::of(front, parts, response, caller);
+    let subject = Subject::of(layers, parts, response, caller);
     // DeadlineExceeded, Unavailable
-    if !is_served && !subject.admit_failure(front, matches!(code, "4" | "14")) {
+    if !is_served && !subject.admit_failure(layers, matches!(code, "4" | "14")) {
         return false;
     }
     tracing::info!(
@@ -153,8 +153,8 @@ pub(super) fn truncated(text: &str) -> &str {
 }
 
 /// Returns whether an etcd call lacks required credentials. Its status is ambiguous, because etcd uses `InvalidArgument` for this error.
-fn lacks_credentials(front: &Frontend, kind: Kind, caller: &Caller) -> bool {
-    *caller == Caller::Anonymous && !kind.is_open() && !front.api.knows(caller)
+fn lacks_credentials(layers: &ApiLayers, kind: Kind, caller: &Caller) -> bool {
+    *caller == Caller::Anonymous && !kind.is_open() && !layers.api.knows(caller)
 }
 
 /// Returns whether a request logs in, reconfigures the cluster, changes a quota, compacts history or downloads a backup.

@@ -4,20 +4,27 @@ use http::header::{AUTHORIZATION, HeaderValue};
 use http::request::Parts;
 use tokio::time::Instant;
 
-use super::Frontend;
-use super::monitoring::OnMetricsListener;
+use super::guard::Guard;
+use super::layers::ApiLayers;
+use super::target::OnMetricsListener;
 use crate::api::etcd::{self, Kind};
 use crate::api::http::error::{ApiError, Problem};
 use crate::api::http::route::Route;
 use crate::api::{Caller, Stages};
 use crate::listener::Remote;
 
-impl Frontend {
+impl ApiLayers {
     /// Checks the host and origin of a request. Returns the origin for the CORS headers.
     ///
     /// If authentication is enabled, valid credentials replace the host check, because a page that uses DNS rebinding has none. A login
     /// ignores `Authorization`, so its host is always checked.
-    pub(super) async fn check_origin(&self, route: Route, parts: &Parts, is_auth_enabled: bool) -> Result<Option<HeaderValue>, ApiError> {
+    pub(super) async fn check_origin(
+        &self,
+        guard: &Guard,
+        route: Route,
+        parts: &Parts,
+        is_auth_enabled: bool,
+    ) -> Result<Option<HeaderValue>, ApiError> {
         let checks_credentials = is_auth_enabled && parts.headers.contains_key(AUTHORIZATION) && !is_login(route, parts);
         let is_open = || {
             route.is_open(&parts.method)
@@ -25,12 +32,12 @@ impl Frontend {
                 || route == Route::Etcd && Kind::of(parts.uri.path()).is_open()
         };
         // All other routes verify the credentials later.
-        let checked = self.guard.check(parts, checks_credentials && !is_open());
+        let checked = guard.check(parts, checks_credentials && !is_open());
         let is_unknown_host = checked
             .as_ref()
             .is_err_and(|error| matches!(error.problem, Problem::UnknownHost(_)));
         if is_unknown_host && checks_credentials && Box::pin(self.has_valid_credentials(route, parts)).await {
-            return self.guard.check(parts, true);
+            return guard.check(parts, true);
         }
         checked
     }

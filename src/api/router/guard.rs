@@ -7,8 +7,7 @@ use http::header::{HeaderMap, HeaderName, HeaderValue, ORIGIN};
 use http::request::Parts;
 use http::{Method, StatusCode, Version, header};
 
-use crate::api::http::call::Reply;
-use crate::api::http::error::{ApiError, Problem};
+use crate::api::http::error::{ApiError, Problem, Reply};
 use crate::api::http::respond;
 use crate::api::http::route::Route;
 use crate::config::Config;
@@ -146,7 +145,7 @@ impl Guard {
         // With TLS, the client has verified the name. A browser cannot connect to a Unix socket.
         let is_sure = parts.extensions.get::<OverTls>().is_some() || listener == Some(&LocalListener::Socket);
         // Scrapers and load balancers use any name of the machine, and that listener serves no keys.
-        let is_monitoring = || parts.extensions.get::<super::monitoring::OnMetricsListener>().is_some();
+        let is_monitoring = || parts.extensions.get::<super::target::OnMetricsListener>().is_some();
         let is_public = self.is_public && listener.is_none();
         let is_accepted = || match self.whitelist_for(parts) {
             Some([]) if is_public => true,
@@ -174,7 +173,7 @@ impl Guard {
 
     /// Returns the whitelist if the request follows etcd's rule for host names.
     fn whitelist_for(&self, parts: &Parts) -> Option<&[String]> {
-        let is_for_etcd = || super::resolve(parts).is_ok_and(|target| is_route_of_etcd(target.route));
+        let is_for_etcd = || super::target::resolve(parts).is_ok_and(|target| is_route_of_etcd(target.route));
         self.whitelist.as_deref().filter(|_| is_for_etcd())
     }
 

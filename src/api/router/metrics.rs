@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use http::{HeaderValue, StatusCode};
+use axum::Extension;
+use http::{HeaderMap, HeaderValue, StatusCode};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _, text};
 use prometheus_client::metrics::MetricType;
@@ -15,9 +16,10 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 
-use super::Frontend;
+use super::layers::ApiLayers;
 use super::process::{self, resident_bytes};
-use crate::api::http::call::{HttpCall, Reply};
+use crate::api::http::error::Reply;
+use crate::api::http::extract::{NoQuery, Requester};
 use crate::api::http::respond;
 use crate::api::http::route::Route;
 use crate::api::{BackupStatus, Histogram, MemberMetrics, PeerMetrics, PeerProgress, RequestError, Role, Status, StreamMetrics};
@@ -58,36 +60,35 @@ impl Metrics {
 }
 
 /// `GET /metrics`
-pub(super) async fn get(front: &Arc<Frontend>, call: &mut HttpCall<'_>) -> Reply {
-    call.context()?;
-    call.params.finish()?;
-    let (api, caller) = (&front.api, &call.caller);
+pub(super) async fn get(Extension(layers): Extension<Arc<ApiLayers>>, caller: Requester, _: NoQuery, headers: HeaderMap) -> Reply {
+    let api = &layers.api;
+    let caller = caller.identity();
     let mut status = api.status(caller)?;
     status.node.ready = api.ready(&status.node).await.is_ok();
-    match scrape(front, status, api.metrics(caller)?, api.count_keys(caller).await.ok()) {
-        Ok(page) if wants_openmetrics(call) => Ok(respond::with_body(StatusCode::OK, OPENMETRICS, page)),
+    match scrape(&layers, status, api.metrics(caller)?, api.count_keys(caller).await.ok()) {
+        Ok(page) if wants_openmetrics(&headers) => Ok(respond::with_body(StatusCode::OK, OPENMETRICS, page)),
         Ok(page) => Ok(respond::with_body(StatusCode::OK, PROMETHEUS, plain(&page))),
         Err(cause) => {
-            tracing::error!(target: "metcd::http::ops", %cause, "failed to encode metrics");
+            tracing::error!(%cause, "failed to encode metrics");
             Err(RequestError::Internal.into())
         }
     }
 }
 
-fn wants_openmetrics(call: &HttpCall<'_>) -> bool {
-    let accepted = call.headers().get(http::header::ACCEPT).and_then(|accept| accept.to_str().ok());
+fn wants_openmetrics(headers: &HeaderMap) -> bool {
+    let accepted = headers.get(http::header::ACCEPT).and_then(|accept| accept.to_str().ok());
     accepted.is_some_and(|accepted| accepted.contains("application/openmetrics-text"))
 }
 
 /// Encodes all metrics in the OpenMetrics format.
-fn scrape(front: &Arc<Frontend>, status: Status, metrics: MemberMetrics, keys: Option<u64>) -> Result<String, fmt::Error> {
+fn scrape(layers: &Arc<ApiLayers>, status: Status, metrics: MemberMetrics, keys: Option<u64>) -> Result<String, fmt::Error> {
     let mut named_otherwise = Registry::default();
-    named_otherwise.register_collector(front.etcd.metrics(status.clone(), metrics.clone()));
+    named_otherwise.register_collector(layers.etcd.metrics(status.clone(), metrics.clone()));
     process::register(&mut named_otherwise);
     if let Some(keys) = keys {
         named_otherwise.register("etcd_debugging_mvcc_keys_total", "Number of keys", ConstGauge::new(signed(keys)));
     }
-    let probes = &front.metrics.0[Route::Health as usize].by_status;
+    let probes = &layers.metrics.0[Route::Health as usize].by_status;
     // etcd's names lack the suffix of a counter.
     for (name, help, status) in [
         ("etcd_server_health_success", "Number of successful requests to /health", 200),
@@ -99,7 +100,7 @@ fn scrape(front: &Arc<Frontend>, status: Status, metrics: MemberMetrics, keys: O
     }
     let mut registry = Registry::with_prefix("metcd");
     registry.register_collector(Box::new(Scrape {
-        front: front.clone(),
+        layers: layers.clone(),
         status,
         metrics,
     }));
@@ -126,7 +127,7 @@ fn plain(page: &str) -> String {
 }
 
 struct Scrape {
-    front: Arc<Frontend>,
+    layers: Arc<ApiLayers>,
     status: Status,
     metrics: MemberMetrics,
 }
@@ -139,15 +140,15 @@ impl fmt::Debug for Scrape {
 
 impl Collector for Scrape {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let Scrape { front, status, metrics } = self;
-        encode_build(front, &mut encoder)?;
-        encode_requests(&front.metrics, &mut encoder)?;
-        encode_durations(&front.metrics, &mut encoder)?;
-        encode_rejections(front, &mut encoder)?;
+        let Scrape { layers, status, metrics } = self;
+        encode_build(layers, &mut encoder)?;
+        encode_requests(&layers.metrics, &mut encoder)?;
+        encode_durations(&layers.metrics, &mut encoder)?;
+        encode_rejections(layers, &mut encoder)?;
         encode_node(metrics, &mut encoder)?;
         encode_peers(status, &mut encoder)?;
         encode_queues(&metrics.peers, &mut encoder)?;
-        if let Some(seconds) = front.connections.view().certificate_seconds {
+        if let Some(seconds) = layers.connections.view().certificate_seconds {
             let help = "Seconds until the certificate of the client listener expires, negative after expiry";
             ConstGauge::new(seconds).encode(encoder.encode_descriptor("tls_expiry_seconds", help, None, MetricType::Gauge)?)?;
         }
@@ -169,12 +170,12 @@ fn signed(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }
 
-fn encode_build(front: &Frontend, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+fn encode_build(layers: &ApiLayers, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
     let help = "Always 1, with the version and the storage engines as labels";
     let labels = [
         ("version", env!("CARGO_PKG_VERSION")),
-        ("wal", front.config.wal.engine.name()),
-        ("store", front.config.store.backend.name()),
+        ("wal", layers.config.wal.engine.name()),
+        ("store", layers.config.store.backend.name()),
     ];
     let mut family = encoder.encode_descriptor("build_info", help, None, MetricType::Gauge)?;
     ConstGauge::new(1i64).encode(family.encode_family(&labels)?)
@@ -244,10 +245,10 @@ fn encode_node(metrics: &MemberMetrics, encoder: &mut DescriptorEncoder<'_>) -> 
     Ok(())
 }
 
-fn encode_rejections(front: &Frontend, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+fn encode_rejections(layers: &ApiLayers, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
     let help = "Number of requests that an exhausted limit rejected";
     let mut family = encoder.encode_descriptor("limit_rejections", help, None, MetricType::Counter)?;
-    for (limit, count) in front.api.limit_rejections() {
+    for (limit, count) in layers.api.limit_rejections() {
         ConstCounter::new(count).encode(family.encode_family(&[("limit", limit.name())])?)?;
     }
     Ok(())
@@ -338,12 +339,12 @@ impl Scrape {
             (
                 "connections",
                 "Number of open client connections",
-                self.front.connections.view().open as u64,
+                self.layers.connections.view().open as u64,
             ),
             (
                 "connections_plain",
                 "Number of open plaintext client connections while tls.client is set",
-                self.front.connections.view().plain as u64,
+                self.layers.connections.view().plain as u64,
             ),
             (
                 "peer_plain_connections",
@@ -424,24 +425,24 @@ impl Scrape {
             (
                 "idempotency_limit_entries",
                 "Limit of stored idempotency keys (idempotency.max_entries) at which new keys fail with 429",
-                self.front.config.idempotency.max_entries,
+                self.layers.config.idempotency.max_entries,
             ),
         ]
     }
 
     fn counters(&self) -> Vec<Row> {
-        let (front, metrics) = (&self.front, &self.metrics);
-        let connections = front.connections.view();
+        let (layers, metrics) = (&self.layers, &self.metrics);
+        let connections = layers.connections.view();
         vec![
             (
                 "http_slow_requests",
                 "Number of requests slower than 100 ms, excluding long polls and streams",
-                front.slow.total(),
+                layers.slow.total(),
             ),
             (
                 "anonymous_requests",
                 "Number of anonymous requests served while authentication is enabled",
-                front.anonymous.load(Ordering::Relaxed),
+                layers.anonymous.load(Ordering::Relaxed),
             ),
             (
                 "raft_leader_changes",
@@ -467,7 +468,7 @@ impl Scrape {
             (
                 "log_lines_dropped",
                 "Number of log lines dropped because the log disk or pipe was too slow",
-                front.http.log.as_ref().map_or(0, |log| log.dropped_lines() as u64),
+                layers.http.log.as_ref().map_or(0, |log| log.dropped_lines() as u64),
             ),
             (
                 "connections_accepted",

@@ -27,7 +27,7 @@ impl RejectedOrigins {
         if logged.len() < MAX_LINES && logged.iter().all(|(_, known)| known != detail) {
             logged.push((Instant::now(), detail.clone()));
             drop(logged);
-            tracing::warn!(target: "metcd::front::rejected_origins", "{detail}");
+            tracing::warn!("{detail}");
         }
     }
 }

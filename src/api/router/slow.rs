@@ -8,15 +8,13 @@ use std::time::{Duration, Instant};
 use http::StatusCode;
 use http::request::Parts;
 
-use super::Frontend;
 use super::audit::truncated;
+use super::layers::ApiLayers;
 use super::secrets::Masked;
 use super::trace::TraceContext;
 use crate::api::http::route::Route;
 use crate::api::{StageTimes, WalShare};
 
-/// Log filters depend on this name.
-const TARGET: &str = "metcd::http::slow";
 /// Latency above which a request is logged.
 const SLOW: Duration = Duration::from_millis(100);
 /// Limits warnings under overload. The metric still counts all slow requests.
@@ -54,7 +52,7 @@ impl SlowRequests {
 
 /// Logs a warning if the request was slow.
 pub(super) fn check(
-    front: &Frontend,
+    layers: &ApiLayers,
     route: Route,
     parts: &Parts,
     status: StatusCode,
@@ -62,7 +60,7 @@ pub(super) fn check(
     times: &StageTimes,
     trace: &TraceContext,
 ) {
-    if took <= SLOW || !is_slow(route, took, times) || !front.slow.admit(front.started.elapsed().as_secs(), status) {
+    if took <= SLOW || !is_slow(route, took, times) || !layers.slow.admit(layers.started.elapsed().as_secs(), status) {
         return;
     }
     let (now, target) = (Instant::now(), Masked(&parts.uri).to_string());
@@ -71,11 +69,10 @@ pub(super) fn check(
     let wal = if times.replicate.is_zero() {
         WalShare::default()
     } else {
-        front.api.wal_share(since, now)
+        layers.api.wal_share(since, now)
     };
     let ms = |duration: Duration| duration.as_millis() as u64;
     tracing::warn!(
-        target: TARGET,
         trace_id = %trace.trace,
         method = %truncated(parts.method.as_str()),
         target = %truncated(&target),

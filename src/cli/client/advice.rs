@@ -3,6 +3,7 @@
 use clap::Subcommand as _;
 
 use super::ClientCommand;
+use crate::cli::CliError;
 
 /// Remedies in server errors, with their command line equivalents.
 const ADVICE: [(&str, &str); 7] = [
@@ -27,11 +28,19 @@ pub(crate) fn as_typed_here(message: &str) -> String {
         .fold(message.to_owned(), |message, (http, here)| message.replace(http, here))
 }
 
+/// Makes the commands that an error suggests connect to the same cluster.
+pub(crate) fn for_same_cluster(error: CliError, flags: &str) -> CliError {
+    // The remedy for rejected credentials needs other credentials.
+    if let CliError::Unauthenticated(_) = error {
+        return error;
+    }
+    error.map_message(|message| with_flags(message, flags))
+}
+
 /// Adds the flags that select the cluster to each client command in backticks, unless the message already has them.
 pub(crate) fn with_flags(message: String, flags: &str) -> String {
     const START: &str = "`metcd ";
-    // The remedy for rejected credentials needs other credentials.
-    if message.contains(flags) || message.contains("(unauthenticated)") {
+    if message.contains(flags) {
         return message;
     }
     let mut parts = message.split(START);

@@ -1,25 +1,22 @@
-//! The list of the client commands, their shared options and their connection.
+//! The list of the client commands.
 
 pub(super) mod advice;
 pub(super) mod args;
 mod local;
-
-use std::fmt::Display;
-use std::time::Duration;
+mod session;
 
 use clap::Subcommand;
-use serde::Serialize;
 
 pub use args::{CLIENT_OPTIONS, ClientArgs};
+pub(super) use session::{Session, runtime};
 
 use super::admin::{auth, du, member, ops, password, quota, top};
 use super::backup::continuous;
 use super::backup::snapshot::{self, SnapshotCommand};
-use super::io::output::{self, Format};
 use super::io::process;
 use super::keys::{history, kv, lease, list, lock, txn, watch};
 use super::{CliError, bench, export, import, shell};
-use crate::client::{Client, ClientError};
+use crate::client::ClientError;
 
 /// A client command.
 #[derive(Debug, Subcommand)]
@@ -141,68 +138,6 @@ impl ClientCommand {
     }
 }
 
-/// The client and the options of a command.
-#[derive(Debug, Clone)]
-pub(super) struct Session {
-    pub(super) client: Client,
-    pub(super) format: Format,
-    /// The value of `--timeout`. Some commands have their own default.
-    pub(super) timeout: Option<Duration>,
-    /// The flags that select the cluster, for use in suggested commands.
-    pub(super) flags: String,
-    /// Set in `metcd shell`, which has its own quoting rules.
-    pub(super) is_shell: bool,
-}
-
-impl Session {
-    /// Prints a result in the selected format: as JSON, as one line, or as a table with one row of named cells.
-    pub(super) fn show<const N: usize>(
-        &self,
-        json: &impl Serialize,
-        line: &str,
-        row: [(&'static str, &dyn Display); N],
-    ) -> Result<(), CliError> {
-        self.format.show(json, line, row)
-    }
-
-    /// Prints a list in the selected format. `line` formats an item for the plain format, and `cells` for the table.
-    pub(super) fn show_list<T, const N: usize>(
-        &self,
-        json: &impl Serialize,
-        items: &[T],
-        line: impl Fn(&T) -> String,
-        columns: [&'static str; N],
-        cells: impl Fn(&T) -> [String; N],
-    ) -> Result<(), CliError> {
-        match self.format {
-            Format::Json => output::json(json),
-            Format::Plain => {
-                // Tabs can separate fields, but each item stays on one line.
-                let lines = items.iter().map(|item| line(item).replace('\n', "\\n") + "\n");
-                super::print(&lines.map(|line| line.replace(" \n", "\n")).collect::<String>())
-            }
-            Format::Table => {
-                let mut table = output::Table::new(&columns);
-                items.iter().for_each(|item| table.row(cells(item)));
-                table.print()
-            }
-        }
-    }
-
-    /// Makes the commands that an error suggests connect to the same cluster.
-    pub(super) fn with_flags(&self, error: CliError) -> CliError {
-        error.map_message(|message| advice::with_flags(message, &self.flags))
-    }
-
-    /// Quotes a key for the shell in which the command was entered.
-    pub(super) fn key_as_typed(&self, key: &[u8]) -> String {
-        match self.is_shell {
-            true => shell::quoted(key, false),
-            false => output::argument(key),
-        }
-    }
-}
-
 /// Runs a client command.
 ///
 /// # Errors
@@ -232,10 +167,8 @@ pub fn run(args: &ClientArgs, command: &ClientCommand) -> Result<(), CliError> {
     // After an interrupt, exit without waiting for blocking I/O.
     runtime.shutdown_background();
     match (result, &args.token_error) {
-        (Err(CliError::Failed(message)), Some(cause)) if message.contains("(unauthenticated)") => {
-            Err(CliError::Failed(format!("{cause} (unauthenticated)")))
-        }
-        (result, _) => result.map_err(|error| session.with_flags(error)),
+        (Err(CliError::Unauthenticated(_)), Some(cause)) => Err(CliError::Unauthenticated(format!("{cause} (unauthenticated)"))),
+        (result, _) => result.map_err(|error| advice::for_same_cluster(error, &session.flags)),
     }
 }
 
@@ -276,14 +209,6 @@ pub(super) async fn dispatch(session: &Session, command: &ClientCommand) -> Resu
     }
 }
 
-/// Creates a single-threaded runtime, which starts fastest and is sufficient for a client.
-pub fn runtime() -> Result<tokio::runtime::Runtime, CliError> {
-    tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| CliError::Failed(format!("cannot start: {error}")))
-}
-
 impl From<ClientError> for CliError {
     fn from(error: ClientError) -> CliError {
         if error.is_not_met() {
@@ -292,6 +217,9 @@ impl From<ClientError> for CliError {
         }
         match &error {
             ClientError::Invalid(why) => CliError::Usage(why.clone()),
+            ClientError::Refused(problem) if problem.code == "unauthenticated" => {
+                CliError::Unauthenticated(advice::as_typed_here(&error.to_string()))
+            }
             ClientError::Unreachable(_)
             | ClientError::Lost { .. }
             | ClientError::Deadline { .. }

@@ -185,7 +185,7 @@ pub(crate) async fn run(session: &Session, args: &ImportArgs) -> Result<(), CliE
             warn(&format!("warning: {name} contains no keys: check the program that wrote it"));
         }
     }
-    result.map_err(|error| CliError::Failed(format!("{error}; {} keys were imported before", import.imported)))?;
+    result.map_err(|error| error.reworded(format!("{error}; {} keys were imported before", import.imported)))?;
     if let Some(lost) = import.lost.warning() {
         warn(&lost);
     }
@@ -410,7 +410,7 @@ impl Import {
         };
         self.writer.write(batch, count).await.map_err(|BatchError { first, last, error }| {
             let error = CliError::from(error);
-            CliError::Failed(match first.origin == last.origin {
+            error.reworded(match first.origin == last.origin {
                 true => format!("{}: {error}", described(first)),
                 false => format!("lines {} to {}: {error}", first.origin, last.origin),
             })

@@ -7,13 +7,14 @@
 
 use std::borrow::Cow;
 use std::fmt::Display;
+use std::io::Write as _;
 use std::io::{self, IsTerminal as _};
 
 use clap::ValueEnum;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::Serialize;
 
-use crate::cli::{CliError, print, print_bytes, print_error};
+use crate::cli::CliError;
 pub(in crate::cli) use crate::text::escape::visible;
 use crate::text::escape::{Escape, escaped, is_unsafe, visible_json};
 
@@ -229,6 +230,40 @@ pub(crate) fn age(seconds: u64) -> String {
         (0, 0, m, s) => format!("{m}m {s}s"),
         (0, h, m, _) => format!("{h}h {m}m"),
         (d, h, _, _) => format!("{d}d {h}h"),
+    }
+}
+
+/// Writes to stdout. Escapes all unsafe characters except newlines and tabs.
+pub(in crate::cli) fn print(text: &str) -> Result<(), CliError> {
+    print_bytes(visible(text.as_bytes(), true).as_bytes())
+}
+
+/// Writes one escaped line to stderr.
+pub(in crate::cli) fn print_error(line: &str) {
+    // A failure to write to stderr cannot be reported.
+    let _ = writeln!(std::io::stderr(), "{}", visible(line.as_bytes(), false));
+}
+
+/// Writes to stdout without escaping.
+pub(in crate::cli) fn print_bytes(bytes: &[u8]) -> Result<(), CliError> {
+    let mut stdout = std::io::stdout().lock();
+    stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(CliError::of_stdout)
+}
+
+pub(in crate::cli) fn one_line(text: &str) -> String {
+    text.lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty())
+        .collect::<Vec<_>>()
+        .join(" ")
+}
+
+impl CliError {
+    /// Prints the message, if any, as one line on stderr.
+    pub(in crate::cli) fn say(&self) {
+        if !matches!(self, Self::Reported(_) | Self::Interrupted(_) | Self::ReaderGone) {
+            warn(&one_line(&self.to_string()));
+        }
     }
 }
 

@@ -8,11 +8,9 @@ use crate::state::command::KeySpan;
 /// Keys per request: the largest page of a list.
 const BATCH: u64 = 10_000;
 
-/// Returns whether a delete failed because of `limits.max_range_delete`. The error has no code of its own.
+/// Returns whether a delete failed because of `limits.max_range_delete`. The ranges of this command cannot be invalid in another way.
 fn is_too_large(error: &ClientError) -> bool {
-    error
-        .problem()
-        .is_some_and(|problem| problem.detail.contains("limits.max_range_delete"))
+    error.problem().is_some_and(|problem| problem.code == "invalid_request")
 }
 
 /// Adds the remedy to the error of an atomic delete.
@@ -36,7 +34,7 @@ pub(crate) async fn delete(session: &Session, prefix: &[u8]) -> Result<(Deleted,
             Ok((Deleted { deleted: total, ..last }, first_revision))
         }
         Err(error) if total == 0 => Err(error.into()),
-        Err(error) => Err(CliError::Failed(format!(
+        Err(error) => Err(CliError::from(error.clone()).reworded(format!(
             "{error}: at least {total} keys were deleted, repeat the command for the rest"
         ))),
     }

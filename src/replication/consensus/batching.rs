@@ -136,7 +136,7 @@ impl Consensus {
                     last = self.node.raft.raft_log.last_index();
                     self.announcements.forwarded(from, last);
                 }
-                Err(error) => tracing::debug!(target: "metcd::consensus::batching", %error, from, "dropped a forwarded proposal"),
+                Err(error) => tracing::debug!(%error, from, "dropped a forwarded proposal"),
             }
             self.follow_witness(from, MessageType::MsgPropose);
         }

@@ -83,7 +83,6 @@ impl Consensus {
         let is_out = prs.get(self.options.id).is_none() && prs.iter().next().is_some();
         if is_out && !self.leaving.is_out {
             tracing::info!(
-                target: "metcd::consensus::leaving",
                 id = self.options.id,
                 "this member was removed, it stops when the leader confirms that its vote is no longer needed"
             );

@@ -60,10 +60,10 @@ impl LogCache {
             witness_requests: RefCell::default(),
         };
         // Runs that begin in the tail are added with its entries. Adding them twice would break the order that binary search needs.
-        let tail_begins = tail
-            .first()
-            .filter(|_| !mutant!(NoteTermsTwice))
-            .map_or(u64::MAX, |entry| entry.index);
+        let tail_begins = match tail.first() {
+            Some(entry) if !mutant!(NoteTermsTwice) => entry.index,
+            Some(_) | None => u64::MAX,
+        };
         for (index, term) in term_runs.into_iter().take_while(|&(index, _)| index < tail_begins) {
             log.push_term(index, term);
         }

@@ -258,7 +258,7 @@ impl Consensus {
             }
             Input::Campaign => {
                 if let Err(error) = self.node.campaign() {
-                    tracing::debug!(target: "metcd::consensus", %error, "failed to start an election");
+                    tracing::debug!(%error, "failed to start an election");
                 }
             }
         }
@@ -437,9 +437,9 @@ impl Consensus {
             let kind = message.get_msg_type();
             // Warn once per sender and reason, because some rejections recur with every heartbeat.
             if self.refused.len() < MAX_LOGGED_REJECTIONS && self.refused.insert((message.from, reason)) {
-                tracing::warn!(target: "metcd::consensus", from = message.from, ?kind, %reason, "rejected a Raft message");
+                tracing::warn!(from = message.from, ?kind, %reason, "rejected a Raft message");
             } else {
-                tracing::debug!(target: "metcd::consensus", from = message.from, ?kind, %reason, "rejected a Raft message");
+                tracing::debug!(from = message.from, ?kind, %reason, "rejected a Raft message");
             }
             return;
         }
@@ -471,7 +471,7 @@ impl Consensus {
             return self.queue_forwarded(message);
         }
         if let Err(error) = self.node.step(message) {
-            tracing::debug!(target: "metcd::consensus", %error, ?kind, "failed to step a Raft message");
+            tracing::debug!(%error, ?kind, "failed to step a Raft message");
         }
         self.follow_witness(from, kind);
     }

@@ -132,7 +132,6 @@ impl Consensus {
     fn report_outage(&mut self) {
         if !std::mem::replace(&mut self.candidacy.is_reported, true) {
             tracing::error!(
-                target: "metcd::replica::witness",
                 first_index = self.node.store().start().index + 1,
                 "no reachable member has caught up from the log of this witness, so the witness does not lead. If the cluster is \
                  unavailable, start the data member that was running last"

@@ -55,7 +55,7 @@ fn make(view: SnapshotView, shared: &NodeShared, dir: &Path) {
         // A failed store sync is fatal, like a failed log sync (rule 5). A snapshot file can be retried because the log is retained.
         Err(error) if shared.store.survives_crashes() => return shared.fail(Fatal::new(error)),
         Err(error) => {
-            tracing::warn!(target: "metcd::runtime::checkpoints", %error, "could not write a snapshot, log compaction is postponed");
+            tracing::warn!(%error, "could not write a snapshot, log compaction is postponed");
             None
         }
     };
@@ -65,7 +65,7 @@ fn make(view: SnapshotView, shared: &NodeShared, dir: &Path) {
 /// Logs a failed removal. The file only wastes space, and removal is retried at the next snapshot or start.
 fn log_failure(path: &Path, result: std::io::Result<()>) {
     if let Err(error) = result {
-        tracing::warn!(target: "metcd::runtime::checkpoints", path = %path.display(), %error, "could not remove an obsolete snapshot");
+        tracing::warn!(path = %path.display(), %error, "could not remove an obsolete snapshot");
     }
 }
 

@@ -36,7 +36,6 @@ impl Clock {
         drop(steady);
         if skipped_ms > before_ms {
             tracing::warn!(
-                target: "metcd::runtime::clock",
                 ms = skipped_ms - before_ms,
                 "process was paused or its clock jumped, leases and idempotency records expire later if this member is the leader"
             );

@@ -75,7 +75,11 @@ impl Queued {
             count,
             total: total.clone(),
         };
-        (total.fetch_add(count, Ordering::Relaxed) <= max).then_some(queued)
+        // Input is bounded before it is buffered (rule 30). Dropping `queued` subtracts the messages again.
+        if total.fetch_add(count, Ordering::Relaxed) > max {
+            return None;
+        }
+        Some(queued)
     }
 }
 

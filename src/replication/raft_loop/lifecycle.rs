@@ -83,9 +83,9 @@ impl Lifecycle {
         if self.advance(Phase::Failed(fatal), |phase| !matches!(phase, Phase::Failed(_))) {
             match verdict {
                 // An operator or the leader requested the removal.
-                Verdict::Removed => tracing::info!(target: "metcd::runtime::lifecycle", "{reason}"),
+                Verdict::Removed => tracing::info!("{reason}"),
                 Verdict::Startable | Verdict::Outdated => {
-                    tracing::error!(target: "metcd::runtime::lifecycle", %reason, "fatal error, this member is stopping")
+                    tracing::error!(%reason, "fatal error, this member is stopping")
                 }
             }
         }

@@ -70,7 +70,6 @@ impl WalMetrics {
         }
         if took > SLOW_APPEND {
             tracing::warn!(
-                target: "metcd::runtime::log_metrics",
                 took_ms = took.as_millis() as u64,
                 write_ms = (took - sync).as_millis() as u64,
                 sync_ms = sync.as_millis() as u64,

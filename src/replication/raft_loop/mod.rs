@@ -118,12 +118,12 @@ impl Threads {
     /// Waits for the task and all threads to finish.
     pub async fn join(self) {
         if let Err(error) = self.replica.await {
-            tracing::error!(target: "metcd::runtime", %error, "the replica task terminated abnormally");
+            tracing::error!(%error, "the replica task terminated abnormally");
         }
         let others = self.others;
         let joined = tokio::task::spawn_blocking(move || others.into_iter().all(|thread| thread.join().is_ok()));
         if !matches!(joined.await, Ok(true)) {
-            tracing::error!(target: "metcd::runtime", "a replica thread terminated abnormally");
+            tracing::error!("a replica thread terminated abnormally");
         }
     }
 }
@@ -162,7 +162,7 @@ impl Drop for Request {
     }
 }
 
-struct Runtime {
+struct RaftLoop {
     replica: Replica<PathBuf>,
     /// Buffer for the jobs of one round, reused to avoid allocations.
     jobs: Vec<Job<PathBuf>>,
@@ -216,7 +216,7 @@ pub fn start(
         apply::spawn(applier, apply_rx, shared.clone(), options.snapshot_dir.clone())?,
         checkpoints::spawn(checkpoint_rx, shared.clone(), options.snapshot_dir.clone())?,
     ];
-    let task = Runtime {
+    let task = RaftLoop {
         replica,
         jobs: Vec::new(),
         shared,
@@ -248,7 +248,7 @@ pub fn start(
 
 // ---- events in
 
-impl Runtime {
+impl RaftLoop {
     async fn run(mut self) {
         self.update_peers();
         let mut timer = pin!(tokio::time::sleep_until(self.next_tick.into()));
@@ -379,7 +379,6 @@ impl Runtime {
             && let Err(not_yet) = level::admit(needed, self.shared.reader.feature_level())
         {
             tracing::warn!(
-                target: "metcd::runtime",
                 from = message.from, %not_yet,
                 "dropped a forwarded write that is too large for older members"
             );
@@ -444,7 +443,7 @@ async fn ask_whether_member(transport: Transport, leader: u64) {
 
 // ---- jobs out
 
-impl Runtime {
+impl RaftLoop {
     /// Executes all pending jobs. If a read round completes, the next round starts immediately, because its readers have already sent their
     /// wake-up event.
     fn perform(&mut self) {
@@ -520,7 +519,6 @@ impl Runtime {
                 self.side.spawn_blocking(move || {
                     if let Err(error) = reported.write(&data_dir) {
                         tracing::warn!(
-                            target: "metcd::runtime",
                             %error,
                             "cannot record the advertised name and URLs, the next start may advertise them again or miss a change"
                         );
@@ -554,11 +552,11 @@ impl Runtime {
         }
         self.publish();
         if leader == self.shared.id {
-            tracing::info!(target: "metcd::runtime", term, "became leader");
+            tracing::info!(term, "became leader");
         } else if leader != raft::INVALID_ID {
-            tracing::info!(target: "metcd::runtime", term, leader, "following a leader");
+            tracing::info!(term, leader, "following a leader");
         } else if self.led_by != raft::INVALID_ID {
-            tracing::info!(target: "metcd::runtime", term, last_leader = self.led_by, "lost the leader");
+            tracing::info!(term, last_leader = self.led_by, "lost the leader");
         }
         self.led_by = leader;
     }

@@ -74,7 +74,7 @@ impl PrefixQuotas {
         let mut logged = self.logged.lock();
         if logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             *logged = Some(Instant::now());
-            tracing::warn!(target: "metcd::runtime::quotas", "write rejected, {reason}");
+            tracing::warn!("write rejected, {reason}");
         }
     }
 }
@@ -152,7 +152,6 @@ pub(crate) async fn count_quotas(shared: Arc<NodeShared>) {
             Ok(None) | Err(StateError::Replaced) => {}
             Err(error) => {
                 tracing::error!(
-                    target: "metcd::runtime::quotas",
                     %error,
                     "cannot count the usage of the quotas, the previous counters apply"
                 );

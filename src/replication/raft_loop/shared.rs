@@ -234,7 +234,7 @@ impl NodeShared {
         match Proposal::new(&command, self.reader.feature_level(), Arc::new(Gate::default()), UNATTENDED_TICKS) {
             Ok(proposal) => self.send(Event::Propose { proposal, reply: None }),
             Err(not_yet) => {
-                tracing::debug!(target: "metcd::runtime::shared", %not_yet, "command not proposed, peers must be upgraded first")
+                tracing::debug!(%not_yet, "command not proposed, peers must be upgraded first")
             }
         }
     }

@@ -103,7 +103,7 @@ impl StallDetector {
             false => behind.filter(|_| is_stuck).map(Stall::Apply),
         };
         if let Some(reason) = stall.filter(|_| self.stall.is_none()) {
-            tracing::warn!(target: "metcd::runtime::stall", %reason, "writes are stalled, this member is not ready");
+            tracing::warn!(%reason, "writes are stalled, this member is not ready");
         }
         self.stall = stall;
     }

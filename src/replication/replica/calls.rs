@@ -3,24 +3,11 @@
 //! If the leader fails during a request, the request is retried on the next leader. All requests are safe to retry, and a change that an
 //! earlier attempt completed counts as success.
 
-use super::request::map_retry_result;
+use super::request::{LeaderCall, map_retry_result};
 use super::{Job, LeaderError, LeaderReply, LeaderRequest, Replica};
 
 /// Delay before a retry.
 const RETRY_MS: u64 = 50;
-
-/// A leader request from a client of this member.
-pub(super) struct LeaderCall {
-    request: LeaderRequest,
-    deadline_ms: u64,
-    retry_at_ms: u64,
-    /// Number of the current attempt. Results of earlier attempts are ignored.
-    attempt: u32,
-    /// Member that is executing the current attempt.
-    asked: Option<u64>,
-    /// An earlier attempt may have taken effect.
-    has_begun: bool,
-}
 
 impl<F> Replica<F> {
     pub(super) fn handle_request(&mut self, ticket: u64, request: LeaderRequest, within_ms: u64, is_relayed: bool) {

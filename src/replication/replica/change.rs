@@ -4,7 +4,9 @@ use std::task::{Poll, ready};
 
 use raft::eraftpb::ConfChangeV2;
 
+use super::copies::{Objection, Replacement, Roster};
 use super::reconcile::conf_change;
+use super::request::conflict;
 use super::{LeaderError, Replica};
 use crate::replication::consensus::ConfChangeError;
 use crate::state::command::MembershipChange;
@@ -53,7 +55,7 @@ impl<F> Replica<F> {
                 Ok((index, _term)) => {
                     let MembershipChange { add, promote, remove, .. } = &change.change;
                     let add: Vec<u64> = add.iter().map(|member| member.id).collect();
-                    tracing::info!(target: "metcd::replica::change", ?add, ?promote, ?remove, "changing the membership");
+                    tracing::info!(?add, ?promote, ?remove, "changing the membership");
                     *change.index.insert(index)
                 }
                 Err(ConfChangeError::NotLeader) => return Poll::Ready(Err(LeaderError::NoLeader)),
@@ -93,6 +95,58 @@ impl<F> Replica<F> {
     }
 }
 
-pub(super) fn conflict(code: ConflictCode, detail: String) -> LeaderError {
-    LeaderError::Conflict { code, detail }
+impl<F> Replica<F> {
+    /// Returns the roster without the replication state.
+    fn roster(&self) -> Roster {
+        let members = self.reader.members();
+        let replacing = members.iter().filter(|member| member.replaces != 0);
+        Roster {
+            voters: self.core.view().voters,
+            witnesses: members.iter().map(|member| member.id).filter(|id| self.is_witness(*id)).collect(),
+            replacements: replacing
+                .map(|member| Replacement {
+                    new: member.id,
+                    old: member.replaces,
+                })
+                .collect(),
+            ..Roster::default()
+        }
+    }
+
+    /// Checks a change on the leader. `requested_at` is the last index of the log at the request. `force` skips the check of the data.
+    pub(super) fn check_change(&mut self, change: &MembershipChange, requested_at: u64, force: bool) -> Result<(), Objection> {
+        let mut roster = self.roster();
+        roster.check_roles(change)?;
+        if force || mutant!(PromoteLagging) {
+            return Ok(());
+        }
+        // A witness in standby skips entries, which a data member can still lack after the change.
+        if !mutant!(WitnessSkipsInChange) {
+            self.core.wake_witnesses();
+        }
+        for peer in self.progress() {
+            // An entry that a witness has skipped exists only on data members.
+            let has_data = peer.active && !peer.snapshot && !peer.lags && peer.match_index >= self.core.skipped_by_witnesses();
+            if peer.id == self.options.id || (peer.match_index >= requested_at && (peer.witness || has_data)) {
+                roster.current.push(peer.id);
+            }
+            if self.core.is_silent(peer.id) {
+                roster.silent.push(peer.id);
+            }
+        }
+        roster.check_data(change)
+    }
+
+    /// Checks early that witness `id` can become a voter. It replaces member `replaces`, unless that is 0.
+    pub(super) fn check_new_witness(&self, id: u64, replaces: u64) -> Result<(), Objection> {
+        let mut roster = self.roster();
+        let replaces = self.reader.member(replaces).map(|old| old.id);
+        roster.witnesses.push(id);
+        roster.replacements.extend(replaces.map(|old| Replacement { new: id, old }));
+        roster.check_roles(&MembershipChange {
+            promote: vec![id],
+            remove: replaces.into_iter().collect(),
+            ..MembershipChange::default()
+        })
+    }
 }

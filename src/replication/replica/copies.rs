@@ -1,4 +1,4 @@
-//! The copies of the data that a membership change must keep. Every change passes [`Replica::check_change`] just before it is proposed.
+//! The copies of the data that a membership change must keep. Every change passes `Replica::check_change` just before it is proposed.
 //!
 //! Raft counts votes. The vote of a witness is no copy, and its log lacks the entries that it has skipped. Therefore:
 //!
@@ -9,8 +9,8 @@
 //!
 //! A member *has the data* if it does not lag, and has all entries from before the request and all entries that a witness has skipped.
 
-use super::change::conflict;
-use super::{LeaderError, Replica};
+use super::LeaderError;
+use super::request::conflict;
 use crate::state::command::MembershipChange;
 use crate::state::outcome::ConflictCode;
 
@@ -49,16 +49,21 @@ impl From<Objection> for LeaderError {
     }
 }
 
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Replacement {
+    pub(super) new: u64,
+    pub(super) old: u64,
+}
+
 /// The leader's knowledge of the members.
 #[derive(Debug, Default)]
-struct Roster {
-    voters: Vec<u64>,
-    witnesses: Vec<u64>,
-    /// (new member, old member) of each replacement.
-    replacements: Vec<(u64, u64)>,
-    silent: Vec<u64>,
+pub(super) struct Roster {
+    pub(super) voters: Vec<u64>,
+    pub(super) witnesses: Vec<u64>,
+    pub(super) replacements: Vec<Replacement>,
+    pub(super) silent: Vec<u64>,
     /// Data members that have the data, and witnesses that have reached the entries from before the request.
-    current: Vec<u64>,
+    pub(super) current: Vec<u64>,
 }
 
 impl Roster {
@@ -70,10 +75,11 @@ impl Roster {
         kept.chain(&change.promote).copied().collect()
     }
 
-    fn check_roles(&self, change: &MembershipChange) -> Result<(), Objection> {
+    pub(super) fn check_roles(&self, change: &MembershipChange) -> Result<(), Objection> {
         let after = self.voters_after(change);
-        for &(new, old) in &self.replacements {
+        for &Replacement { new, old } in &self.replacements {
             let advances = change.promote.contains(&new) || (change.remove.contains(&old) && after.contains(&new));
+            // The cluster would have one copy less.
             if advances && self.witnesses.contains(&new) && !self.witnesses.contains(&old) {
                 return Err(Objection::WitnessForData { new, old });
             }
@@ -90,80 +96,64 @@ impl Roster {
         Ok(())
     }
 
-    fn check_data(&self, change: &MembershipChange) -> Result<(), Objection> {
-        let lacks = |id: &&u64| !self.current.contains(id);
-        if let Some(&id) = change.promote.iter().find(lacks) {
-            return Err(Objection::Behind(id));
+    pub(super) fn check_data(&self, change: &MembershipChange) -> Result<(), Objection> {
+        // A new voter counts toward each quorum at once, so it must not need to catch up first.
+        for &id in &change.promote {
+            if !self.current.contains(&id) {
+                return Err(Objection::Behind(id));
+            }
         }
+
         let after = self.voters_after(change);
-        let (witnesses, data): (Vec<u64>, Vec<u64>) = after.iter().partition(|id| self.witnesses.contains(id));
+        let (witnesses, data_members): (Vec<u64>, Vec<u64>) = after.iter().partition(|id| self.witnesses.contains(id));
         // Without a witness, each quorum consists of copies.
         if witnesses.is_empty() {
             return Ok(());
         }
+
         // The removal of a silent voter is committed without it, and is often the repair.
-        let is_running = |id: &&u64| self.voters.contains(id) && !self.silent.contains(id);
-        let removed = change.remove.iter().find(is_running);
-        if let Some(&removed) = removed {
-            let is_copy = |id: &u64| data.contains(id) && self.current.contains(id);
-            let is_replaced = self.replacements.iter().any(|(new, old)| *old == removed && is_copy(new));
-            let has_majority = data.iter().filter(|id| is_copy(id)).count() > after.len() / 2;
-            if let Some(&lacking) = data.iter().find(lacks).filter(|_| !is_replaced && !has_majority) {
-                return Err(Objection::StillNeeded { removed, lacking });
-            }
+        let removed = change.remove.iter().copied().find(|id| self.is_running_voter(*id));
+        if let Some(removed) = removed {
+            self.check_removal(removed, &data_members, after.len())?;
         }
-        let moves_data = removed.is_some() || change.promote.iter().any(|id| data.contains(id));
-        match witnesses.iter().filter(is_running).find(lacks) {
-            Some(&id) if moves_data && !mutant!(WitnessSkipsInChange) => Err(Objection::Behind(id)),
-            Some(_) | None => Ok(()),
-        }
-    }
-}
 
-impl<F> Replica<F> {
-    /// Returns the roster without the replication state.
-    fn roster(&self) -> Roster {
-        let members = self.reader.members();
-        let replacing = members.iter().filter(|member| member.replaces != 0);
-        Roster {
-            voters: self.core.view().voters,
-            witnesses: members.iter().map(|member| member.id).filter(|id| self.is_witness(*id)).collect(),
-            replacements: replacing.map(|member| (member.id, member.replaces)).collect(),
-            ..Roster::default()
-        }
-    }
-
-    /// Checks a change on the leader. `requested_at` is the last index of the log at the request. `force` skips the check of the data.
-    pub(super) fn check_change(&mut self, change: &MembershipChange, requested_at: u64, force: bool) -> Result<(), Objection> {
-        let mut roster = self.roster();
-        roster.check_roles(change)?;
-        if force || mutant!(PromoteLagging) {
+        let moves_data = removed.is_some() || change.promote.iter().any(|id| data_members.contains(id));
+        if !moves_data || mutant!(WitnessSkipsInChange) {
             return Ok(());
         }
-        if !mutant!(WitnessSkipsInChange) {
-            self.core.wake_witnesses();
-        }
-        for peer in self.progress() {
-            let has_data = peer.active && !peer.snapshot && !peer.lags && peer.match_index >= self.core.skipped_by_witnesses();
-            if peer.id == self.options.id || (peer.match_index >= requested_at && (peer.witness || has_data)) {
-                roster.current.push(peer.id);
+        // A witness that is not current can still skip entries, which the remaining data members may lack.
+        for id in witnesses {
+            if self.is_running_voter(id) && !self.current.contains(&id) {
+                return Err(Objection::Behind(id));
             }
-            roster.silent.extend(self.core.is_silent(peer.id).then_some(peer.id));
         }
-        roster.check_data(change)
+        Ok(())
     }
 
-    /// Checks early that witness `id` can become a voter. It replaces member `replaces`, unless that is 0.
-    pub(super) fn check_new_witness(&self, id: u64, replaces: u64) -> Result<(), Objection> {
-        let mut roster = self.roster();
-        let replaces = self.reader.member(replaces).map(|old| old.id);
-        roster.witnesses.push(id);
-        roster.replacements.extend(replaces.map(|old| (id, old)));
-        roster.check_roles(&MembershipChange {
-            promote: vec![id],
-            remove: replaces.into_iter().collect(),
-            ..MembershipChange::default()
-        })
+    /// Protects the last copies of the data. `data_members` and `voters` describe the cluster after the change.
+    fn check_removal(&self, removed: u64, data_members: &[u64], voters: usize) -> Result<(), Objection> {
+        let (copies, lacking): (Vec<u64>, Vec<u64>) = data_members.iter().partition(|id| self.current.contains(id));
+        // If all remaining members have the data, none needs the removed one.
+        let Some(&lacking) = lacking.first() else {
+            return Ok(());
+        };
+        // If the replacement has the data, the number of copies stays the same.
+        if self
+            .replacements
+            .iter()
+            .any(|replacement| replacement.old == removed && copies.contains(&replacement.new))
+        {
+            return Ok(());
+        }
+        // If the remaining copies form a quorum on their own, the others can catch up later.
+        if copies.len() > voters / 2 {
+            return Ok(());
+        }
+        Err(Objection::StillNeeded { removed, lacking })
+    }
+
+    fn is_running_voter(&self, id: u64) -> bool {
+        self.voters.contains(&id) && !self.silent.contains(&id)
     }
 }
 
@@ -177,7 +167,7 @@ mod tests {
         let roster = Roster {
             voters: voters.to_vec(),
             witnesses: vec![8, 9],
-            replacements: promote.iter().copied().zip(remove.iter().copied()).collect(),
+            replacements: promote.iter().zip(remove).map(|(&new, &old)| Replacement { new, old }).collect(),
             silent: silent.to_vec(),
             current: (1..=9).filter(|id| !lagging.contains(id) && !silent.contains(id)).collect(),
         };

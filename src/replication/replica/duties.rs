@@ -117,7 +117,6 @@ impl<F> Replica<F> {
             Ok(proposal) => Some(self.core.propose(proposal)),
             Err(not_yet) => {
                 tracing::debug!(
-                    target: "metcd::replica::duties",
                     %not_yet,
                     "maintenance command not proposed, peers must be upgraded first"
                 );
@@ -164,7 +163,7 @@ impl<F> Replica<F> {
     /// Logs an error once, because it can recur until an operator acts.
     fn report_change_error(&mut self, error: LeaderError) {
         if self.duties.change_error.as_ref() != Some(&error) {
-            tracing::warn!(target: "metcd::replica::duties", %error, "membership change failed, retrying");
+            tracing::warn!(%error, "membership change failed, retrying");
             self.duties.change_error = Some(error);
         }
     }
@@ -243,12 +242,11 @@ impl<F> Replica<F> {
             match &quarantine {
                 Some(reason) => {
                     tracing::error!(
-                        target: "metcd::replica::duties",
                         %reason,
                         "member is quarantined, replace it and keep its data directory for analysis"
                     )
                 }
-                None => tracing::info!(target: "metcd::replica::duties", "quarantine lifted, the members' states match again"),
+                None => tracing::info!("quarantine lifted, the members' states match again"),
             }
             self.duties.quarantine = quarantine;
         }
@@ -272,7 +270,6 @@ impl<F> Replica<F> {
         unreached_by.retain(|id| self.reader.divergence(*id).is_none());
         if let Some(to) = successor_when_unreachable(self.options.id, view, &self.core.progress(), &unreached_by) {
             tracing::warn!(
-                target: "metcd::replica::duties",
                 ?unreached_by,
                 to,
                 "a majority of voters cannot reach this leader, transferring leadership. Check its peer port and peer URL"

@@ -272,10 +272,12 @@ impl LeaseClock {
                 .into_iter()
                 .filter_map(|set| first(set, settled_ms))
                 .min();
-            let new = || expired.or(first(&self.unfinished, now_ms));
-            let Some((_, id)) = first(&self.by_retry, now_ms).or_else(|| new().filter(|_| !self.is_paused)) else {
-                break;
-            };
+            let mut next = first(&self.by_retry, now_ms);
+            // Retries continue during a pause, because only their deletions can end it.
+            if next.is_none() && !self.is_paused {
+                next = expired.or(first(&self.unfinished, now_ms));
+            }
+            let Some((_, id)) = next else { break };
             let Some(mut lease) = self.forget(id) else { break };
             lease.expiring.get_or_insert_with(|| keys_of(id));
             lease.ends_ms = now_ms.saturating_add(retry_ms.max(1));

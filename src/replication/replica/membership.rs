@@ -8,9 +8,10 @@ mod lost;
 use std::collections::BTreeMap;
 use std::task::{Poll, ready};
 
-use super::change::{PendingConfChange, conflict};
+use super::change::PendingConfChange;
 use super::copies::Objection;
 use super::reconcile::{Unfit, check_learner, sound_successor};
+use super::request::conflict;
 use super::transfer::{ANSWERS_WITHIN_MS, Transfer};
 use super::{LeaderError, LeaderReply, LeaderRequest, NewMember, Replica};
 use crate::config::MAX_MEMBER_ID;

@@ -207,7 +207,7 @@ pub struct Replica<F> {
     leases: leases::Leases,
     duties: duties::Duties,
     retention: retention::Retention,
-    calls: BTreeMap<u64, calls::LeaderCall>,
+    calls: BTreeMap<u64, request::LeaderCall>,
     tasks: membership::Tasks,
     witnesses: witness::Witnesses,
     jobs: Vec<Job<F>>,
@@ -361,8 +361,12 @@ impl<F> Replica<F> {
         self.is_commit_unannounced = commit_unannounced;
         self.send(messages);
         for unit in persist {
-            let barrier = AuthBarrier::appended(&unit.entries).filter(|_| !mutant!(NoAuthBarrierAtAppend));
-            self.jobs.extend(barrier.map(Job::SetAuthBarrier));
+            // The acknowledgement of these entries can commit an authentication change, so requests must wait from now on (rule 31).
+            if let Some(barrier) = AuthBarrier::appended(&unit.entries)
+                && !mutant!(NoAuthBarrierAtAppend)
+            {
+                self.jobs.push(Job::SetAuthBarrier(barrier));
+            }
             self.persist(unit);
         }
         if self.options.applies_unsynced {
@@ -427,8 +431,10 @@ impl<F> Replica<F> {
 
     /// Returns the last authentication change in the recovered log that is not applied. [`Job::SetAuthBarrier`] reports later changes.
     pub fn initial_auth_barrier(&self) -> AuthBarrier {
-        let barrier = AuthBarrier::recovered(self.core.unapplied_entries());
-        barrier.filter(|_| !mutant!(NoAuthBarrierAtStart)).unwrap_or_default()
+        if mutant!(NoAuthBarrierAtStart) {
+            return AuthBarrier::default();
+        }
+        AuthBarrier::recovered(self.core.unapplied_entries()).unwrap_or_default()
     }
 
     /// Returns the consensus layer for inspection.

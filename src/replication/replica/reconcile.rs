@@ -72,9 +72,14 @@ fn is_configured(view: &View, id: u64) -> bool {
 /// Removes a member whose replacement is already a voter. A witness never replaces the last member with data.
 fn complete(own_id: u64, view: &View, peers: &[PeerProgress], member: &MemberRecord) -> Option<Step> {
     if member.replaces == own_id {
-        let is_witness = peers.iter().any(|peer| peer.id == member.id && peer.witness);
-        let successor = best_successor(own_id, view, peers).or((!is_witness).then_some(member.id));
-        return successor.map(Step::TransferLeader);
+        // A leader transfers leadership before it is removed (rule 24).
+        if let Some(successor) = best_successor(own_id, view, peers) {
+            return Some(Step::TransferLeader(successor));
+        }
+        if peers.iter().any(|peer| peer.id == member.id && peer.witness) {
+            return None;
+        }
+        return Some(Step::TransferLeader(member.id));
     }
     Some(Step::Change(MembershipChange {
         remove: vec![member.replaces],

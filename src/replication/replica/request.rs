@@ -117,6 +117,23 @@ pub(super) fn map_retry_result(request: &LeaderRequest, result: Result<LeaderRep
     }
 }
 
+pub(super) fn conflict(code: ConflictCode, detail: String) -> LeaderError {
+    LeaderError::Conflict { code, detail }
+}
+
+/// A leader request from a client of this member.
+pub(super) struct LeaderCall {
+    pub(super) request: LeaderRequest,
+    pub(super) deadline_ms: u64,
+    pub(super) retry_at_ms: u64,
+    /// Number of the current attempt. Results of earlier attempts are ignored.
+    pub(super) attempt: u32,
+    /// Member that is executing the current attempt.
+    pub(super) asked: Option<u64>,
+    /// An earlier attempt may have taken effect.
+    pub(super) has_begun: bool,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -106,7 +106,7 @@ impl<F> Replica<F> {
         // A witness gets a snapshot every minute, which is not logged.
         let has_keys = !self.witnesses.end_transfer(to);
         if has_keys && ok {
-            tracing::info!(target: "metcd::replica::snapshots", peer = to, "sent a snapshot");
+            tracing::info!(peer = to, "sent a snapshot");
         }
         if has_keys && let Some(offer) = &mut self.snapshots.offer {
             offer.streams = offer.streams.saturating_sub(1);
@@ -164,8 +164,9 @@ impl<F> Replica<F> {
         let is_affordable = |index| !is_disk_full && log_size.bytes_after(index) <= max_bytes;
         for peer in catch_up.update(&peers, self.ticks, is_affordable) {
             tracing::warn!(
-                target: "metcd::replica::snapshots",
-                peer, max_bytes, is_disk_full,
+                peer,
+                max_bytes,
+                is_disk_full,
                 "cannot retain the log after the snapshot of a peer, which may need another snapshot. Free disk space or reduce the writes"
             );
         }
@@ -256,11 +257,7 @@ impl<F> Replica<F> {
             return;
         };
         if !self.core.is_witness(self.options.id) {
-            tracing::info!(
-                target: "metcd::replica::snapshots",
-                index = start.index, term = start.term,
-                "installed a snapshot from the leader"
-            );
+            tracing::info!(index = start.index, term = start.term, "installed a snapshot from the leader");
         }
         // The offered view belongs to the replaced state and is no longer readable.
         self.withdraw_offer();

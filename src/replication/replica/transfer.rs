@@ -2,7 +2,7 @@
 
 use std::task::Poll;
 
-use super::change::conflict;
+use super::request::conflict;
 use super::{LeaderError, LeaderReply, Replica};
 use crate::replication::consensus::Input;
 use crate::state::outcome::ConflictCode;

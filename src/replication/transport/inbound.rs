@@ -1,6 +1,4 @@
-//! [`PeerServer`], the handler of peer requests, as a service for [`crate::listener`].
-//!
-//! It uses no router, because there are only five paths and `/raft` is the cluster's hot path.
+//! [`PeerServer`]: the `Router` and the handlers of the peer port.
 
 use std::{
     convert::Infallible,
@@ -11,8 +9,12 @@ use std::{
 };
 
 use axum::{
+    Router,
     body::{Body, HttpBody},
+    extract::{FromRequestParts, State},
     http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header, request::Parts},
+    response::IntoResponse,
+    routing::{get, post},
 };
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -53,7 +55,10 @@ struct Receipt {
 
 /// The peer listener's service. Cheap to clone.
 #[derive(Clone)]
-pub struct PeerServer(Arc<Inner>);
+pub struct PeerServer {
+    router: Router,
+    member: u64,
+}
 
 struct Inner {
     service: Arc<dyn PeerService>,
@@ -95,7 +100,6 @@ impl Problem {
 
     fn document(&self) -> serde_json::Value {
         tracing::debug!(
-            target: "metcd::transport::inbound",
             status = self.status.as_u16(), code = self.code, detail = %self.detail,
             "peer request rejected"
         );
@@ -120,8 +124,22 @@ impl Problem {
         answer
     }
 
+    fn only(method: Method) -> Problem {
+        let detail = format!("only {method} is allowed for this path");
+        Problem {
+            allow: Some(method),
+            ..Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", detail)
+        }
+    }
+
     fn invalid(detail: impl Display) -> Problem {
         Problem::new(StatusCode::BAD_REQUEST, "invalid_request", detail)
+    }
+}
+
+impl IntoResponse for Problem {
+    fn into_response(self) -> PeerResponse {
+        self.response()
     }
 }
 
@@ -154,23 +172,34 @@ impl From<ReceiveError> for Problem {
 impl PeerServer {
     /// Serves `service` as `identity`. If `transport` is given, its control messages can be piggybacked on responses.
     pub fn new(service: Arc<dyn PeerService>, identity: Identity, limits: TransportLimits, transport: Option<Transport>) -> PeerServer {
-        let (streams, snapshots, rejections) = (Streams::default(), Receiver::new(), RejectionLog::default());
-        PeerServer(Arc::new(Inner {
+        let member = identity.member;
+        let inner = Inner {
             service,
             identity,
             limits,
-            streams,
-            snapshots,
-            rejections,
+            streams: Streams::default(),
+            snapshots: Receiver::new(),
+            rejections: RejectionLog::default(),
             transport,
-        }))
+        };
+        let only_get = async || Problem::only(Method::GET);
+        let router = Router::new()
+            .route("/raft", post(messages))
+            .route("/raft/duplex", post(message_stream))
+            .route("/raft/call", post(call))
+            .route("/raft/snapshot", post(snapshot))
+            .method_not_allowed_fallback(async || Problem::only(Method::POST))
+            .route("/raft/members", get(members).head(only_get).fallback(only_get))
+            .fallback(async || Problem::unknown_route())
+            .with_state(Arc::new(inner));
+        PeerServer { router, member }
     }
 }
 
 impl<B> tower::Service<Request<B>> for PeerServer
 where
-    B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
-    B::Error: Display + Send,
+    B: HttpBody<Data = Bytes> + Send + 'static,
+    B::Error: Into<axum::BoxError>,
 {
     type Response = PeerResponse;
     type Error = Infallible;
@@ -181,64 +210,71 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        let inner = self.0.clone();
+        let member = self.member;
+        let response = self.router.call(request);
         Box::pin(async move {
-            Ok(inner
-                .answer(request)
-                .await
-                .unwrap_or_else(|problem| inner.signed(problem.response())))
+            let Ok(response) = response.await;
+            if response.status().is_success() {
+                return Ok(response);
+            }
+            Ok(signed(response, member))
         })
     }
 }
 
-impl Inner {
-    async fn answer<B>(self: &Arc<Self>, request: Request<B>) -> Result<PeerResponse, Problem>
-    where
-        B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
-        B::Error: Display + Send,
-    {
-        let (head, body) = request.into_parts();
-        let wanted = match head.uri.path() {
-            "/raft" | "/raft/duplex" | "/raft/call" | "/raft/snapshot" => Method::POST,
-            "/raft/members" => Method::GET,
-            _ => return Err(Problem::unknown_route()),
-        };
-        if head.method != wanted {
-            return Err(Problem {
-                allow: Some(wanted.clone()),
-                ..Problem::new(
-                    StatusCode::METHOD_NOT_ALLOWED,
-                    "method_not_allowed",
-                    format!("only {wanted} is allowed for this path"),
-                )
-            });
-        }
-        if wanted == Method::GET {
-            let addressing = self.check_origin(&head)?;
-            // Receiver 0 matches any member.
-            if addressing.to != 0 {
-                self.check_receiver(&addressing)?;
-            }
-            // The cluster ID is sufficient: an initial member with an empty data directory uses this route to check whether its ID is
-            // taken.
-            return Ok(self.signed(json_response(StatusCode::OK, &self.service.members())));
-        }
-        let from = self.admit(&head)?;
-        match head.uri.path() {
-            "/raft" => self.take_messages(from, &head.headers, body).await,
-            "/raft/duplex" => self.take_duplex(from, head, body),
-            "/raft/call" => self.relay(&head.headers, body).await,
-            _ => {
-                let ends = (from, self.identity.member);
-                let estimate = wire::number(&head.headers, wire::SNAPSHOT_BYTES).unwrap_or(0);
-                self.snapshots
-                    .receive(&self.service, ends, (body, estimate), self.limits.snapshot_idle_timeout)
-                    .await?;
-                Ok(empty_response())
-            }
-        }
-    }
+/// The ID of a member that can send messages to this member (rule 27).
+struct Sender(u64);
 
+impl FromRequestParts<Arc<Inner>> for Sender {
+    type Rejection = Problem;
+
+    async fn from_request_parts(head: &mut Parts, inner: &Arc<Inner>) -> Result<Sender, Problem> {
+        inner.admit(head).map(Sender)
+    }
+}
+
+/// `POST /raft`
+async fn messages(State(inner): State<Arc<Inner>>, Sender(from): Sender, request: Request<Body>) -> Result<PeerResponse, Problem> {
+    let (head, body) = request.into_parts();
+    inner.take_messages(from, &head.headers, body).await
+}
+
+/// `POST /raft/duplex`
+async fn message_stream(State(inner): State<Arc<Inner>>, Sender(from): Sender, head: Parts, body: Body) -> Result<PeerResponse, Problem> {
+    inner.take_duplex(from, head, body)
+}
+
+/// `POST /raft/call`
+async fn call(State(inner): State<Arc<Inner>>, _: Sender, headers: HeaderMap, body: Body) -> Result<PeerResponse, Problem> {
+    inner.relay(&headers, body).await
+}
+
+/// `POST /raft/snapshot`
+async fn snapshot(State(inner): State<Arc<Inner>>, Sender(from): Sender, headers: HeaderMap, body: Body) -> Result<(), Problem> {
+    let estimate = wire::number(&headers, wire::SNAPSHOT_BYTES).unwrap_or(0);
+    let ends = (from, inner.identity.member);
+    let idle_timeout = inner.limits.snapshot_idle_timeout;
+    Ok(inner
+        .snapshots
+        .receive(&inner.service, ends, (body, estimate), idle_timeout)
+        .await?)
+}
+
+/// `GET /raft/members`
+async fn members(State(inner): State<Arc<Inner>>, head: Parts) -> Result<PeerResponse, Problem> {
+    // The cluster ID is sufficient: an initial member with an empty data directory uses this route to check whether its ID is taken.
+    let addressing = inner.check_origin(&head)?;
+    // Receiver 0 matches any member.
+    if addressing.to != 0 {
+        inner.check_receiver(&addressing)?;
+    }
+    Ok(signed(
+        json_response(StatusCode::OK, &inner.service.members()),
+        inner.identity.member,
+    ))
+}
+
+impl Inner {
     /// Checks the certificate and the cluster of the sender.
     fn check_origin<'a>(&self, head: &'a Parts) -> Result<Addressing<'a>, Problem> {
         let addressing =
@@ -263,8 +299,13 @@ impl Inner {
     fn check_certificate(&self, addressing: &Addressing<'_>, certificate: &ClientCertificate) -> Result<(), PeerRejection> {
         let sender = &addressing.sender;
         let is_valid = |url: &Url| url.host_str().is_some_and(|host| certificate.identifies_peer(host));
-        let own_cluster = self.transport.as_ref().filter(|_| sender.cluster_id == self.identity.cluster_id);
-        let known = own_cluster.and_then(|transport| transport.has_address(sender.member, is_valid));
+        let mut known = None;
+        // The same ID in another cluster is another member.
+        if let Some(transport) = &self.transport
+            && sender.cluster_id == self.identity.cluster_id
+        {
+            known = transport.has_address(sender.member, is_valid);
+        }
         if known.unwrap_or_else(|| is_valid_for_sender(certificate, sender)) {
             return Ok(());
         }
@@ -349,11 +390,7 @@ impl Inner {
         Err(rejection)
     }
 
-    async fn take_messages<B>(&self, from: u64, headers: &HeaderMap, body: B) -> Result<PeerResponse, Problem>
-    where
-        B: HttpBody<Data = Bytes> + Unpin,
-        B::Error: Display,
-    {
+    async fn take_messages(&self, from: u64, headers: &HeaderMap, body: Body) -> Result<PeerResponse, Problem> {
         let position = StreamPosition::parse(headers).map_err(Problem::invalid)?;
         // Use a dedicated buffer of the body's size, because the entries reference it for as long as Raft keeps them.
         let body = read_body(body, self.limits.max_body_bytes).await.map_err(body_problem)?;
@@ -370,10 +407,7 @@ impl Inner {
     }
 
     /// Admits the sender again for each batch, because it can be removed during the request.
-    fn take_duplex<B>(self: &Arc<Self>, from: u64, head: Parts, body: B) -> Result<PeerResponse, Problem>
-    where
-        B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
-    {
+    fn take_duplex(self: &Arc<Self>, from: u64, head: Parts, body: Body) -> Result<PeerResponse, Problem> {
         let (inner, stream) = (self.clone(), StreamPosition::parse(&head.headers).map_err(Problem::invalid)?);
         let take = move |Frame { number, body, .. }: Frame| {
             if inner.service.has_stopped() {
@@ -446,11 +480,7 @@ impl Inner {
         answer
     }
 
-    async fn relay<B>(&self, headers: &HeaderMap, body: B) -> Result<PeerResponse, Problem>
-    where
-        B: HttpBody<Data = Bytes> + Unpin,
-        B::Error: Display,
-    {
+    async fn relay(&self, headers: &HeaderMap, body: Body) -> Result<PeerResponse, Problem> {
         let deadline_ms = wire::number(headers, wire::DEADLINE_MS);
         let deadline = Duration::from_millis(deadline_ms.ok_or_else(|| Problem::invalid("the metcd-deadline-ms header is missing"))?);
         let body = read_body(body, MAX_CALL_BYTES).await.map_err(body_problem)?;
@@ -458,14 +488,14 @@ impl Inner {
         let outcome = self.service.call(request, deadline.min(MAX_CALL_DEADLINE)).await;
         Ok(json_response(StatusCode::OK, &outcome))
     }
+}
 
-    /// Adds the member ID header, as the client listener does. Regular Raft responses omit it.
-    fn signed(&self, mut answer: PeerResponse) -> PeerResponse {
-        let headers = answer.headers_mut();
-        headers.insert(wire::MEMBER, self.identity.member.into());
-        headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-        answer
-    }
+/// Adds the member ID header, as the client listener does. Regular Raft responses omit it.
+fn signed(mut answer: PeerResponse, member: u64) -> PeerResponse {
+    let headers = answer.headers_mut();
+    headers.insert(wire::MEMBER, member.into());
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    answer
 }
 
 /// Returns the certificate of the connection if its names must match the sender.

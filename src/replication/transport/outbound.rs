@@ -190,7 +190,6 @@ impl Transport {
                 Ok(handle) => drop(current.insert(peer.id, Arc::new(handle))),
                 Err(err) => {
                     tracing::error!(
-                        target: "metcd::transport::outbound",
                         peer = peer.id, url = peer.url, error = %err,
                         "cannot send to this peer"
                     )
@@ -301,7 +300,6 @@ impl Transport {
                 }
                 Err(snapshot_out::SendError::Failed { status, code, detail }) => {
                     tracing::debug!(
-                        target: "metcd::transport::outbound",
                         peer = destination.peer, %status, code, detail,
                         "peer rejected a snapshot"
                     );
@@ -309,7 +307,6 @@ impl Transport {
                     rejections.note(destination.peer, &code, &detail);
                 }
                 Err(err) => tracing::warn!(
-                    target: "metcd::transport::outbound",
                     peer = destination.peer, error = %err,
                     "failed to send a snapshot"
                 ),

@@ -97,7 +97,7 @@ impl Receiver {
             && matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
         {
             *self.full.lock() = Some(Instant::now());
-            tracing::warn!(target: "metcd::transport::snapshot_in", %error, "no disk space for the snapshot of the leader: free disk space");
+            tracing::warn!(%error, "no disk space for the snapshot of the leader: free disk space");
         }
         written?;
         let service = service.clone();
@@ -223,7 +223,6 @@ impl Drop for Incoming {
             && err.kind() != ErrorKind::NotFound
         {
             tracing::warn!(
-                target: "metcd::transport::snapshot_in",
                 path = %self.path.display(), error = %err,
                 "cannot remove an incomplete snapshot"
             );

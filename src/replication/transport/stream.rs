@@ -293,7 +293,6 @@ impl PeerStream {
         for (message, _) in messages {
             if let Err(err) = encode_into(&mut body, message) {
                 tracing::error!(
-                    target: "metcd::transport::stream",
                     peer = self.destination.peer, error = %err,
                     "failed to encode a Raft message"
                 );
@@ -303,7 +302,6 @@ impl PeerStream {
         }
         if body.len() > self.limits.max_body_bytes {
             tracing::error!(
-                target: "metcd::transport::stream",
                 peer = self.destination.peer,
                 bytes = body.len(),
                 "Raft message exceeds the peer's size limit"
@@ -391,7 +389,6 @@ impl PeerStream {
             && std::mem::take(&mut self.warned)
         {
             tracing::info!(
-                target: "metcd::transport::stream",
                 peer = self.destination.peer,
                 url = self.destination.addresses.base(),
                 ?was_down,
@@ -457,7 +454,7 @@ impl PeerStream {
         let url = self.destination.addresses.base();
         let was_down = self.queue.down.load(Relaxed);
         if !was_down {
-            tracing::debug!(target: "metcd::transport::stream", peer, url, reason, stream = ?self.queue.kind, "peer unreachable");
+            tracing::debug!(peer, url, reason, stream = ?self.queue.kind, "peer unreachable");
         }
         if was_down && self.destination.addresses.leave(turn) {
             self.queue.go_down(Duration::ZERO);
@@ -468,7 +465,6 @@ impl PeerStream {
         if !self.warned && self.queue.kind == StreamKind::Control && self.queue.fails_for() >= Some(WARN_AFTER) {
             self.warned = true;
             tracing::warn!(
-                target: "metcd::transport::stream",
                 peer,
                 url,
                 reason,
@@ -490,7 +486,7 @@ impl RejectionLog {
     pub(super) fn note(&self, peer: u64, code: &str, detail: &str) {
         let mut seen = self.0.lock();
         if seen.len() < MAX_REFUSALS && seen.insert((peer, code.to_owned())) {
-            tracing::warn!(target: "metcd::transport::stream", peer, code, detail, "request between peers was rejected");
+            tracing::warn!(peer, code, detail, "request between peers was rejected");
         }
     }
 }

@@ -119,7 +119,7 @@ pub(super) async fn register(config: &Config, urls: &[String], id: Option<u64>, 
                 // Log each reason once.
                 Err(reason) if said.get(url) == Some(&reason) => {}
                 Err(reason) => {
-                    tracing::warn!(target: "metcd::server::join", url, reason, "cannot join the cluster yet; retrying every second");
+                    tracing::warn!(url, reason, "cannot join the cluster yet; retrying every second");
                     said.insert(url, reason);
                 }
             }
@@ -208,7 +208,6 @@ pub async fn find_peers(config: Arc<Config>, cluster_id: u64, mut peer_urls: Vec
     while shared.applied_index() == 0 && *phases.borrow_and_update() == Phase::Running {
         if !is_said && begun.elapsed() > SILENCE && shared.view().leader.is_none() {
             tracing::warn!(
-                target: "metcd::server::join",
                 address = config.advertise.peer_url,
                 "no leader has reached this member since it was added: open the peer port, or restart with a reachable \
                  --listen-peer address (--advertise-peer-url behind a proxy)"
@@ -222,7 +221,7 @@ pub async fn find_peers(config: Arc<Config>, cluster_id: u64, mut peer_urls: Vec
                     let peers = cluster.members.into_iter().map(|member| peer(member.id, member.peer_url));
                     shared.send(Event::PeersFound(peers.collect()));
                 }
-                Err(error) => tracing::debug!(target: "metcd::server::join", %error, "cannot get the member list"),
+                Err(error) => tracing::debug!(%error, "cannot get the member list"),
             }
         }
         for url in &peer_urls {

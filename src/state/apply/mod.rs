@@ -163,12 +163,19 @@ impl<'a> Batch<'a> {
 
     /// Returns the owner of the command's idempotency key if authentication is enabled.
     fn owner_of(&self, command: &Command) -> Option<CallerId> {
-        self.core.auth.meta.enabled.then(|| command.caller.unwrap_or_default())
+        if !self.core.auth.meta.enabled {
+            return None;
+        }
+        Some(command.caller.unwrap_or_default())
     }
 
     /// Returns the caller's tier if the idempotency table is divided among users.
     fn tier_of(&self, command: &Command) -> Option<Tier> {
-        let owner = self.owner_of(command).filter(|_| self.core.meta.feature_level >= THIRD)?;
+        // An older member does not divide the table, and all members must reject the same commands (rule 12).
+        if self.core.meta.feature_level < THIRD {
+            return None;
+        }
+        let owner = self.owner_of(command)?;
         Some(self.core.auth.consumer(owner, self.core.meta.cluster_time_ms).tier)
     }
 

@@ -145,12 +145,14 @@ impl Reports {
         self.differing().find_map(|(index, reports)| {
             let own = reports.get(&own_id)?;
             let (hash, agreeing) = most_frequent(reports, voters)?;
-            (agreeing > voters.len() / 2 && hash != own).then(|| {
-                format!(
-                    "the state of member {own_id} at index {index} differs from that of {agreeing} of {} voters",
-                    voters.len()
-                )
-            })
+            // Without a majority, nothing shows which state is the wrong one.
+            if agreeing <= voters.len() / 2 || hash == own {
+                return None;
+            }
+            Some(format!(
+                "the state of member {own_id} at index {index} differs from that of {agreeing} of {} voters",
+                voters.len()
+            ))
         })
     }
 

@@ -231,7 +231,11 @@ impl Sessions {
     /// Deletes the results below the low-water mark from its block, because each batch rewrites that block. Before feature level 3, only
     /// whole blocks are deleted.
     pub(in crate::state) fn trim(&mut self, member: u64, cluster_level: u32) {
-        let Some(session) = self.by_member.get_mut(&member).filter(|_| cluster_level >= THIRD) else {
+        // All members must store the same blocks (rule 12).
+        if cluster_level < THIRD {
+            return;
+        }
+        let Some(session) = self.by_member.get_mut(&member) else {
             return;
         };
         let (number, first) = (session.low_water / BLOCK, (session.low_water % BLOCK) as u8);

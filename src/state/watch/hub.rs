@@ -159,7 +159,11 @@ impl Hub {
     /// The change of a revision, if it is still in memory.
     pub(in crate::state) fn recent(&self, revision: u64) -> Option<Arc<Shareable>> {
         let change = self.ring.get(self.place_of(revision))?;
-        (change.revision() == revision).then(|| change.clone())
+        // The revision has left the ring, and a watcher must not get another one in its place (rule 29).
+        if change.revision() != revision {
+            return None;
+        }
+        Some(change.clone())
     }
 
     /// The revisions after `position`, of any key, if all of them are still in memory.

@@ -233,7 +233,11 @@ impl WatchMark {
         let mut marks = marks.into_iter().peekable();
         let shared = marks.peek()?.shared.clone();
         let hub = shared.hub.lock();
-        marks.all(|mark| mark.is_up_to(hub.head())).then(|| hub.head())
+        // A client resumes after this revision, and would miss the pending events (rule 29).
+        if marks.any(|mark| !mark.is_up_to(hub.head())) {
+            return None;
+        }
+        Some(hub.head())
     }
 
     fn is_up_to(&self, head: u64) -> bool {
@@ -408,7 +412,9 @@ impl Watcher {
                 true => plan_exact(&hub, state.revisions.range(from..).copied(), until),
                 false => Plan::Idle { until },
             }
-        } else if let Some(recent) = hub.recent_after(self.position).filter(|_| is_kept()) {
+        } else if let Some(recent) = hub.recent_after(self.position)
+            && is_kept()
+        {
             // Sharing the ring's events keeps many lagging watchers from each decoding and encoding the same history.
             plan_exact(&hub, recent.take_while(|revision| *revision <= state.base), state.base)
         } else {

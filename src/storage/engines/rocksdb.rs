@@ -40,7 +40,6 @@ pub fn cut_torn_manifest(dir: &Path) -> io::Result<()> {
         return Ok(());
     }
     tracing::info!(
-        target: "metcd::engines::rocksdb",
         path = %path.display(), bytes = torn,
         "truncated a torn record at the end of the RocksDB manifest"
     );
@@ -106,7 +105,10 @@ fn fragment(rest: &[u8], left_in_block: usize) -> Option<Fragment> {
     let crc = crc32c::crc32c(rest.get(..1 + bytes)?);
     // RocksDB masks stored CRCs, because a CRC over data that contains CRCs is weak.
     let masked = crc.rotate_right(15).wrapping_add(0xa282_ead8);
-    (masked == u32::from_le_bytes(*checksum)).then_some(Fragment { kind, bytes })
+    if masked != u32::from_le_bytes(*checksum) {
+        return None;
+    }
+    Some(Fragment { kind, bytes })
 }
 
 #[cfg(test)]

@@ -29,7 +29,6 @@ pub fn open_repairable(config: impl Fn() -> ::sled::Config, dir: &Path) -> ::sle
     match open(config(), dir) {
         Err(::sled::Error::Corruption { .. }) if remove_snapshots(dir, "")? > 0 => {
             tracing::warn!(
-                target: "metcd::engines::sled",
                 path = %dir.display(),
                 "the page table of sled does not match its data, and is rebuilt"
             );
@@ -57,7 +56,7 @@ const UNFINISHED: &str = ".generating";
 /// corruption. Removal is safe, because the previous snapshot is kept until the rename and snapshots only shorten log replay.
 fn remove_unfinished_snapshots(dir: &Path) -> io::Result<()> {
     if remove_snapshots(dir, UNFINISHED)? > 0 {
-        tracing::info!(target: "metcd::engines::sled", path = %dir.display(), "removed an incomplete file left by an interrupted start");
+        tracing::info!(path = %dir.display(), "removed an incomplete file left by an interrupted start");
     }
     Ok(())
 }

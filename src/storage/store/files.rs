@@ -244,7 +244,10 @@ fn parse(text: &str, engine: &str, path: &Path) -> Result<Marker, StoreError> {
 /// Verifies the checksum and returns the text before it.
 fn checked_body(text: &str) -> Option<&str> {
     let (body, crc) = text.trim_end().rsplit_once("\ncrc32c ")?;
-    (u32::from_str_radix(crc, 16).ok()? == crc32c::crc32c(body.as_bytes())).then_some(body)
+    if u32::from_str_radix(crc, 16).ok()? != crc32c::crc32c(body.as_bytes()) {
+        return None;
+    }
+    Some(body)
 }
 
 fn field<'a>(body: &'a str, name: &str) -> Option<&'a str> {

@@ -92,7 +92,6 @@ impl SledStore {
             None => {
                 if !was_new {
                     tracing::warn!(
-                        target: "metcd::store::sled",
                         store = %files.current().display(),
                         "the sled store was not closed cleanly, rebuilding it from the newest snapshot and the log"
                     );
@@ -197,7 +196,6 @@ impl Engine {
             Ok((found, engine)) if found == batch => Ok(Some(engine)),
             Ok((found, _)) => {
                 tracing::warn!(
-                    target: "metcd::store::sled",
                     found,
                     closed = batch,
                     "the sled store does not match the batch at which it was closed"
@@ -205,7 +203,7 @@ impl Engine {
                 Ok(None)
             }
             Err(error @ StoreError::Corrupt(_)) => {
-                tracing::warn!(target: "metcd::store::sled", %error, "the sled store is corrupted");
+                tracing::warn!(%error, "the sled store is corrupted");
                 Ok(None)
             }
             Err(error) => Err(error),

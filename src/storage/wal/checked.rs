@@ -230,8 +230,12 @@ impl<B: Backend> Wal for Checked<B> {
             return Ok(entries);
         }
         // The predecessor's hash is known only at the log start. It is not worth an extra read elsewhere.
-        let before = (low == self.meta.start.index + 1).then_some(self.meta.start_chain);
-        let (mut bytes, mut chain, mut full) = (0_u64, before, false);
+        let mut chain = None;
+        if low == self.meta.start.index + 1 {
+            chain = Some(self.meta.start_chain);
+        }
+        let mut bytes = 0_u64;
+        let mut full = false;
         self.backend.read(low, high, &mut |index, record| {
             let expected = low + entries.len() as u64;
             if index != expected {

@@ -98,7 +98,7 @@ pub fn inspect(dir: &Path) -> Result<Inspected, WalError> {
         "rocksdb" => WalEngine::RocksDb,
         other => return Err(WalError::Refused(format!("unknown log engine {other}"))),
     };
-    let wal = super::open_quietly(engine, copy.path(), false).map_err(|error| in_place_of(error, copy.path(), dir));
+    let wal = super::open::open_quietly(engine, copy.path(), false).map_err(|error| in_place_of(error, copy.path(), dir));
     Ok(Inspected {
         wal,
         facts: Facts {

@@ -37,7 +37,6 @@ pub(crate) fn reload_from_disk(dir: &Path, sync: bool) -> Result<(), WalError> {
         }
         if let Err(error) = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed) {
             tracing::debug!(
-                target: "metcd::wal::files",
                 path = %path.display(), %error,
                 "cannot evict the file from the page cache, reads may not reflect the disk"
             );
@@ -72,7 +71,6 @@ fn read_and_compare(path: &Path, file: File) -> io::Result<()> {
             Some(Err(error)) => return Err(error),
             Some(Ok(read)) if read == cached.len() && on_disk[..read] != cached[..] => {
                 tracing::warn!(
-                    target: "metcd::wal::files",
                     path = %path.display(), offset,
                     "discarding cached data that a failed write did not store"
                 );

@@ -8,11 +8,7 @@
 //! - Syncing an empty batch has no effect, so each unit is written and synced as one batch.
 //! - Recovery truncates the last file at the first corrupted batch, even if valid batches follow. The durability record detects this.
 
-use std::{
-    ops::ControlFlow,
-    path::Path,
-    time::{Duration, Instant},
-};
+use std::{ops::ControlFlow, path::Path};
 
 use ::raft_engine::{Command, Config, Engine, LogBatch, MessageExt, ReadableSize, RecoveryMode};
 use raft::eraftpb::Entry;
@@ -20,8 +16,8 @@ use raft::eraftpb::Entry;
 use super::{
     WalError, WalStats,
     checked::{Backend, Visit},
-    fence::DurabilityRecord,
-    files::{Claim, DirBytes, sync_tree},
+    engine_files::EngineFiles,
+    files::sync_tree,
     record::{Meta, Remove, Unit},
 };
 
@@ -50,39 +46,13 @@ impl MessageExt for Stored {
 pub(crate) struct RaftEngineBackend {
     engine: Engine,
     region: u64,
-    sync: bool,
-    syncs: u64,
-    sync_time: Duration,
-    fence: DurabilityRecord,
-    files: DirBytes,
-    _claim: Claim,
+    files: EngineFiles,
 }
 
 impl RaftEngineBackend {
     /// Opens or creates the log.
     pub(crate) fn open(dir: &Path, sync: bool) -> Result<Self, WalError> {
-        let mut claim = Claim::take(dir, "raft-engine", sync)?;
-        let fence_path = dir.join("fence");
-        if claim.fresh {
-            DurabilityRecord::create(&fence_path)?;
-        }
-        let files = dir.join("raft-engine");
-        let config = Config {
-            dir: files.to_string_lossy().into_owned(),
-            recovery_mode: RecoveryMode::TolerateTailCorruption,
-            recovery_threads: 2,
-            batch_compression_threshold: ReadableSize(0),
-            target_file_size: ReadableSize(FILE_BYTES),
-            purge_threshold: ReadableSize(PURGE_BYTES),
-            // A recycled file would end with stale frames.
-            enable_log_recycle: false,
-            ..Config::default()
-        };
-        let engine = Engine::open(config).map_err(engine_error)?;
-        if sync {
-            sync_tree(&files)?;
-        }
-        claim.commit()?;
+        let (engine, files) = EngineFiles::open(dir, "raft-engine", sync, |files, _| open_engine(files, sync))?;
         let region = match engine.get(META_REGION, REGION_KEY) {
             Some(raw) => u64::from_le_bytes(
                 raw.try_into()
@@ -90,18 +60,27 @@ impl RaftEngineBackend {
             ),
             None => META_REGION + 1,
         };
-        let fence = DurabilityRecord::open(&fence_path, sync)?;
-        Ok(Self {
-            engine,
-            region,
-            sync,
-            syncs: 0,
-            sync_time: Duration::ZERO,
-            fence,
-            files: DirBytes::new(vec![files]),
-            _claim: claim,
-        })
+        Ok(Self { engine, region, files })
     }
+}
+
+fn open_engine(files: &Path, sync: bool) -> Result<Engine, WalError> {
+    let config = Config {
+        dir: files.to_string_lossy().into_owned(),
+        recovery_mode: RecoveryMode::TolerateTailCorruption,
+        recovery_threads: 2,
+        batch_compression_threshold: ReadableSize(0),
+        target_file_size: ReadableSize(FILE_BYTES),
+        purge_threshold: ReadableSize(PURGE_BYTES),
+        // A recycled file would end with stale frames.
+        enable_log_recycle: false,
+        ..Config::default()
+    };
+    let engine = Engine::open(config).map_err(engine_error)?;
+    if sync {
+        sync_tree(files)?;
+    }
+    Ok(engine)
 }
 
 impl Backend for RaftEngineBackend {
@@ -114,11 +93,11 @@ impl Backend for RaftEngineBackend {
     }
 
     fn fence(&self) -> Result<Option<Meta>, WalError> {
-        Ok(Some(self.fence.found().clone()))
+        Ok(Some(self.files.fence.found().clone()))
     }
 
     fn update_durability_record(&mut self, meta: &Meta) -> Result<(), WalError> {
-        self.fence.raise(meta)
+        self.files.fence.raise(meta)
     }
 
     fn read(&self, low: u64, high: u64, visit: &mut Visit<'_>) -> Result<(), WalError> {
@@ -168,12 +147,7 @@ impl Backend for RaftEngineBackend {
             .collect();
         batch.add_entries::<Stored>(self.region, &entries).map_err(engine_error)?;
         batch.put(META_REGION, META_KEY.to_vec(), unit.meta).map_err(engine_error)?;
-        let begun = Instant::now();
-        self.engine.write(&mut batch, self.sync).map_err(engine_error)?;
-        if self.sync {
-            self.syncs += 1;
-            self.sync_time += begun.elapsed();
-        }
+        self.files.write(|sync| self.engine.write(&mut batch, sync)).map_err(engine_error)?;
         if matches!(unit.remove, Remove::Prefix { .. } | Remove::All) {
             self.engine.purge_expired_files().map_err(engine_error)?;
         }
@@ -181,19 +155,15 @@ impl Backend for RaftEngineBackend {
     }
 
     fn check_background(&self) -> Result<(), WalError> {
-        self.fence.check()
+        self.files.fence.check()
     }
 
     fn close(&mut self) -> Result<(), WalError> {
-        self.fence.close()
+        self.files.fence.close()
     }
 
     fn stats(&self) -> WalStats {
-        WalStats {
-            bytes: self.files.get(),
-            syncs: self.syncs + self.fence.syncs(),
-            sync_time: self.sync_time,
-        }
+        self.files.stats()
     }
 }
 

@@ -245,7 +245,11 @@ impl Unit {
             let index = fields.u64()?;
             records.push((index, Bytes::copy_from_slice(fields.prefixed()?)));
         }
-        fields.0.is_empty().then_some(Self {
+        // Further bytes mean that a length is wrong. A unit is valid only as a whole (rule 6).
+        if !fields.0.is_empty() {
+            return None;
+        }
+        Some(Self {
             seq,
             meta,
             remove,

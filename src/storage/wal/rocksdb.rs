@@ -4,20 +4,16 @@
 //! invalid record, which is treated as a torn write. If the durability record shows later acknowledged data, opening fails and the log
 //! remains unchanged.
 
-use std::{
-    ops::ControlFlow,
-    path::Path,
-    time::{Duration, Instant},
-};
+use std::{ops::ControlFlow, path::Path};
 
 use ::rocksdb::{DB, DBRecoveryMode, Direction, IteratorMode, Options, ReadOptions, WriteBatch, WriteOptions};
 
 use super::{
     WalError, WalStats,
     checked::{Backend, Visit, agree},
+    engine_files::EngineFiles,
     error::io_error,
-    fence::{self, DurabilityRecord},
-    files::{Claim, DirBytes},
+    fence,
     record::{Meta, Remove, Unit},
 };
 use crate::storage::engines::rocksdb::cut_torn_manifest;
@@ -33,37 +29,17 @@ const SHORT_LOG: usize = 64;
 pub(crate) struct RocksDbBackend {
     db: DB,
     write: WriteOptions,
-    sync: bool,
-    syncs: u64,
-    sync_time: Duration,
-    fence: DurabilityRecord,
-    files: DirBytes,
-    _claim: Claim,
+    files: EngineFiles,
 }
 
 impl RocksDbBackend {
     /// Opens or creates the log.
     pub(crate) fn open(dir: &Path, sync: bool) -> Result<Self, WalError> {
-        let mut claim = Claim::take(dir, "rocksdb", sync)?;
-        let fence_path = dir.join("fence");
-        if claim.fresh {
-            DurabilityRecord::create(&fence_path)?;
-        }
-        let files = dir.join("rocksdb");
-        let db = open_db(&files, &fence_path)?;
-        claim.commit()?;
-        let mut write = WriteOptions::default();
-        write.set_sync(sync);
-        let fence = DurabilityRecord::open(&fence_path, sync)?;
+        let (db, files) = EngineFiles::open(dir, "rocksdb", sync, open_db)?;
         Ok(Self {
             db,
-            write,
-            sync,
-            syncs: 0,
-            sync_time: Duration::ZERO,
-            fence,
-            files: DirBytes::new(vec![files]),
-            _claim: claim,
+            write: WriteOptions::default(),
+            files,
         })
     }
 }
@@ -81,7 +57,6 @@ fn open_db(files: &Path, fence: &Path) -> Result<DB, WalError> {
     agree(found.get(META_KEY).map_err(engine_error)?, Some(fence::read(fence)?.0))?;
     drop(found);
     tracing::info!(
-        target: "metcd::wal::rocksdb",
         path = %files.display(),
         "discarded a torn write at the end of the log that was never acknowledged"
     );
@@ -145,11 +120,11 @@ impl Backend for RocksDbBackend {
     }
 
     fn fence(&self) -> Result<Option<Meta>, WalError> {
-        Ok(Some(self.fence.found().clone()))
+        Ok(Some(self.files.fence.found().clone()))
     }
 
     fn update_durability_record(&mut self, meta: &Meta) -> Result<(), WalError> {
-        self.fence.raise(meta)
+        self.files.fence.raise(meta)
     }
 
     fn read(&self, low: u64, high: u64, visit: &mut Visit<'_>) -> Result<(), WalError> {
@@ -179,12 +154,12 @@ impl Backend for RocksDbBackend {
             batch.put(entry_key(*index), record);
         }
         batch.put(META_KEY, &unit.meta);
-        let begun = Instant::now();
-        self.db.write_opt(batch, &self.write).map_err(engine_error)?;
-        if self.sync {
-            self.syncs += 1;
-            self.sync_time += begun.elapsed();
-        }
+        self.files
+            .write(|sync| {
+                self.write.set_sync(sync);
+                self.db.write_opt(batch, &self.write)
+            })
+            .map_err(engine_error)?;
         if let Remove::Prefix { to } = unit.remove {
             // Delete files below the log start immediately instead of waiting for a RocksDB compaction.
             self.db.delete_file_in_range(entry_key(0), entry_key(to)).map_err(engine_error)?;
@@ -196,19 +171,15 @@ impl Backend for RocksDbBackend {
     }
 
     fn check_background(&self) -> Result<(), WalError> {
-        self.fence.check()
+        self.files.fence.check()
     }
 
     fn close(&mut self) -> Result<(), WalError> {
-        self.fence.close()
+        self.files.fence.close()
     }
 
     fn stats(&self) -> WalStats {
-        WalStats {
-            bytes: self.files.get(),
-            syncs: self.syncs + self.fence.syncs(),
-            sync_time: self.sync_time,
-        }
+        self.files.stats()
     }
 }
 

@@ -56,8 +56,8 @@ pub(super) async fn serve(etcd: &Etcd, call: &RpcCall, head: Head<'_>, body: Bod
     let mut response = document(StatusCode::OK, Body::from_stream(lines));
     // As in `/v1/watch`, a slow watcher catches up from the history.
     response.extensions_mut().insert(Background);
-    if etcd.front.may_buffer_for(&head.caller()) {
-        response.extensions_mut().insert(etcd.front.stream_write_timeout(&call.name));
+    if etcd.handlers.may_buffer_for(&head.caller()) {
+        response.extensions_mut().insert(etcd.handlers.stream_write_timeout(&call.name));
     }
     response
 }

@@ -13,7 +13,7 @@ use crate::api::etcd::header::signed;
 use crate::api::etcd::message::Stream;
 use crate::api::etcd::proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use crate::api::etcd::status::Status;
-use crate::api::etcd::{Front, error};
+use crate::api::etcd::{Handlers, error};
 use crate::api::{CommandError, RequestError};
 
 /// Concurrent renewals per stream. Each renewal waits for the leader.
@@ -30,7 +30,7 @@ struct Renewal {
 }
 
 struct Session {
-    front: Front,
+    handlers: Handlers,
     requests: Stream<LeaseKeepAliveRequest>,
     /// Final status of `requests`. It is reported after all responses.
     end: Option<Result<(), Status>>,
@@ -42,10 +42,10 @@ struct Session {
     is_idle: bool,
 }
 
-impl Front {
+impl Handlers {
     pub(in crate::api::etcd) fn lease_keep_alive(&self, requests: Stream<LeaseKeepAliveRequest>) -> Stream<LeaseKeepAliveResponse> {
         let session = Session {
-            front: self.clone(),
+            handlers: self.clone(),
             requests,
             end: None,
             batch: VecDeque::new(),
@@ -105,17 +105,17 @@ impl Session {
                     self.is_idle &= renewal.ttl == 0;
                     self.renewed.insert(renewal.id, renewal);
                 }
-                status = self.front.idle(), if self.is_idle && self.batch.is_empty() => return Err(status),
+                status = self.handlers.idle(), if self.is_idle && self.batch.is_empty() => return Err(status),
             }
         }
     }
 
     fn start_batch(&mut self) {
         self.batch = std::mem::take(&mut self.next_batch);
-        let (front, mut seen) = (self.front.clone(), HashSet::new());
+        let (handlers, mut seen) = (self.handlers.clone(), HashSet::new());
         let distinct: Vec<i64> = self.batch.iter().copied().filter(|&id| seen.insert(id)).collect();
         self.renewals = stream::iter(distinct)
-            .map(move |id| front.clone().renew(id))
+            .map(move |id| handlers.clone().renew(id))
             .buffered(RENEWALS)
             .boxed();
     }
@@ -129,7 +129,7 @@ impl Session {
             .saturating_sub(renewal.completed.elapsed().as_secs())
             .max(renewal.ttl.min(1));
         Some(LeaseKeepAliveResponse {
-            header: self.front.header(renewal.revision),
+            header: self.handlers.header(renewal.revision),
             id: renewal.id,
             ttl: signed(ttl),
         })

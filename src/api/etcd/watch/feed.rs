@@ -5,32 +5,32 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::api::etcd::Front;
+use crate::api::etcd::Handlers;
 use crate::api::{Changes, FailedRequest, RequestError, Watch, WatchFilter, WatchMark};
 
 /// Interval of the permission check for an idle watch without progress notifications.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Opens a watch on the local state, starting at `from` or now. Also returns the current revision.
-pub(super) async fn open(front: &Front, filter: WatchFilter, from: Option<u64>) -> Result<(Watch, u64), FailedRequest> {
-    let call = front.call_now();
+pub(super) async fn open(handlers: &Handlers, filter: WatchFilter, from: Option<u64>) -> Result<(Watch, u64), FailedRequest> {
+    let call = handlers.call_now();
     // The stream can be older than a pending authentication change.
-    front.api.wait_for_auth_state(&call.read(true)).await?;
+    handlers.api.wait_for_auth_state(&call.read(true)).await?;
     // A lagging member may not have the user yet.
-    let is_auth_enabled = front.api.is_auth_enabled();
+    let is_auth_enabled = handlers.api.is_auth_enabled();
     let context = call.read(!is_auth_enabled);
     if is_auth_enabled {
         // Authenticate before a watch permit is taken.
-        front.api.authenticate_caller(&context).await?;
+        handlers.api.authenticate_caller(&context).await?;
     }
     let watch = match from {
-        Some(from) => front.api.watch_from(&context, filter, from)?,
-        None => front.api.watch(&context, filter, None)?,
+        Some(from) => handlers.api.watch_from(&context, filter, from)?,
+        None => handlers.api.watch(&context, filter, None)?,
     };
     if is_auth_enabled {
         watch.ready(context.deadline, context.stages).await?;
     }
-    let now = front.api.revision();
+    let now = handlers.api.revision();
     let watch = watch.open()?;
     let revision = if from.is_some() { now } else { watch.after() };
     Ok((watch, revision))

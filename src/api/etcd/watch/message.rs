@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 
-use crate::api::etcd::Front;
+use crate::api::etcd::Handlers;
 use crate::api::etcd::header::pair;
 use crate::api::etcd::message::Framed;
 use crate::api::etcd::proto::etcdserverpb::WatchResponse;
@@ -44,9 +44,9 @@ impl Message {
 }
 
 /// Queues changes as one message or as consecutive fragments.
-pub(super) fn push(messages: &mut VecDeque<Message>, front: &Front, watch_id: i64, changes: &Changes, fragment: bool) {
+pub(super) fn push(messages: &mut VecDeque<Message>, handlers: &Handlers, watch_id: i64, changes: &Changes, fragment: bool) {
     let revision = changes.last().map_or(0, |change| change.revision);
-    let header = front.header(revision);
+    let header = handlers.header(revision);
     let events = || changes.iter().flat_map(|change| change.events.iter());
     let all = changes.encoded().protobuf.get_or_init(|| encode(events())).clone();
     let chunks = if fragment && HEAD_BYTES + all.len() > CHUNK_BYTES {

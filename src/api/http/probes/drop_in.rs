@@ -5,13 +5,13 @@ use std::fmt::Write as _;
 use axum::response::Response;
 use http::StatusCode;
 use serde_json::json;
+use tokio::time::Instant;
 
-use super::Check;
-use crate::api::http::call::{HttpCall, Reply};
-use crate::api::http::error::Problem;
+use super::check::Check;
+use crate::api::http::error::{Problem, Reply};
 use crate::api::http::respond;
 use crate::api::http::route::Route;
-use crate::api::{Caller, RequestError};
+use crate::api::{Api, Caller, RequestError};
 
 const SERIALIZABLE_READ: &str = "serializable_read";
 const LINEARIZABLE_READ: &str = "linearizable_read";
@@ -51,17 +51,17 @@ pub(super) fn livez(query: Option<&str>) -> Response {
     report(Query(query), &[(SERIALIZABLE_READ, None)])
 }
 
-pub(super) async fn readyz(call: &mut HttpCall<'_>) -> Reply {
-    let (api, query) = (&call.app.api, Query(call.parts.uri.query()));
+pub(super) async fn readyz(api: &Api, single: &[u8], query: Option<&str>) -> Reply {
+    let query = Query(query);
     let status = match api.status(&Caller::Local) {
         Ok(status) => status.node,
         Err(failed) => return Ok(report(query, &[(LINEARIZABLE_READ, Some(detail(failed.rejection)))])),
     };
     let mut results = Vec::new();
     for name in READINESS_CHECKS {
-        let is_selected = match call.argument.is_empty() {
+        let is_selected = match single.is_empty() {
             true => !query.excludes(name),
-            false => call.argument == name.as_bytes(),
+            false => single == name.as_bytes(),
         };
         if let Some(check) = Check::named(name.as_bytes()).filter(|_| is_selected) {
             results.push((name, check.run(api, &status).await.err().map(detail)));
@@ -70,8 +70,8 @@ pub(super) async fn readyz(call: &mut HttpCall<'_>) -> Reply {
     Ok(report(query, &results))
 }
 
-pub(super) async fn health(call: &mut HttpCall<'_>) -> Response {
-    let (api, query) = (&call.app.api, Query(call.parts.uri.query()));
+pub(super) async fn health(api: &Api, query: Option<&str>, deadline: Instant) -> Response {
+    let query = Query(query);
     // The status is unavailable until startup has loaded the users.
     let status = api.status(&Caller::Local).ok().map(|status| status.node);
     if api.quota_error().is_some() && !query.excludes("NOSPACE") {
@@ -86,7 +86,7 @@ pub(super) async fn health(call: &mut HttpCall<'_>) -> Response {
     if status.is_some_and(|status| status.leader.is_none()) {
         return verdict(Some("RAFT NO LEADER"));
     }
-    let failure = api.healthy(api.deadline(call.arrived, None)).await.err();
+    let failure = api.healthy(deadline).await.err();
     verdict(failure.map(|failed| format!("RANGE ERROR:{}", detail(failed.rejection))).as_deref())
 }
 

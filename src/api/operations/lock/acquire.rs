@@ -19,8 +19,8 @@ use super::{
     Acquired, Dialect, Lock, LockError, RETRY_DELAY, compare, delete, get, is_created_at, is_entry, is_transient, key_of, last_read,
     operations, span_of, txn,
 };
-use crate::api::operations::access::Request;
 use crate::api::operations::kv::check_put;
+use crate::api::operations::request::Request;
 use crate::api::operations::{
     CommandError, Compare, CompareOp, CompareTarget, FailedRequest, KeySpan, KeyValue, Put, RequestError, Txn, TxnOpBody, Watch,
     WatchFilter,

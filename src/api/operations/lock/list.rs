@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::{Queue, read_queue};
-use crate::api::operations::access::Request;
+use crate::api::operations::request::Request;
 use crate::api::operations::{Api, Context, FailedRequest, KeySpan};
 use crate::state::reader::{ReadError, StateReader};
 use crate::v1::lock_of_entry;

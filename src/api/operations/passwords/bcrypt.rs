@@ -3,7 +3,7 @@
 use tokio::time::{Instant, timeout_at};
 
 use super::Algorithm;
-use crate::api::operations::access::Request;
+use crate::api::operations::request::Request;
 use crate::api::operations::{Api, Caller, Context, Credentials, FailedRequest};
 use crate::state::StateReader;
 use crate::state::auth::command::{AddBcrypt, AuthChange};
@@ -34,7 +34,6 @@ impl Api {
     pub(in crate::api::operations) async fn add_bcrypt_hash(&self, context: &Context<'_>, user: &str, password: &str) {
         if let Ok(Err(failed)) = timeout_at(context.deadline, self.try_add_bcrypt_hash(context, user, password)).await {
             tracing::debug!(
-                target: "metcd::api::passwords::bcrypt",
                 user, cause = ?failed.rejection,
                 "cannot store a bcrypt hash; the next login retries"
             );

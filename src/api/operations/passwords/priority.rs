@@ -46,7 +46,7 @@ fn run_at_low_priority(hash: impl FnOnce() + Send) {
             hash();
         });
         if let Err(cause) = started {
-            tracing::error!(target: "metcd::api::passwords", %cause, "failed to start a password hashing thread, a request is rejected");
+            tracing::error!(%cause, "failed to start a password hashing thread, a request is rejected");
         }
     });
 }

@@ -103,7 +103,7 @@ pub(super) async fn run(session: &Session, args: &LiveArgs, urls: &str) -> Resul
     report.end();
     match result {
         Ok(end) => end.tell(session, &mirror),
-        Err(CliError::Failed(why)) => Err(CliError::Failed(format!("{why}; {}", so_far(&mirror)))),
+        Err(error @ (CliError::Failed(_) | CliError::Unauthenticated(_))) => Err(error.reworded(format!("{error}; {}", so_far(&mirror)))),
         Err(other) => {
             report.say(&so_far(&mirror));
             Err(other)

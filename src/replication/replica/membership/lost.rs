@@ -12,7 +12,8 @@
 use std::task::{Poll, ready};
 
 use super::{Addition, Step};
-use crate::replication::replica::change::{PendingConfChange, conflict};
+use crate::replication::replica::change::PendingConfChange;
+use crate::replication::replica::request::conflict;
 use crate::replication::replica::{LeaderError, LeaderReply, NewMember, Replica};
 use crate::state::command::{MemberRecord, MemberRole, MembershipChange};
 use crate::state::outcome::ConflictCode;
@@ -182,18 +183,13 @@ impl<F> Replica<F> {
                 Plan::Add => adding(0),
                 Plan::Discard(id) => {
                     ready!(self.confirm_loss(id, succession.since_ms, deadline_ms))?;
-                    tracing::info!(
-                        target: "metcd::replica::membership::lost",
-                        member = id,
-                        "removing a learner that was lost before its promotion"
-                    );
+                    tracing::info!(member = id, "removing a learner that was lost before its promotion");
                     self.discard(id)?
                 }
                 Plan::Await { lost, new, old } => {
                     self.check_cancellation(new, old)?;
                     ready!(self.confirm_loss(lost, succession.since_ms, deadline_ms))?;
                     tracing::warn!(
-                        target: "metcd::replica::membership::lost",
                         member = new,
                         replaces = old,
                         lost,
@@ -203,11 +199,7 @@ impl<F> Replica<F> {
                 }
                 Plan::Replace(id) => {
                     ready!(self.confirm_loss(id, succession.since_ms, deadline_ms))?;
-                    tracing::warn!(
-                        target: "metcd::replica::membership::lost",
-                        member = id,
-                        "replacing a lost member (cluster.replace_lost_members)"
-                    );
+                    tracing::warn!(member = id, "replacing a lost member (cluster.replace_lost_members)");
                     adding(id)
                 }
             };

@@ -168,7 +168,7 @@ async fn run(client: Client, request: Request, shared: Arc<Mutex<Shared>>, max_b
     shared.body = None;
     shared.has_failed = !shared.is_ready || !shared.waiting.is_empty();
     if shared.has_failed {
-        tracing::debug!(target: "metcd::transport::stream", reason, "duplex request failed, each batch gets its own request");
+        tracing::debug!(reason, "duplex request failed, each batch gets its own request");
     }
     for (_, reply) in shared.waiting.drain(..) {
         // The stream may have dropped the batch.

@@ -287,7 +287,11 @@ impl Header {
         let (magic, crc, frame_id) = (fields.u32()?, fields.u32()?, fields.u64()?);
         let (generation, _number, seq, length) = (fields.u64()?, fields.u64()?, fields.u64()?, fields.u64()?);
         let bytes = HEADER_BYTES.checked_add(usize::try_from(length).ok()?)?;
-        (magic == MAGIC && frame_id == id).then_some(Header {
+        // Bytes that look like a frame of another log must not be replayed.
+        if magic != MAGIC || frame_id != id {
+            return None;
+        }
+        Some(Header {
             crc,
             generation,
             seq,

@@ -267,7 +267,6 @@ impl Table {
         self.checkpoint()?;
         if restored > 0 {
             tracing::info!(
-                target: "metcd::wal::sled::table",
                 entries = restored, path = %self.path.display(),
                 "replayed log entries from the journal into sled"
             );

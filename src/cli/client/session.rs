@@ -1,0 +1,75 @@
+//! The connection and the output options of a client command.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use serde::Serialize;
+
+use crate::cli::io::output::{self, Format};
+use crate::cli::{CliError, shell};
+use crate::client::Client;
+
+/// The client and the options of a command.
+#[derive(Debug, Clone)]
+pub(in crate::cli) struct Session {
+    pub(in crate::cli) client: Client,
+    pub(in crate::cli) format: Format,
+    /// The value of `--timeout`. Some commands have their own default.
+    pub(in crate::cli) timeout: Option<Duration>,
+    /// The flags that select the cluster, for use in suggested commands.
+    pub(in crate::cli) flags: String,
+    /// Set in `metcd shell`, which has its own quoting rules.
+    pub(in crate::cli) is_shell: bool,
+}
+
+impl Session {
+    /// Prints a result in the selected format: as JSON, as one line, or as a table with one row of named cells.
+    pub(in crate::cli) fn show<const N: usize>(
+        &self,
+        json: &impl Serialize,
+        line: &str,
+        row: [(&'static str, &dyn Display); N],
+    ) -> Result<(), CliError> {
+        self.format.show(json, line, row)
+    }
+
+    /// Prints a list in the selected format. `line` formats an item for the plain format, and `cells` for the table.
+    pub(in crate::cli) fn show_list<T, const N: usize>(
+        &self,
+        json: &impl Serialize,
+        items: &[T],
+        line: impl Fn(&T) -> String,
+        columns: [&'static str; N],
+        cells: impl Fn(&T) -> [String; N],
+    ) -> Result<(), CliError> {
+        match self.format {
+            Format::Json => output::json(json),
+            Format::Plain => {
+                // Tabs can separate fields, but each item stays on one line.
+                let lines = items.iter().map(|item| line(item).replace('\n', "\\n") + "\n");
+                output::print(&lines.map(|line| line.replace(" \n", "\n")).collect::<String>())
+            }
+            Format::Table => {
+                let mut table = output::Table::new(&columns);
+                items.iter().for_each(|item| table.row(cells(item)));
+                table.print()
+            }
+        }
+    }
+
+    /// Quotes a key for the shell in which the command was entered.
+    pub(in crate::cli) fn key_as_typed(&self, key: &[u8]) -> String {
+        match self.is_shell {
+            true => shell::quoted(key, false),
+            false => output::argument(key),
+        }
+    }
+}
+
+/// Creates a single-threaded runtime, which starts fastest and is sufficient for a client.
+pub fn runtime() -> Result<tokio::runtime::Runtime, CliError> {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(|error| CliError::Failed(format!("cannot start: {error}")))
+}

@@ -59,3 +59,7 @@ browser_tools() {
     mkdir -p "$TOOLS"
     npm install --silent --no-audit --no-fund --ignore-scripts --prefix "$TOOLS" playwright-core@1 axe-core@4 typescript@5 || die "npm install failed"
 }
+
+# The release from which this one is upgraded.
+# shellcheck disable=SC2034 # read by the scripts that include this file
+previous_release=9eb1860

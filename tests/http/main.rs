@@ -27,7 +27,6 @@ mod observability;
 mod openapi;
 mod operations;
 mod probes;
-mod promql;
 mod ranges;
 mod rejections;
 mod schema;

@@ -1,4 +1,5 @@
-//! Checks that the Prometheus alerts and the Grafana dashboard in `config/` use valid queries and existing metrics.
+//! Checks that the Prometheus alerts and the Grafana dashboard in `config/` use existing metrics. `tests/packaging.rs` checks
+//! their syntax with promtool.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +7,6 @@ use serde_json::Value;
 
 use crate::dashboard::{dashboard, fields};
 use crate::observability::{names_in, repository};
-use crate::promql::{is_duration, metrics_of};
 
 const ALERTS: &str = "config/prometheus/alerts.yml";
 
@@ -36,11 +36,11 @@ fn dashboard_and_alerts_use_documented_metrics() {
     let documented = names_in(&repository("docs/metrics.md"));
     let alerts = rules().iter().map(expression).collect::<Vec<_>>();
     for text in dashboard().into_iter().chain(alerts) {
-        let requested = metrics_of(&text).unwrap_or_else(|why| panic!("{why}: {text}"));
-        assert!(!requested.is_empty(), "{text}");
+        let requested = names_in(&text);
+        // Prometheus generates `up`.
+        assert!(!requested.is_empty() || text.contains("up{"), "{text}");
         for name in requested {
-            // Prometheus generates `up`.
-            assert!(name == "up" || is_documented(&name, &documented), "{name} in {text}");
+            assert!(is_documented(&name, &documented), "{name} in {text}");
         }
     }
     let dashboard: Value = serde_json::from_str(&repository("config/grafana/metcd.json")).unwrap();
@@ -65,7 +65,6 @@ fn every_alert_has_valid_fields_a_severity_and_annotations() {
             );
         }
         names.push(rule["alert"].as_str().expect("a name"));
-        assert!(rule["for"].is_null() || rule["for"].as_str().is_some_and(is_duration), "{rule}");
         let severity = rule["labels"]["severity"].as_str().unwrap_or_default();
         assert!(["info", "warning", "critical"].contains(&severity), "{rule}");
         for told in ["summary", "description"] {

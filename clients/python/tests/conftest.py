@@ -2,9 +2,11 @@ import gc
 import os
 import uuid
 from collections.abc import AsyncIterator, Iterator
+from types import SimpleNamespace
 
 import pytest
-from harness import PATIENCE, Cluster, Proxy, proxy_to, until
+from clusters import Metcd
+from harness import BINARY, PATIENCE, Cluster, Proxy, proxy_to, until
 
 import metcd
 
@@ -17,6 +19,13 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with Cluster(tmp_path_factory.mktemp("metcd") / "cluster") as started:
         until(started.is_ready)
         yield started
+
+
+@pytest.fixture(scope="session")
+def plain(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """The URL of a single member without TLS and users."""
+    with Metcd(1, str(tmp_path_factory.mktemp("metcd") / "plain"), SimpleNamespace(bin=BINARY, wal="sled", store="memory")) as member:
+        yield member.url(0)
 
 
 @pytest.fixture(autouse=True)

@@ -3,13 +3,15 @@
 import asyncio
 import socket
 import ssl
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 from aiohttp import web
 from clusters import Metcd
-from harness import BINARY, PATIENCE, Cluster, Proxy, problem
+from harness import BINARY, PATIENCE, Cluster, Proxy, eventually, problem
 
 import metcd
 from metcd._settings import read_settings
@@ -120,12 +122,20 @@ async def test_another_web_server_is_not_mistaken_for_a_missing_key(proxy: Proxy
     async def other(request: web.Request) -> web.StreamResponse:
         return web.Response(status=404 if request.method == "GET" else 200, text="<html>")
 
+    async def gateway(_: web.Request) -> web.StreamResponse:
+        return web.json_response({"code": "not_found", "message": "no route"}, status=404)
+
     proxy.fault = other
-    async with proxy.client() as db:
-        with pytest.raises(metcd.Error, match="404"):
+    async with proxy.client(timeout=0.3) as db:
+        with pytest.raises(metcd.Unavailable):
             await db.get(p)
+    async with proxy.client() as db:
         with pytest.raises(metcd.Error, match="not from metcd"):
             await db.put(p, "")
+        proxy.faults = [other, gateway]
+        proxy.fault = problem(403, "permission_denied")
+        with pytest.raises(metcd.PermissionDenied):
+            await db.get(p)
 
 
 def test_member_with_a_low_timeout_limit(tmp_path: Path) -> None:
@@ -138,3 +148,69 @@ def test_member_with_a_low_timeout_limit(tmp_path: Path) -> None:
         metcd.Client(member.url(0), token="", timeout=PATIENCE) as db,
     ):
         assert db.create("a", "")
+
+
+@pytest.mark.parametrize("is_slow", [False, True])
+async def test_single_endpoint_gets_a_second_attempt_while_the_first_continues(
+    proxy: Proxy, p: str, is_slow: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def slow(request: web.Request) -> web.StreamResponse:
+        await eventually(lambda: len(proxy.requests) > 1)
+        return await proxy.forward(request)
+
+    monkeypatch.setattr("metcd._transport._OVERLAPPING", 100)
+    proxy.faults = [slow if is_slow else proxy.hang]
+    proxy.fault = proxy.hang if is_slow else proxy.forward
+    async with proxy.client() as db:
+        assert await db.create(p, "")
+
+
+async def test_retry_uses_a_new_connection(proxy: Proxy, p: str) -> None:
+    async with proxy.client() as db:
+        await asyncio.gather(*(db.get(p) for _ in range(5)))
+        proxy.faults = [problem(503, "no_leader")]
+        await db.get(p)
+        assert proxy.requests[-1].protocol not in [request.protocol for request in proxy.requests[:-1]]
+
+
+async def test_token_function_outlasts_its_failure_and_a_revocation(cluster: Cluster, adb: metcd.AsyncClient, p: str) -> None:
+    first = cluster.new_token("erin", "read", p)
+    results = [None, first, None, first, first, cluster.new_token("erin", "read", p)]
+
+    async def token() -> str:
+        if result := results.pop(0):
+            return result
+        raise OSError("offline")
+
+    async with metcd.AsyncClient(cluster.urls(), token=token, cacert=cluster.cacert, timeout=PATIENCE) as db, db.mirror(p) as mirror:
+        cluster.call("DELETE", f"/v1/auth/tokens/{first.split('_')[1]}")
+        await adb.put(p, "")
+        await eventually(lambda: p in mirror)
+    assert not results
+
+
+async def test_host_name_is_resolved_while_the_thread_pool_is_full(plain: str) -> None:
+    loop = asyncio.get_running_loop()
+    loop.set_default_executor(ThreadPoolExecutor(1))
+    is_over = threading.Event()
+    job = loop.run_in_executor(None, is_over.wait)
+    try:
+        async with metcd.AsyncClient(plain.replace("127.0.0.1", "localhost"), token="", timeout=PATIENCE) as db:
+            assert await db.put("a", "")
+    finally:
+        is_over.set()
+        await job
+
+
+def test_unix_socket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    class Local(Metcd):
+        def settings(self, _index: int) -> list[str]:
+            return ["--set=listen.sockets=unix://metcd.sock"]
+
+    monkeypatch.chdir(tmp_path)
+    with (
+        Local(1, str(tmp_path / "member"), SimpleNamespace(bin=BINARY, wal="sled", store="memory")),
+        metcd.Client("unix://member/metcd.sock", token="", timeout=PATIENCE) as db,
+        db.watch("a") as events,
+    ):
+        assert db.put("a", "") == events.next().revision

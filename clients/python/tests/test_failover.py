@@ -92,10 +92,10 @@ async def test_quorum_loss(cluster: Cluster, p: str) -> None:
     survivor = cluster.follower_now()
     async with metcd.AsyncClient(cluster.url(survivor), cacert=cluster.cacert, timeout=2) as db, db.mirror(p) as mirror:
         with cluster.crashed((survivor + 1) % 3, (survivor + 2) % 3):
-            # The stream of the survivor stays open.
             await eventually(lambda: not mirror.connected)
             with pytest.raises((metcd.Unavailable, metcd.OutcomeUnknown), match=cluster.url(survivor)):
                 await db.put("filler", "")
-            assert len(mirror) == 0
+            assert len(mirror) == len(await db.list(p, serializable=True)) == 0
+            assert await db.get(p, serializable=True) is None
         cluster.call("PUT", f"/v1/kv/{p}", "")
         await eventually(lambda: p in mirror)

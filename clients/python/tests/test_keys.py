@@ -111,3 +111,9 @@ def test_invalid_arguments_name_the_mistake(db: metcd.Client, p: str) -> None:
     with pytest.raises(metcd.Error) as error:
         db.put(p * 500, "")
     assert (type(error.value), error.value.code, error.value.status) == (metcd.Error, "key_too_large", 400)
+
+
+def test_list_limit_spans_pages(db: metcd.Client, p: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("metcd._keys._PAGE_KEYS", 2)
+    db.txn(then=[metcd.Put(p + name, "") for name in "abcd"])
+    assert [(len(found), found.more) for found in (db.list(p, limit=limit) for limit in (3, 4, 5))] == [(3, True), (4, False), (4, False)]

@@ -1,9 +1,11 @@
 """Locks and elections."""
 
 import asyncio
+import gc
 import os
 import signal
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from aiohttp import web
@@ -161,3 +163,64 @@ async def test_observer_sees_each_leader_once(adb: metcd.AsyncClient, proxy: Pro
             following = asyncio.create_task(leaders.next())
             await eventually(lambda: len(proxy.requests) == 2)
         assert await following is None
+
+
+def test_each_thread_has_its_own_acquisition(db: metcd.Client, p: str) -> None:
+    lock = db.lock(p + "job", ttl=PATIENCE)
+    with ThreadPoolExecutor(1) as other:
+        assert lock.acquire()
+        assert db.put(p, "", fence=lock) > lock.token
+        assert not other.submit(lock.acquire, blocking=False).result()
+        assert isinstance(other.submit(lock.release).exception(), metcd.LockLost)
+        db.delete_prefix(p)
+        assert other.submit(lock.acquire, blocking_timeout=PATIENCE).result()
+        for action in (lambda: db.put(p, "", fence=lock), lock.release, lock.release):
+            with pytest.raises(metcd.LockLost):
+                action()
+        other.submit(lock.release).result()
+    for _ in range(2):
+        with lock:
+            assert lock.held
+    assert not lock.held
+
+
+async def test_acquisition_outlives_its_task(adb: metcd.AsyncClient, p: str) -> None:
+    lock = adb.lock(p + "job", ttl=PATIENCE)
+    assert await asyncio.create_task(lock.acquire())
+    assert not await lock.acquire(blocking=False)
+    await adb.put(p, "", fence=lock)
+    await lock.release()
+    assert await adb.leader(lock.name) is None
+
+
+async def test_garbage_collection_releases_no_lock(db: metcd.Client, adb: metcd.AsyncClient, p: str) -> None:
+    first = db.lock(p + "a", ttl=PATIENCE).__enter__()
+    second = await adb.lock(p + "b", ttl=PATIENCE).__aenter__()
+    gc.collect()
+    for lock in (first, second):
+        await adb.put(p, "", fence=lock)
+        assert lock.held
+
+
+async def test_outage_delays_neither_a_cancellation_nor_the_end_of_a_wait(proxy: Proxy, p: str) -> None:
+    async with proxy.client(timeout=300) as db:
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(None) as limit, db.lock(p + "job", ttl=3600):
+                proxy.fault = proxy.hang
+                limit.reschedule(0)
+                await asyncio.Future()
+        with pytest.raises(metcd.Unavailable):
+            async with db.lock(p + "job", wait=0.1):
+                pytest.fail("two holders")
+
+
+async def test_waiter_works_with_a_member_without_keep_place(cluster: Cluster, adb: metcd.AsyncClient, proxy: Proxy, p: str) -> None:
+    async def old(request: web.Request) -> web.StreamResponse:
+        return await (problem(400, "unknown_parameter") if "keep_place" in request.query else proxy.forward)(request)
+
+    proxy.fault = old
+    async with proxy.client() as db:
+        async with adb.lock(p + "job", ttl=PATIENCE):
+            waiter = asyncio.create_task(acquire(db, p + "job"))
+            await eventually(lambda: cluster.waiting(p + "job"))
+        assert await waiter

@@ -16,7 +16,7 @@ from harness import PATIENCE, Cluster, until
 import metcd
 
 
-@pytest.mark.parametrize("name", ["Client", "Feed", "Lease", "Lock", "Mirror"])
+@pytest.mark.parametrize("name", ["Client", "Feed", "Lease", "Lock", "Mirror", "Mutex", "Registration"])
 def test_both_apis_have_the_same_methods(name: str) -> None:
     def methods(cls: type) -> dict[str, Any]:
         return {
@@ -52,6 +52,14 @@ def test_close_wakes_other_threads(db: metcd.Client, p: str) -> None:
         assert isinstance(reader.exception(), metcd.Closed)
     with pytest.raises(metcd.Closed):
         db.get(p)
+
+
+def test_unreferenced_mirror_stops_its_watch(db: metcd.Client, p: str) -> None:
+    snapshots = db.mirror(p).snapshots()
+    unused = db.mirror(p)._copy()
+    until(lambda: unused.has_stopped)
+    db.put(p, "")
+    assert any(p in snapshot for snapshot in snapshots)
 
 
 def test_unreferenced_client_stops_its_thread(cluster: Cluster, p: str) -> None:
@@ -94,8 +102,6 @@ def test_fork_and_exit_without_close(cluster: Cluster, p: str) -> None:
 @pytest.mark.parametrize(
     ("mistake", "advice"),
     [
-        (lambda db: db.lock("a").acquire(), r"with db\.lock"),
-        (lambda db: db.mirror("a")["a"], r"with db\.mirror"),
         (lambda db: list(db.watch("a")), r"with db\.watch"),
         (lambda db: db.put("a", "b", lease=db.lease()), r"with db\.lease"),
         (lambda db: db.put("a", "b", fence=17), "the lock of a `with` block"),

@@ -8,6 +8,7 @@
 `AsyncClient` has the same methods for asyncio.
 """
 
+from ._claim import AsyncMutex
 from ._client import AsyncClient
 from ._errors import (
     Closed,
@@ -26,8 +27,9 @@ from ._lease import AsyncLease
 from ._lock import AsyncLock, Fence, Leader
 from ._mirror import AsyncMirror
 from ._model import Event, KeyValue, Snapshot
+from ._registration import AsyncRegistration
 from ._stream import AsyncFeed
-from ._sync import Client, Feed, Lease, Lock, Mirror
+from ._sync import Client, Feed, Lease, Lock, Mirror, Mutex, Registration
 from ._txn import Compare, Delete, Get, Operation, Put, TxnResult
 
 __all__ = [
@@ -36,6 +38,8 @@ __all__ = [
     "AsyncLease",
     "AsyncLock",
     "AsyncMirror",
+    "AsyncMutex",
+    "AsyncRegistration",
     "Client",
     "Closed",
     "Compacted",
@@ -55,10 +59,12 @@ __all__ = [
     "LockBusy",
     "LockLost",
     "Mirror",
+    "Mutex",
     "Operation",
     "OutcomeUnknown",
     "PermissionDenied",
     "Put",
+    "Registration",
     "Snapshot",
     "TxnResult",
     "Unauthenticated",

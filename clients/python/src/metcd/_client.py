@@ -6,14 +6,17 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Self
 
+from ._claim import AsyncClaim, AsyncMutex
 from ._errors import Conflict, Error
 from ._keys import Changes, get_key, key_path, list_keys
-from ._lease import AsyncLease, kept
-from ._lock import AsyncLock, Fence, Leader, describe_process, fence_params, get_leader, holding, observing
-from ._mirror import AsyncMirror, Copy
-from ._model import Event, KeyValue, Snapshot, to_bytes
+from ._lease import AsyncLease, grant
+from ._lock import Fence, Leader, acquire, describe_process, fence_params, get_leader, observing
+from ._mirror import AsyncMirror
+from ._model import Event, KeyValue, Snapshot, to_bytes, to_key
+from ._registration import AsyncRegistration
 from ._settings import File, Settings, read_settings
 from ._stream import AsyncFeed, feed_of
+from ._token import TokenFunction
 from ._transport import Request, Transport, duration
 from ._txn import Compare, HasId, Operation, TxnResult, lease_id, read_txn, write_txn
 
@@ -23,7 +26,7 @@ class BaseClient(ABC):
         self,
         endpoints: str | Iterable[str] | None = None,
         *,
-        token: str | None = None,
+        token: str | TokenFunction | None = None,
         cacert: File | ssl.SSLContext | None = None,
         cert: File | None = None,
         key: File | None = None,
@@ -33,7 +36,7 @@ class BaseClient(ABC):
 
         Args:
             endpoints: The client URLs of the members. Default: `METCD_ENDPOINTS`, or `http://127.0.0.1:3379`.
-            token: Default: `METCD_TOKEN`. An empty string sends no token.
+            token: Default: `METCD_TOKEN`. An empty string sends no token. A function is called again if its token is rejected.
             cacert: The file of the CA certificate. Default: `METCD_CACERT`, or the CAs of the system.
             cert: The file of a client certificate. Default: `METCD_CLIENT_CERT`.
             key: The file of its key. Default: `METCD_CLIENT_KEY`.
@@ -46,7 +49,7 @@ class BaseClient(ABC):
 
 
 class AsyncClient(BaseClient):
-    """A client for one event loop. All reads are linearizable, and each write is applied at most once.
+    """A client for one event loop. Reads are linearizable by default, and each write is applied at most once.
 
     A cancelled write may still be applied.
     """
@@ -64,13 +67,16 @@ class AsyncClient(BaseClient):
         """Closes all connections. Leases and locks that are still held are reported as lost, and expire."""
         await self._transport.close()
 
-    async def get(self, key: str | bytes, *, revision: int | None = None) -> KeyValue | None:
-        """Returns a key, or None if it does not exist. `revision` reads the past."""
-        return await get_key(self._transport, key, revision)
+    async def get(self, key: str | bytes, *, revision: int | None = None, serializable: bool = False) -> KeyValue | None:
+        """Returns a key, or None if it does not exist. `revision` reads the past. `serializable` needs no quorum, and can be stale."""
+        return await get_key(self._transport, key, revision, serializable)
 
-    async def list(self, prefix: str | bytes, *, revision: int | None = None) -> Snapshot:
-        """Returns all keys that start with `prefix`, at one revision."""
-        return Snapshot(*await list_keys(self._transport, prefix, revision))
+    async def list(
+        self, prefix: str | bytes, *, revision: int | None = None, limit: int | None = None, serializable: bool = False
+    ) -> Snapshot:
+        """Returns the keys that start with `prefix` at one revision: all, or the first `limit`. The other options are those of `get`."""
+        listing = await list_keys(self._transport, prefix, revision, limit, serializable)
+        return Snapshot(listing.kvs, listing.revision, listing.more)
 
     async def put(
         self,
@@ -150,30 +156,33 @@ class AsyncClient(BaseClient):
         """
         changes = Changes(self._transport, key, prefix=prefix, from_revision=from_revision, prev=prev)
         await changes.connect()
-        async with feed_of(self._transport, changes.stream, changes.next) as feed:
+        with feed_of(self._transport, changes.stream, changes.next) as feed:
             yield feed
 
-    @asynccontextmanager
-    async def mirror(self, prefix: str | bytes) -> AsyncIterator[AsyncMirror]:
-        """Yields a local copy of a prefix, which stays current across failovers and compactions."""
-        copy = Copy(self._transport, prefix)
-        async with copy.running():
-            yield AsyncMirror(copy)
+    def mirror(self, prefix: str | bytes) -> AsyncMirror:
+        """Returns a local copy of a prefix, which stays current across failovers and compactions.
 
-    @asynccontextmanager
-    async def lease(self, ttl: float = 10) -> AsyncIterator[AsyncLease]:
+        A block or `open` loads it. A synchronous mirror without a block is loaded by the first read in each process.
+        """
+        return AsyncMirror(self._transport, prefix)
+
+    def register(self, key: str | bytes, value: str | bytes, *, ttl: float = 10) -> AsyncRegistration:
+        """Keeps a key during the block, and for at most `ttl` seconds after a crash. After an outage, it writes the key again."""
+        return AsyncRegistration(self._transport, to_key(key), lambda lease: self.put(key, value, lease=lease), ttl)
+
+    def lease(self, ttl: float = 10) -> AsyncClaim[AsyncLease]:
         """Yields a lease that is renewed in the background. The end of the block revokes it and deletes its keys.
 
         If the lease is lost, the block raises `LeaseLost`. An asyncio block is cancelled for that. A synchronous block must check `held`.
         """
-        async with kept(self._transport, ttl) as keeper:
-            lease = AsyncLease(keeper)
-            async with keeper.cancelling():
-                yield lease
-            lease.check()
 
-    def lock(self, name: str | bytes, *, ttl: float = 10, wait: float | None = None) -> AbstractAsyncContextManager[AsyncLock]:
-        """Holds a fair lock during the block. The lock is not reentrant.
+        async def obtain() -> AsyncLease:
+            return AsyncLease(await grant(self._transport, ttl))
+
+        return AsyncClaim(obtain)
+
+    def lock(self, name: str | bytes, *, ttl: float = 10, wait: float | None = None) -> AsyncMutex:
+        """Returns a fair lock, which is held during a block, or from `acquire` to `release`. It is not reentrant.
 
         If the lock is lost, the block raises `LockLost`. An asyncio block is cancelled for that. A synchronous block must check `held`.
 
@@ -181,13 +190,11 @@ class AsyncClient(BaseClient):
             ttl: The seconds after which the lock of a crashed holder expires.
             wait: Raises `LockBusy` after this number of seconds. 0 tries once, and None has no limit.
         """
-        return holding(self._transport, name, describe_process(), ttl, wait)
+        return AsyncMutex(to_key(name), lambda limit: acquire(self._transport, name, describe_process(), ttl, limit), wait)
 
-    def elect(
-        self, name: str | bytes, value: str | bytes, *, ttl: float = 10, wait: float | None = None
-    ) -> AbstractAsyncContextManager[AsyncLock]:
+    def elect(self, name: str | bytes, value: str | bytes, *, ttl: float = 10, wait: float | None = None) -> AsyncMutex:
         """Campaigns in an election, and leads during the block. This is a `lock` whose `value` identifies the leader."""
-        return holding(self._transport, name, value, ttl, wait)
+        return AsyncMutex(to_key(name), lambda limit: acquire(self._transport, name, value, ttl, limit), wait)
 
     async def leader(self, name: str | bytes) -> Leader | None:
         """Returns the leader of an election or the holder of a lock, or None."""

@@ -1,11 +1,14 @@
 """Reads of keys: one key, a prefix at one revision, and the changes after a revision."""
 
+from dataclasses import dataclass
+
 from ._errors import Compacted, Error
 from ._model import Event, KeyValue, read_event, read_kv, to_key
 from ._stream import Stream
-from ._transport import Request, Transport, escape
+from ._transport import Request, Response, Transport, escape
 
 _LIST_ATTEMPTS = 3
+_PAGE_KEYS = 1000
 
 
 def key_path(key: str | bytes) -> str:
@@ -14,30 +17,60 @@ def key_path(key: str | bytes) -> str:
     return f"/v1/kv/{escaped}"
 
 
-async def get_key(transport: Transport, key: str | bytes, revision: int | None) -> KeyValue | None:
+def _read_params(revision: int | None, serializable: bool) -> dict[str, str | int | None]:
+    return {"revision": revision, "consistency": "serializable" if serializable else None}
+
+
+async def get_key(transport: Transport, key: str | bytes, revision: int | None, serializable: bool = False) -> KeyValue | None:
     try:
-        return read_kv((await transport.send(Request("GET", key_path(key), {"revision": revision}))).json())
+        return read_kv((await transport.send(Request("GET", key_path(key), _read_params(revision, serializable)))).json())
     except Error as error:
         if error.code == "not_found":
             return None
         raise
 
 
-async def list_keys(transport: Transport, prefix: str | bytes, revision: int | None = None) -> tuple[dict[str, KeyValue], int]:
-    """Returns the keys of all pages and their revision. Starts again if that revision is compacted between two pages."""
+@dataclass(frozen=True)
+class Listing:
+    kvs: dict[str, KeyValue]
+    revision: int
+    cluster: str | None
+    # The limit has omitted keys.
+    more: bool
+
+
+def _require_cluster(expected: str | None, response: Response) -> None:
+    if expected and response.cluster and response.cluster != expected:
+        raise Compacted(f"{response.member.url} now belongs to another cluster: read the keys again", "compacted", 410)
+
+
+async def list_keys(
+    transport: Transport, prefix: str | bytes, revision: int | None = None, limit: int | None = None, serializable: bool = False
+) -> Listing:
+    """Returns the keys of all pages. Starts again if their revision is compacted between two pages."""
+    if limit is not None and limit < 1:
+        raise ValueError(f"limit must be None or at least 1, not {limit}")
     kvs: dict[str, KeyValue] = {}
-    after, attempts = None, 1
+    after = cluster = None
+    attempts = 1
     while True:
+        page_keys = None if limit is None else min(limit - len(kvs), _PAGE_KEYS)
+        params = {"prefix": prefix, "after": after, "limit": page_keys, **_read_params(revision, serializable)}
         try:
-            page = (await transport.send(Request("GET", "/v1/kv", {"prefix": prefix, "revision": revision, "after": after}))).json()
+            response = await transport.send(Request("GET", "/v1/kv", params))
+            _require_cluster(cluster, response)
         except Compacted:
             if revision is not None or attempts == _LIST_ATTEMPTS:
                 raise
-            kvs, after, attempts = {}, None, attempts + 1
+            kvs.clear()
+            after = cluster = None
+            attempts += 1
             continue
+        page = response.json()
+        cluster = cluster or response.cluster
         kvs.update((kv.key, kv) for kv in map(read_kv, page["kvs"]))
-        if not page["more"]:
-            return kvs, page["revision"]
+        if not page["more"] or len(kvs) == limit:
+            return Listing(kvs, page["revision"], cluster, page["more"])
         after = page["next"]
 
 
@@ -47,7 +80,8 @@ class Changes:
     def __init__(self, transport: Transport, key: str | bytes, *, prefix: bool, from_revision: int | None, prev: bool = False) -> None:
         self._params = {"prefix" if prefix else "key": key, "prev": "true" if prev else None}
         self._from_revision = from_revision
-        self.stream = Stream(transport, self._request, f"the watch of {to_key(key)!r}")
+        self._cluster: str | None = None
+        self.stream = Stream(transport, self._request, f"the watch of {to_key(key)!r}", self._accept)
 
     async def connect(self) -> None:
         self._from_revision = (await self.stream.connect()).revision + 1
@@ -63,3 +97,23 @@ class Changes:
 
     def _request(self) -> Request:
         return Request("GET", "/v1/watch", {**self._params, "from_revision": self._from_revision}, stream=True, urgent=True)
+
+    def _accept(self, response: Response) -> None:
+        _require_cluster(self._cluster, response)
+        self._cluster = self._cluster or response.cluster
+
+
+class ChangesAfter(Changes):
+    """The events after a list, for a reader that can list again."""
+
+    def __init__(self, transport: Transport, prefix: str, listing: Listing) -> None:
+        super().__init__(transport, prefix, prefix=True, from_revision=listing.revision + 1)
+        self._cluster = listing.cluster
+        self._has_connected = False
+
+    def _accept(self, response: Response) -> None:
+        # A member before 0.4.0 does not show whether the cluster is still the same.
+        if self._has_connected and not (self._cluster and response.cluster):
+            raise Compacted("the cluster may have been replaced", "compacted")
+        self._has_connected = True
+        super()._accept(response)

@@ -2,15 +2,18 @@
 
 import asyncio
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager, suppress
+from typing import Any
 
-from ._errors import Closed, Error, LeaseLost, Unavailable
+from ._errors import Closed, Error, LeaseLost
 from ._transport import Request, Transport, duration, log
 
 # Fractions of the TTL, counted from the sending of the last successful renewal. The cluster counts from a later moment.
 _RENEW_AFTER = 1 / 3
 _LOST_AFTER = 0.9
+# The seconds for which a cancellation waits for the revocation, which then continues in the background.
+_CANCEL_WITHIN = 2
 
 
 class Keeper:
@@ -26,6 +29,7 @@ class Keeper:
         self._renewed_at = renewed_at
         self._reason: str | None = None
         self._scope: asyncio.Timeout | None = None
+        self._tasks: list[asyncio.Task[None]] = []
 
     @property
     def reason(self) -> str | None:
@@ -34,9 +38,17 @@ class Keeper:
             self._reason = "it was not renewed in time, because the cluster was unavailable or this process did not run"
         return self._reason
 
+    def spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        """Starts a task without which the lease counts as lost."""
+        task = self._transport.spawn(work)
+        task.add_done_callback(lambda _: self.end("the client is closed"))
+        self._tasks.append(task)
+
     def end(self, reason: str) -> None:
         self._reason = self.reason or reason
         self.ended.set()
+        for task in self._tasks:
+            task.cancel()
         if self._scope:
             self._scope.reschedule(0)
             self._scope = None
@@ -68,7 +80,9 @@ class Keeper:
                     return
                 try:
                     await self.renew(min(self._time_left(), self._transport.settings.timeout))
-                except Unavailable as error:
+                except Error as error:
+                    if not self._transport.is_temporary(error):
+                        raise
                     log.warning("lease %d was not renewed: %s", self.id, error)
                     if self._time_left() <= 0:
                         self._reason = f"it was not renewed in time: {error}"
@@ -76,7 +90,19 @@ class Keeper:
         except Error as error:
             self._reason = str(error)
 
-    async def revoke(self) -> None:
+    async def release(self, cause: BaseException | None = None) -> None:
+        """Revokes the lease. `cause` is the exception that has ended its use."""
+        was_lost = self.reason is not None
+        self.end("it was released, or its `with` block has ended")
+        # A separate task survives a second cancellation.
+        revocation = self._transport.spawn(self._revoke())
+        # The report of a loss does not wait for the cluster.
+        if was_lost:
+            return
+        is_cancelled = cause is not None and not isinstance(cause, Exception)
+        await asyncio.wait([revocation], timeout=_CANCEL_WITHIN if is_cancelled else None)
+
+    async def _revoke(self) -> None:
         request = Request("DELETE", f"/v1/leases/{self.id}", once=True, urgent=True)
         try:
             self.deleted = (await self._transport.send(request)).json()["deleted"]
@@ -91,7 +117,8 @@ class Keeper:
         return self._renewed_at + self.ttl * _LOST_AFTER - time.monotonic()
 
 
-async def _grant(transport: Transport, ttl: float) -> Keeper:
+async def grant(transport: Transport, ttl: float) -> Keeper:
+    """Grants a lease, and renews it until its release."""
     duration(ttl, "ttl")
     # A lease that nobody knows has no keys and expires, so the grant needs no idempotency key.
     response = await transport.send(Request("POST", "/v1/leases", body={"ttl": ttl}, urgent=True))
@@ -100,25 +127,8 @@ async def _grant(transport: Transport, ttl: float) -> Keeper:
     # A grant that has waited for an election would leave little time for the first renewal.
     if time.monotonic() - response.sent_at > keeper.ttl * _RENEW_AFTER:
         await keeper.renew()
+    keeper.spawn(keeper.keep())
     return keeper
-
-
-@asynccontextmanager
-async def kept(transport: Transport, ttl: float) -> AsyncIterator[Keeper]:
-    """Grants a lease, renews it during the block, and revokes it afterwards."""
-    keeper = await _grant(transport, ttl)
-    renewals = transport.spawn(keeper.keep())
-    renewals.add_done_callback(lambda _: keeper.end("the client is closed"))
-    try:
-        yield keeper
-    finally:
-        was_lost = keeper.reason is not None
-        keeper.end("its `with` block has ended")
-        renewals.cancel()
-        # A separate task survives a second cancellation. The report of a loss does not wait for the cluster.
-        revocation = transport.spawn(keeper.revoke())
-        if not was_lost:
-            await asyncio.wait([revocation])
 
 
 class AsyncHeld:
@@ -145,6 +155,14 @@ class AsyncHeld:
             async with asyncio.timeout(timeout):
                 await self._keeper.ended.wait()
         return not self.held
+
+    async def _release(self, cause: BaseException | None = None) -> None:
+        """Releases, and raises an earlier loss unless that would replace the exception `cause`."""
+        try:
+            if cause is None:
+                self.check()
+        finally:
+            await self._keeper.release(cause)
 
 
 class AsyncLease(AsyncHeld):

@@ -8,19 +8,24 @@ import socket
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Protocol
 
 from ._errors import Compacted, Error, LeaseLost, LockBusy, LockLost, Unavailable
 from ._keys import Changes, get_key
-from ._lease import AsyncHeld, Keeper, kept
+from ._lease import AsyncHeld, Keeper, grant
 from ._model import Json, read_field, to_bytes, to_key
 from ._stream import RECONNECT_PAUSE, AsyncFeed, Stream, feed_of
-from ._transport import UNSUPPORTED, Request, Transport, escape, log, require_number
+from ._transport import UNSUPPORTED, Request, Response, Transport, escape, log, require_number
 
 # The maximum of the HTTP API is 24 h.
 _MAX_WAIT = 24 * 3600 - 1
+# The seconds of one request of a waiter. A proxy ends a silent request, and a hung member delays the waiter for this time.
+_POLL = 5
+# Without a response, an acquisition fails this number of seconds after `wait`. A short wait still has time for an election.
+_OVERTIME = 1
+_MIN_LIMIT = 3
 # Most locks are released sooner, and need no connection for a watch.
 _WATCH_AFTER = 0.1
 
@@ -57,12 +62,17 @@ class Leader:
 
 
 class AsyncLock(AsyncHeld):
-    """The result of `AsyncClient.lock` and `AsyncClient.elect`. The fencing token `token` increases with each holder."""
+    """One acquisition of a lock or a leadership. The fencing token `token` increases with each holder."""
 
     def __init__(self, keeper: Keeper, name: str, token: int) -> None:
         super().__init__(keeper, f"the lock {name!r}", LockLost)
         self.name = name
         self.token = token
+
+    async def _release(self, cause: BaseException | None = None) -> None:
+        await super()._release(cause)
+        if cause is None and self._keeper.deleted == 0:
+            raise LockLost(f"the lock {self.name!r} was lost before its release: its key was deleted")
 
 
 def describe_process() -> str:
@@ -76,50 +86,83 @@ def _path(collection: str, name: str | bytes) -> str:
     return f"/v1/{collection}/{escape(name)}"
 
 
-@asynccontextmanager
-async def holding(transport: Transport, name: str | bytes, value: str | bytes, ttl: float, wait: float | None) -> AsyncIterator[AsyncLock]:
+async def acquire(transport: Transport, name: str | bytes, value: str | bytes, ttl: float, wait: float | None) -> AsyncLock:
     require_number(wait or 0, "wait")
     if wait is not None and not wait >= 0:
         raise ValueError(f"wait must be None or at least 0 seconds, not {wait}")
-    path, body = _path("locks", name), to_bytes(value)
+    request = Request("POST", _path("locks", name), body=to_bytes(value), urgent=True)
     give_up_at = math.inf if wait is None else time.monotonic() + wait
+    # A single try has the timeout of the client.
+    limit = asyncio.timeout(max(wait + _OVERTIME, _MIN_LIMIT) if wait else None)
+    try:
+        async with limit:
+            return await _contend(transport, to_key(name), request, ttl, give_up_at, limit)
+    except TimeoutError:
+        raise Unavailable(f"the lock {name!r} was not acquired: no member responded within wait") from None
+
+
+async def _contend(transport: Transport, name: str, request: Request, ttl: float, give_up_at: float, limit: asyncio.Timeout) -> AsyncLock:
+    """Joins the queue, and again with a new lease if the place is lost."""
     has_queued = False
     while True:
-        entry = None
         try:
-            async with kept(transport, ttl) as keeper:
-                has_queued = True
-                entry = await _acquire(transport, keeper, path, body, give_up_at)
-                lock = AsyncLock(keeper, to_key(name), entry["fencing_token"])
-                watcher = transport.spawn(_end_after_eviction(transport, keeper, read_field(entry, "key"), lock.token))
-                try:
-                    async with keeper.cancelling():
-                        yield lock
-                    lock.check()
-                finally:
-                    watcher.cancel()
-            if keeper.deleted == 0:
-                raise LockLost(f"the lock {lock.name!r} was lost before its release: its key was deleted")
-            return
-        except (Unavailable, LeaseLost, LockBusy) as error:
-            if entry is not None:
+            keeper = await grant(transport, ttl)
+            has_queued = True
+            try:
+                entry = await _wait_for_turn(transport, keeper, replace(request, params={"lease": keeper.id}), give_up_at)
+            except BaseException as error:
+                # The revocation would wait for the same members.
+                if limit.expired():
+                    keeper.end("no member responded")
+                await keeper.release(error)
                 raise
-            if has_queued and time.monotonic() < give_up_at and error.code not in UNSUPPORTED:
+            keeper.spawn(_end_after_eviction(transport, keeper, read_field(entry, "key"), entry["fencing_token"]))
+            return AsyncLock(keeper, name, entry["fencing_token"])
+        except Error as error:
+            can_recover = isinstance(error, LeaseLost) or _is_interruption(transport, error)
+            if can_recover and has_queued and time.monotonic() < give_up_at:
                 log.warning("the place in the queue of %r is lost, queuing again: %s", name, error)
                 await asyncio.sleep(RECONNECT_PAUSE)
-            elif isinstance(error, LockBusy | Unavailable):
-                raise
-            else:
+            elif isinstance(error, LeaseLost):
                 raise Unavailable(f"the lock {name!r} was not acquired: {error}", error.code, error.status) from error
+            else:
+                raise
 
 
-async def _acquire(transport: Transport, keeper: Keeper, path: str, value: bytes, give_up_at: float) -> Json:
-    request = Request("POST", path, {"lease": keeper.id}, value, wait_until=min(give_up_at, time.monotonic() + _MAX_WAIT))
+def _is_interruption(transport: Transport, error: Error) -> bool:
+    return transport.is_temporary(error) and error.code not in UNSUPPORTED
+
+
+async def _wait_for_turn(transport: Transport, keeper: Keeper, request: Request, give_up_at: float) -> Json:
     async with keeper.cancelling():
-        response = await transport.send(request)
+        while True:
+            try:
+                response = await _poll(transport, request, give_up_at)
+                break
+            except LockBusy:
+                if time.monotonic() >= give_up_at:
+                    raise
+            except Error as error:
+                if time.monotonic() >= give_up_at or not _is_interruption(transport, error):
+                    raise
+                await asyncio.sleep(RECONNECT_PAUSE)
     if keeper.reason:
         raise LeaseLost(f"lease {keeper.id} is lost: {keeper.reason}")
     return response.json()
+
+
+async def _poll(transport: Transport, request: Request, give_up_at: float) -> Response:
+    now = time.monotonic()
+    if now >= give_up_at:
+        return await transport.send(request)
+    params = {**request.params, "keep_place": "true"}
+    try:
+        return await transport.send(replace(request, params=params, wait_until=min(give_up_at, now + _POLL), has_fallback=True))
+    except Error as error:
+        if error.code != "unknown_parameter":
+            raise
+    # A member of 0.3.0 keeps the place only during one request.
+    return await transport.send(replace(request, wait_until=min(give_up_at, now + _MAX_WAIT)))
 
 
 async def _end_after_eviction(transport: Transport, keeper: Keeper, key: bytes, token: int) -> None:
@@ -134,10 +177,9 @@ async def _end_after_eviction(transport: Transport, keeper: Keeper, key: bytes, 
                 (event,) = await changes.next()
                 kv = event.kv if event.type == "put" else None
             return keeper.end("its key was deleted")
-        except (Unavailable, Compacted):
-            continue
         except Error as error:
-            return keeper.end(str(error))
+            if not isinstance(error, Compacted) and not transport.is_temporary(error):
+                return keeper.end(str(error))
         finally:
             changes.stream.disconnect()
 
@@ -166,5 +208,5 @@ async def observing(transport: Transport, name: str | bytes) -> AsyncIterator[As
         return current
 
     await stream.connect()
-    async with feed_of(transport, stream, fetch) as feed:
+    with feed_of(transport, stream, fetch) as feed:
         yield feed

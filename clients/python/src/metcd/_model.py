@@ -86,12 +86,13 @@ def read_event(source: Json) -> Event:
 
 
 class Snapshot(Mapping[str, KeyValue]):
-    """An immutable mapping with the keys of a prefix at one revision, in byte order."""
+    """An immutable mapping with the keys of a prefix at one revision, in byte order. `more` is true if a limit has omitted keys."""
 
-    __slots__ = ("_kvs", "revision")
+    __slots__ = ("_kvs", "more", "revision")
 
-    def __init__(self, kvs: Mapping[str, KeyValue], revision: int) -> None:
+    def __init__(self, kvs: Mapping[str, KeyValue], revision: int, more: bool = False) -> None:
         self._kvs = kvs
+        self.more = more
         self.revision = revision
 
     def __getitem__(self, key: str | bytes) -> KeyValue:

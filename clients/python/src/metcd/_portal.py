@@ -1,27 +1,17 @@
 """Runs the asyncio client in a background thread for synchronous callers."""
 
 import asyncio
-import concurrent.futures
 import os
-import socket
-import threading
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import AbstractAsyncContextManager, contextmanager, suppress
+import sys
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Any, Generic, TypeVar
 
 from ._client import AsyncClient
 from ._errors import Closed, Error
+from ._threads import Latch, original, start_daemon
 
 T = TypeVar("T")
-
-
-class _Loop(asyncio.SelectorEventLoop):
-    async def getaddrinfo(self, *args: Any, **kwargs: Any) -> Any:
-        try:
-            return await super().getaddrinfo(*args, **kwargs)
-        except RuntimeError:
-            # Thread pools reject work after the main thread has ended, although other threads and exit handlers still run.
-            return socket.getaddrinfo(*args, **kwargs)
 
 
 class Portal:
@@ -30,118 +20,128 @@ class Portal:
     def __init__(self, client: AsyncClient) -> None:
         self.client = client
         self.pid = os.getpid()
-        self._loop = _Loop()
-        self._mutex = threading.RLock()
+        # The open blocks and locks. Garbage collection must end neither them nor their client.
+        self.pinned: set[object] = set()
+        # Reentrant, because a signal handler or a finalizer can interrupt its holder.
+        self._mutex = original("_thread", "RLock")()
         self._closed = False
         self._stop = asyncio.Event()
-        # A forked child must never finalize these tasks, because their cleanup would close the connections of the parent.
-        self._blocks: set[asyncio.Task[None]] = set()
-        self._thread = threading.Thread(target=self._run, name="metcd", daemon=True)
-        self._thread.start()
+        self._stopped = Latch()
+        self._thread_id: Callable[[], int] = original("_thread", "get_ident")
+        self._thread: int | None = None
+        self._start_error: Exception | None = None
+        self._started = Latch()
+        start_daemon(self._run)
+        self._started.wait()
+        if self._start_error:
+            raise self._start_error
 
     def check_process(self) -> None:
         if self.pid != os.getpid():
-            raise Closed("this object belongs to the parent process: create watches, mirrors, leases and locks after the fork")
+            raise Closed("this object belongs to the parent process: create it after the fork. A mirror without `with` reopens itself")
 
-    def call(self, action: Callable[[], Awaitable[T]]) -> T:
-        """Runs an action on the loop. An exception in the waiting thread, such as KeyboardInterrupt, cancels it."""
+    def call(self, action: Callable[[], Awaitable[T]], undo: Callable[[T], Awaitable[object]] | None = None) -> T:
+        """Runs an action on the loop.
 
-        async def run() -> T:
-            return await action()
-
+        An exception in the waiting thread, such as KeyboardInterrupt, cancels it. If it has completed, `undo` gets its result.
+        """
         self.check_process()
-        if threading.current_thread() is self._thread:
+        if self._is_own_thread():
             raise RuntimeError("a log handler or finalizer cannot use the client whose thread runs it")
+        call = _Call(action)
+        try:
+            self.schedule(call.start)
+            call.done.wait()
+        except Closed:
+            raise
+        except BaseException:
+            with suppress(Error):
+                self.call(lambda: call.cancel(undo))
+            raise
+        return call.result()
+
+    def schedule(self, callback: Callable[[], object]) -> None:
+        """Runs a function on the loop without waiting for it."""
+        self.check_process()
+        # Daemon threads no longer run, so a caller would wait without end.
+        if sys.is_finalizing():
+            raise Closed("the process is exiting")
         with self._mutex:
             if self._closed:
                 raise Closed("the client is closed")
-            future = asyncio.run_coroutine_threadsafe(run(), self._loop)
-        try:
-            return future.result()
-        except concurrent.futures.CancelledError:
-            raise Closed("the client is closed") from None
-        finally:
-            future.cancel()
+            self._loop.call_soon_threadsafe(callback)
 
-    @contextmanager
-    def enter(self, manager: AbstractAsyncContextManager[T]) -> Iterator[T]:
-        block = _Block(manager, self._blocks)
-        try:
-            yield self.call(block.enter)
-        except BaseException:
-            with suppress(Error):
-                self.call(block.exit)
-            raise
-        with suppress(Closed):
-            self.call(block.exit)
+    def stop(self) -> None:
+        """Like `close`, without waiting for the thread."""
+        if self._has_thread():
+            with self._mutex, suppress(Closed):
+                self.schedule(self._stop.set)
+                self._closed = True
 
     def close(self) -> None:
-        if self.pid != os.getpid():
-            return
-        with self._mutex:
-            if not self._closed:
-                self._closed = True
-                self._loop.call_soon_threadsafe(self._stop.set)
-        if threading.current_thread() is not self._thread:
-            self._thread.join()
+        self.stop()
+        if self._has_thread() and not self._is_own_thread():
+            self._stopped.wait()
+
+    def _has_thread(self) -> bool:
+        return self.pid == os.getpid() and not sys.is_finalizing()
+
+    def _is_own_thread(self) -> bool:
+        return self._thread == self._thread_id()
 
     def _run(self) -> None:
         try:
+            # gevent ties the sockets of the loop to the thread that creates them.
+            self._loop = asyncio.SelectorEventLoop(original("selectors", "DefaultSelector")())
+        except Exception as error:
+            self._start_error = error
+            return
+        finally:
+            self._started.set()
+        self._thread = self._thread_id()
+        try:
             self._loop.run_until_complete(self._serve())
             self._loop.run_until_complete(self._loop.shutdown_asyncgens())
-        finally:
             self._loop.close()
+            self.pinned.clear()
+        finally:
+            # The system reuses the ID.
+            self._thread = None
+            self._stopped.set()
 
     async def _serve(self) -> None:
         await self._stop.wait()
         await self.client.aclose()
-        # A `_Block` ignores its first cancellation.
         while tasks := asyncio.all_tasks() - {asyncio.current_task()}:
             for task in tasks:
                 task.cancel()
             await asyncio.wait(tasks, timeout=0.01)
 
 
-class _Block(Generic[T]):
-    """Keeps an `async with` block open in one task while another thread runs the synchronous block."""
+class _Call(Generic[T]):
+    """A task that another thread waits for."""
 
-    def __init__(self, manager: AbstractAsyncContextManager[T], running: "set[asyncio.Task[None]]") -> None:
-        self._manager = manager
-        self._running = running
-        self._task: asyncio.Task[None] | None = None
-        self._entered = False
-        self._leave = asyncio.Event()
+    def __init__(self, action: Callable[[], Awaitable[T]]) -> None:
+        self.done = Latch()
+        self._action = action
+        self._task: asyncio.Task[T] | None = None
 
-    async def enter(self) -> T:
-        value: asyncio.Future[T] = asyncio.get_running_loop().create_future()
-        task = self._task = asyncio.create_task(self._hold(value))
-        self._running.add(task)
-        task.add_done_callback(self._running.discard)
-        # Nobody reads the error after `close`.
-        task.add_done_callback(lambda _: task.cancelled() or task.exception())
-        outcomes: list[asyncio.Future[Any]] = [value, task]
-        await asyncio.wait(outcomes, return_when=asyncio.FIRST_COMPLETED)
-        if not value.done():
-            task.result()
-        return value.result()
+    def start(self) -> None:
+        self._task = asyncio.create_task(self._run())
+        self._task.add_done_callback(lambda _: self.done.set())
 
-    async def exit(self) -> None:
+    def result(self) -> T:
+        if self._task is None or self._task.cancelled():
+            raise Closed("the client is closed")
+        return self._task.result()
+
+    async def cancel(self, undo: Callable[[T], Awaitable[Any]] | None) -> None:
         if self._task is None:
             return
-        self._leave.set()
-        if not self._entered:
-            self._task.cancel()
+        self._task.cancel()
         await asyncio.wait([self._task])
-        if self._entered:
-            self._task.result()
+        if not self._task.cancelled() and self._task.exception() is None and undo:
+            await undo(self._task.result())
 
-    async def _hold(self, value: "asyncio.Future[T]") -> None:
-        async with self._manager as entered:
-            self._entered = True
-            value.set_result(entered)
-            try:
-                await self._leave.wait()
-            except asyncio.CancelledError:
-                # The lease is lost, but a thread cannot be interrupted. A revocation now would admit the next holder early.
-                await self._leave.wait()
-                raise
+    async def _run(self) -> T:
+        return await self._action()

@@ -2,7 +2,6 @@
 
 import ipaddress
 import os
-import re
 import ssl
 from collections.abc import Iterable
 from contextlib import suppress
@@ -10,6 +9,8 @@ from dataclasses import dataclass, field
 from typing import TypeAlias
 
 from yarl import URL
+
+from ._token import TokenFunction, checked
 
 File: TypeAlias = str | os.PathLike[str]
 
@@ -21,14 +22,14 @@ _MAX_TIMEOUT = 300
 @dataclass(frozen=True)
 class Settings:
     endpoints: tuple[str, ...]
-    token: str | None = field(repr=False)
+    token: str | TokenFunction | None = field(repr=False)
     tls: ssl.SSLContext | None
     timeout: float
 
 
 def read_settings(
     endpoints: str | Iterable[str] | None,
-    token: str | None,
+    token: str | TokenFunction | None,
     cacert: File | ssl.SSLContext | None,
     cert: File | None,
     key: File | None,
@@ -36,9 +37,8 @@ def read_settings(
 ) -> Settings:
     if not 0 < timeout <= _MAX_TIMEOUT:
         raise ValueError(f"timeout must be above 0 and at most {_MAX_TIMEOUT} seconds, not {timeout}")
-    token = (os.environ.get("METCD_TOKEN", "") if token is None else token).strip()
-    if not re.fullmatch(r"[!-~]*", token):
-        raise ValueError("the token contains whitespace or characters that are not ASCII")
+    if not callable(token):
+        token = checked(os.environ.get("METCD_TOKEN", "") if token is None else token)
     if isinstance(cacert, ssl.SSLContext):
         if cert or key:
             raise ValueError("cert and key cannot be combined with an SSLContext: call its load_cert_chain()")
@@ -75,6 +75,8 @@ def _tls(cacert: File | None, cert: File | None, key: File | None) -> ssl.SSLCon
 
 def _url(address: str, *, has_tls: bool, has_token: bool) -> str:
     """Completes an address like the command line does. Only an explicit `http://` sends a token to another host in plaintext."""
+    if address.startswith("unix://") and not address.endswith("/"):
+        return address
     if "@" in address:
         raise ValueError("an endpoint cannot contain credentials: pass token")
     with suppress(ValueError):
@@ -89,7 +91,7 @@ def _url(address: str, *, has_tls: bool, has_token: bool) -> str:
     except ValueError as error:
         raise ValueError(f"invalid endpoint {address!r}: {error}") from error
     if url.scheme not in ("http", "https") or not url.host or url.query_string or url.fragment:
-        raise ValueError(f"invalid endpoint {address!r}: expected a URL such as https://host:{_DEFAULT_PORT}")
+        raise ValueError(f"invalid endpoint {address!r}: expected a URL such as https://host:{_DEFAULT_PORT} or unix:///run/metcd.sock")
     return str(url).rstrip("/")
 
 

@@ -3,11 +3,11 @@
 import asyncio
 import json
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from typing import Generic, Self, TypeVar
 
-from ._errors import Closed, Unavailable
+from ._errors import Closed, Error
 from ._model import Json
 from ._transport import NETWORK_ERRORS, Request, Response, Transport, log
 
@@ -16,17 +16,21 @@ T = TypeVar("T")
 RECONNECT_PAUSE = 0.1
 
 
-async def persist(action: Callable[[], Awaitable[T]], description: str) -> T:
+async def persist(transport: Transport, action: Callable[[], Awaitable[T]], description: str) -> T:
     """Repeats an action until the cluster is available."""
     reported = False
+    pause = RECONNECT_PAUSE
     while True:
         try:
             result = await action()
-        except Unavailable as error:
+        except Error as error:
+            if not transport.is_temporary(error):
+                raise
             if not reported:
                 log.warning("%s is interrupted, retrying: %s", description, error)
             reported = True
-            await asyncio.sleep(RECONNECT_PAUSE)
+            await asyncio.sleep(pause)
+            pause = min(pause * 2, 1)
         else:
             if reported:
                 log.info("%s has resumed", description)
@@ -34,10 +38,13 @@ async def persist(action: Callable[[], Awaitable[T]], description: str) -> T:
 
 
 class Stream:
-    """JSON lines from any healthy member. `request` is called again for each reconnect."""
+    """JSON lines from any healthy member. `request` is called again for each reconnect, and `accept` can reject its response."""
 
-    def __init__(self, transport: Transport, request: Callable[[], Request], description: str) -> None:
+    def __init__(
+        self, transport: Transport, request: Callable[[], Request], description: str, accept: Callable[[Response], None] = lambda _: None
+    ) -> None:
         self._transport = transport
+        self._accept = accept
         self._request = request
         self._description = description
         self._response: Response | None = None
@@ -50,7 +57,13 @@ class Stream:
         return self._response is not None
 
     async def connect(self) -> Response:
-        response = self._response = await self._transport.send(self._request())
+        response = await self._transport.send(self._request())
+        try:
+            self._accept(response)
+        except Error:
+            response.raw.close()
+            raise
+        self._response = response
         self._guard = self._transport.spawn(self._abort_if_unhealthy(response))
         return response
 
@@ -70,10 +83,12 @@ class Stream:
                 message: Json = json.loads(self._lines.popleft())
                 if "error" not in message and message.get("type") != "error":
                     return message
+                if self._response:
+                    self._response.member.fail()
                 self.disconnect()
             elif self._response is None:
                 await asyncio.sleep(RECONNECT_PAUSE)
-                await persist(self.connect, self._description)
+                await persist(self._transport, self.connect, self._description)
             else:
                 await self._read(self._response)
 
@@ -140,8 +155,8 @@ class AsyncFeed(Generic[T]):
             self._fetching.cancel()
 
 
-@asynccontextmanager
-async def feed_of(transport: Transport, stream: Stream, fetch: Callable[[], Awaitable[Iterable[T]]]) -> AsyncIterator[AsyncFeed[T]]:
+@contextmanager
+def feed_of(transport: Transport, stream: Stream, fetch: Callable[[], Awaitable[Iterable[T]]]) -> Iterator[AsyncFeed[T]]:
     """Yields the items of a connected stream, and closes both afterwards."""
     feed = AsyncFeed(transport, fetch)
     try:

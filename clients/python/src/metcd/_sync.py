@@ -1,33 +1,40 @@
-"""The synchronous client. It has no logic of its own, and takes its signatures and documentation from `AsyncClient`."""
+"""The synchronous client. It runs the methods of `AsyncClient`, and takes their signatures and documentation."""
 
+import asyncio
 import functools
 import os
 import threading
 import weakref
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, suppress
-from types import TracebackType
-from typing import Concatenate, Generic, NoReturn, ParamSpec, Self, TypeVar
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, suppress
+from dataclasses import dataclass
+from typing import Any, Concatenate, Generic, NoReturn, ParamSpec, Self, TypeAlias, TypeVar
 
+from ._claim import RELEASED_BY_BLOCK, AsyncClaim, AsyncMutex
 from ._client import AsyncClient, BaseClient
-from ._errors import Closed
+from ._errors import Closed, LockLost
 from ._lease import AsyncHeld, AsyncLease
 from ._lock import AsyncLock, Leader
-from ._mirror import AsyncMirror, BaseMirror, Copy
+from ._mirror import CLOSED, AsyncMirror, BaseMirror, Copy
 from ._model import Event, Snapshot
 from ._portal import Portal
+from ._registration import AsyncRegistration
 from ._settings import Settings
 from ._stream import AsyncFeed
 
 P = ParamSpec("P")
 T = TypeVar("T")
 U = TypeVar("U")
+# Creates the asyncio counterpart of an object, for the client of the current process.
+Factory: TypeAlias = Callable[[AsyncClient], T]
 
 
 class Feed(Generic[T]):
     """An iterator that waits for its next item."""
 
-    def __init__(self, portal: Portal, inner: AsyncFeed[T]) -> None:
+    def __init__(self, portal: Portal, inner: AsyncFeed[T], source: object = None) -> None:
+        # Keeps a mirror from garbage collection.
+        self._source = source
         self._portal = portal
         self._inner = inner
 
@@ -45,17 +52,69 @@ class Feed(Generic[T]):
 class Mirror(BaseMirror):
     """The result of `Client.mirror`. Any thread can read it."""
 
-    def __init__(self, portal: Portal, inner: AsyncMirror) -> None:
-        self._portal = portal
-        self._inner = inner
+    def __init__(self, client: "Client", create: Factory[AsyncMirror]) -> None:
+        self._client = client
+        self._create = create
+        self._closed = False
+        # By process ID, like the portals.
+        self._inners: dict[int, AsyncMirror] = {}
+        # A block belongs to the process that has entered it.
+        self._block: Portal | None = None
+
+    def __enter__(self) -> Self:
+        self._block = self._client._portal()
+        return self.open()
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def open(self) -> Self:
+        """Loads the keys and follows their changes, unless the mirror already does."""
+        portal = self._client._portal()
+        created = self._create(portal.client)
+        inner = self._inners.setdefault(portal.pid, created)
+        if inner is created:
+            weakref.finalize(self, _stop_mirror, portal, inner).atexit = False
+        self._closed = False
+        portal.call(inner.open)
+        return self
+
+    def close(self) -> None:
+        """Stops the mirror. Later reads raise `Closed`."""
+        self._closed = True
+        if (inner := self._inners.get(os.getpid())) is not None:
+            _stop_mirror(self._client._portals[os.getpid()], inner)
 
     def _copy(self) -> Copy:
-        self._portal.check_process()
-        return self._inner._copy()
+        if self._closed:
+            raise Closed(CLOSED)
+        if self._block:
+            self._block.check_process()
+        inner = self._inners.get(os.getpid())
+        if inner is None or inner._loaded() is None:
+            inner = self.open()._inners[os.getpid()]
+        return inner._copy()
 
     def snapshots(self) -> Feed[Snapshot]:
         """Yields the current state, and then each new state. A slow reader skips to the newest state."""
-        return Feed(self._portal, self._inner.snapshots())
+        return Feed(self._client._portal(), self._copy().snapshots(), self)
+
+
+def _stop_mirror(portal: Portal, inner: AsyncMirror) -> None:
+    with suppress(Closed):
+        portal.schedule(inner._stop)
+
+
+class Registration:
+    """The result of `Client.register`."""
+
+    def __init__(self, _portal: Portal, inner: AsyncRegistration) -> None:
+        self._inner = inner
+
+    @property
+    def registered(self) -> bool:
+        """False from the loss of the lease until the key is written again. Sends no request."""
+        return self._inner.registered
 
 
 class Held:
@@ -80,6 +139,20 @@ class Held:
             return self._portal.call(lambda: self._inner.wait_lost(timeout))
         return True
 
+    def _release(self, cause: BaseException | None) -> None:
+        try:
+            self._portal.call(lambda: self._inner._release(cause))
+        except Closed:
+            # After `close`, the loop cannot report the loss.
+            if cause is None:
+                self.check()
+
+
+async def _abandon(held: AsyncHeld | None) -> None:
+    """Releases a lease or lock that an interrupted caller has not received."""
+    if held:
+        await held._release(asyncio.CancelledError())
+
 
 class Lease(Held):
     """The result of `Client.lease`. Pass it as `lease` to attach keys."""
@@ -90,7 +163,7 @@ class Lease(Held):
 
 
 class Lock(Held):
-    """The result of `Client.lock` and `Client.elect`. The fencing token `token` increases with each holder."""
+    """One acquisition of a lock or a leadership. The fencing token `token` increases with each holder."""
 
     def __init__(self, portal: Portal, inner: AsyncLock) -> None:
         super().__init__(portal, inner)
@@ -98,8 +171,141 @@ class Lock(Held):
         self.token = inner.token
 
 
+@dataclass(eq=False)
+class _Holding:
+    lock: Lock
+    # Keeps the client from garbage collection.
+    client: "Client"
+    is_block: bool
+    # With gevent, a greenlet.
+    thread: threading.Thread
+
+
+class Mutex:
+    """The result of `Client.lock` and `Client.elect`. It can be acquired repeatedly. Each thread has its own acquisition."""
+
+    def __init__(self, client: "Client", create: Factory[AsyncMutex]) -> None:
+        self._client = client
+        self._create = create
+        self._holdings: list[_Holding] = []
+
+    def __enter__(self) -> Lock:
+        portal = self._client._portal()
+        return self._keep(Lock(portal, portal.call(self._create(portal.client)._obtain, _abandon)), is_block=True)
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        blocks = [holding for holding in self._holdings.copy() if holding.is_block]
+        own = [holding for holding in blocks if holding.thread is threading.current_thread()]
+        # A block can end in another thread, as a dependency of FastAPI does. The oldest holding cannot be that of a successor.
+        self._release((own or blocks)[0], error)
+
+    def acquire(self, blocking: bool = True, blocking_timeout: float | None = None) -> bool:
+        """Returns whether the lock was acquired within `blocking_timeout`, by default `wait`. It is renewed until `release`."""
+        portal = self._client._portal()
+        inner = portal.call(lambda: self._create(portal.client)._try(blocking, blocking_timeout), _abandon)
+        if inner:
+            self._keep(Lock(portal, inner), is_block=False)
+        return inner is not None
+
+    def release(self) -> None:
+        """Releases the lock. Raises `LockLost` if it was not held until now."""
+        holding = self._own()
+        if holding.is_block:
+            raise RuntimeError(RELEASED_BY_BLOCK)
+        self._release(holding, None)
+
+    @property
+    def held(self) -> bool:
+        """True from the acquisition until the loss or the release. Sends no request."""
+        try:
+            return self._own().lock.held
+        except LockLost:
+            return False
+
+    @property
+    def name(self) -> str:
+        """The name of the lock or election."""
+        return self._create(self._client._portal().client).name
+
+    @property
+    def token(self) -> int:
+        """The fencing token. Raises `LockLost` before the acquisition and after the release."""
+        return self._own().lock.token
+
+    def _own(self) -> _Holding:
+        for holding in self._holdings[::-1]:
+            if holding.thread is threading.current_thread() and holding.lock._portal.pid == os.getpid():
+                return holding
+        raise LockLost("this thread has not acquired the lock: call acquire(), or use `with`")
+
+    def _keep(self, lock: Lock, *, is_block: bool) -> Lock:
+        holding = _Holding(lock, self._client, is_block, threading.current_thread())
+        self._holdings.append(holding)
+        lock._portal.pinned.add(holding)
+        return lock
+
+    def _release(self, holding: _Holding, cause: BaseException | None) -> None:
+        self._holdings.remove(holding)
+        holding.lock._portal.pinned.discard(holding)
+        holding.lock._release(cause)
+
+
+class _Block(AbstractContextManager[U]):
+    """Runs the start and the end of an `async with` block on the loop, and explains a use outside of `with`."""
+
+    def __init__(
+        self, client: "Client", create: Factory[AbstractAsyncContextManager[T]], wrap: Callable[[Portal, T], U], method: str
+    ) -> None:
+        self._client = client
+        self._create: Factory[AbstractAsyncContextManager[Any]] = create
+        self._wrap: Callable[[Portal, Any], U] = wrap
+        self._method = method
+        self._advice = f"{method}() has no effect until its block starts: use `with db.{method}(...) as result:`"
+        self._is_used = False
+
+    def __enter__(self) -> U:
+        if self._is_used:
+            raise RuntimeError(f"each block needs its own call of {self._method}()")
+        self._is_used = True
+        portal = self._portal = self._client._portal()
+        manager = self._manager = self._create(portal.client)
+        if isinstance(manager, AsyncClaim):
+            # The block of a claim is cancelled after a loss, but a thread cannot be interrupted.
+            inner = portal.call(manager._obtain, _abandon)
+        else:
+            inner = portal.call(manager.__aenter__, lambda _: self._end(is_interrupted=True))
+        portal.pinned.add(self)
+        self._result = self._wrap(portal, inner)
+        return self._result
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        # In a forked child, the finalizers would close the connections of the parent.
+        if self._portal.pid == os.getpid():
+            self._portal.pinned.discard(self)
+        if isinstance(self._result, Held):
+            self._result._release(error)
+            return
+        with suppress(Closed):
+            self._portal.call(lambda: self._end(is_interrupted=error is not None and not isinstance(error, Exception)))
+
+    async def _end(self, *, is_interrupted: bool) -> None:
+        if is_interrupted:
+            await self._manager.__aexit__(asyncio.CancelledError, asyncio.CancelledError(), None)
+        else:
+            await self._manager.__aexit__(None, None, None)
+
+    def __getattr__(self, name: str) -> NoReturn:
+        raise AttributeError(name if name.startswith("_") else self._advice)
+
+    def __iter__(self) -> NoReturn:
+        raise TypeError(self._advice)
+
+
 def _blocking(method: Callable[Concatenate[AsyncClient, P], Awaitable[T]]) -> Callable[Concatenate["Client", P], T]:
     def call(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> T:
+        # The thread of the loop has no acquisition.
+        if isinstance(fence := kwargs.get("fence"), Mutex):
+            kwargs["fence"] = fence._own().lock
         portal = self._portal()
         return portal.call(lambda: method(portal.client, *args, **kwargs))
 
@@ -107,50 +313,26 @@ def _blocking(method: Callable[Concatenate[AsyncClient, P], Awaitable[T]]) -> Ca
     return call
 
 
-class _Unopened(AbstractContextManager[T]):
-    """Explains the use of a result outside of `with`."""
+def _deferred(
+    method: Callable[Concatenate[AsyncClient, P], T], wrap: Callable[["Client", Factory[T]], U]
+) -> Callable[Concatenate["Client", P], U]:
+    """The result starts no thread until its first use, so a module can create it before a fork."""
 
-    def __init__(self, manager: AbstractContextManager[T], method: str) -> None:
-        self._manager = manager
-        self._advice = f"{method}() has no effect until its block starts: use `with db.{method}(...) as result:`"
-
-    def __enter__(self) -> T:
-        return self._manager.__enter__()
-
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None) -> bool | None:
-        return self._manager.__exit__(kind, error, traceback)
-
-    def __getattr__(self, name: str) -> NoReturn:
-        raise AttributeError(name if name.startswith("_") else self._advice)
-
-    def __getitem__(self, _: object) -> NoReturn:
-        raise TypeError(self._advice)
-
-    def __iter__(self) -> NoReturn:
-        raise TypeError(self._advice)
-
-
-def _entering(
-    method: Callable[Concatenate[AsyncClient, P], AbstractAsyncContextManager[T]], wrap: Callable[[Portal, T], U]
-) -> Callable[Concatenate["Client", P], AbstractContextManager[U]]:
-    @contextmanager
-    def enter(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> Iterator[U]:
-        portal = self._portal()
-        with portal.enter(method(portal.client, *args, **kwargs)) as inner:
-            yield wrap(portal, inner)
-            # After `close`, the loop cannot report the loss.
-            if isinstance(inner, AsyncHeld):
-                inner.check()
-
-    def call(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> AbstractContextManager[U]:
-        return _Unopened(enter(self, *args, **kwargs), method.__name__)
+    def call(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> U:
+        return wrap(self, lambda client: method(client, *args, **kwargs))
 
     functools.update_wrapper(call, method)
     return call
 
 
+def _entering(
+    method: Callable[Concatenate[AsyncClient, P], AbstractAsyncContextManager[T]], wrap: Callable[[Portal, T], U]
+) -> Callable[Concatenate["Client", P], AbstractContextManager[U]]:
+    return _deferred(method, lambda client, create: _Block(client, create, wrap, method.__name__))
+
+
 class Client(BaseClient):
-    """A client for any number of threads. All reads are linearizable, and each write is applied at most once.
+    """A client for any number of threads. Reads are linearizable by default, and each write is applied at most once.
 
     One background thread serves its connections, renewals and mirrors. After a fork, the child gets its own thread and connections.
     """
@@ -185,10 +367,11 @@ class Client(BaseClient):
     leader = _blocking(AsyncClient.leader)
     watch = _entering(AsyncClient.watch, Feed[Event])
     observe = _entering(AsyncClient.observe, Feed[Leader | None])
-    mirror = _entering(AsyncClient.mirror, Mirror)
+    mirror = _deferred(AsyncClient.mirror, Mirror)
+    register = _entering(AsyncClient.register, Registration)
     lease = _entering(AsyncClient.lease, Lease)
-    lock = _entering(AsyncClient.lock, Lock)
-    elect = _entering(AsyncClient.elect, Lock)
+    lock = _deferred(AsyncClient.lock, Mutex)
+    elect = _deferred(AsyncClient.elect, Mutex)
 
     def _mutex(self) -> threading.RLock:
         return self._mutexes.setdefault(os.getpid(), threading.RLock())
@@ -202,5 +385,5 @@ class Client(BaseClient):
                 client._start(self._settings)
                 portal = self._portals[os.getpid()] = Portal(client)
                 # The thread ends with the process. Until then, exit handlers can use the client.
-                weakref.finalize(self, portal.close).atexit = False
+                weakref.finalize(self, portal.stop).atexit = False
             return self._portals[os.getpid()]

@@ -8,20 +8,22 @@ import logging
 import math
 import random
 import time
-from collections.abc import Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from numbers import Real
-from types import SimpleNamespace
 from typing import Any, TypeVar
 from urllib.parse import quote
 
 import aiohttp
 from yarl import URL
 
-from ._errors import Closed, Error, OutcomeUnknown, Unavailable, from_problem
+from ._connections import Connections, Tally
+from ._errors import Closed, Error, OutcomeUnknown, Unauthenticated, Unavailable, from_problem
 from ._model import Json, to_bytes
 from ._session import idempotency_key
 from ._settings import Settings
+from ._token import Token
 
 T = TypeVar("T")
 
@@ -29,19 +31,23 @@ log = logging.getLogger("metcd")
 
 NETWORK_ERRORS = (aiohttp.ClientError, OSError)
 _RETRYABLE = frozenset({408, 429, 500, 502, 503, 504})
+# A proxy rejects each attempt of an oversized request.
+_TOO_LARGE = frozenset({413, 414, 431})
 # Results of applying a command. They are stored under the idempotency key, so they are also the results of all earlier attempts.
 _APPLY_ERRORS = frozenset({"not_found", "precondition_failed", "lease_not_found", "lock_lost"})
 # During an upgrade, another member may support the request.
 UNSUPPORTED = frozenset({"unknown_route", "unknown_parameter", "reserved_key"})
 # Each request in flight needs a connection. Streams, lock waits and renewals are not counted.
 _MAX_IN_FLIGHT = 100
-# A member sends a message on each stream at least every 10 s.
-_MAX_SILENCE = 25
+# A member sends a message on each stream after 10 s of silence, and up to 3 s later during an election.
+_MAX_SILENCE = 15
 _MAX_SERVER_TIMEOUT = 60
 # Enough for a TLS handshake and a commit, also for the renewal of a lease with a short TTL.
 _MIN_ATTEMPT = 0.5
 # After a failure, a member is tried last for this number of seconds.
 _AVOID_FOR = 30
+# With one endpoint, an unanswered request is sent up to this number of times.
+_OVERLAPPING = 4
 
 
 def escape(data: str | bytes) -> str:
@@ -76,6 +82,8 @@ class Request:
     wait_until: float | None = None
     # The request does not queue behind the requests of the application.
     urgent: bool = False
+    # The caller has another request for a member that rejects a parameter.
+    has_fallback: bool = False
 
 
 @dataclass(frozen=True)
@@ -92,6 +100,11 @@ class Response:
             raise self._foreign()
         return int(self.raw.headers["Metcd-Revision"])
 
+    @property
+    def cluster(self) -> str | None:
+        """The cluster ID of a list or a watch. Members before 0.4.0 send none."""
+        return self.raw.headers.get("Metcd-Cluster")
+
     def json(self) -> Json:
         try:
             parsed: Json = json.loads(self.body)
@@ -106,6 +119,7 @@ class Response:
 @dataclass
 class Member:
     url: str
+    connections: Connections | None = None
     # False if `limits.max_timeout` of the member is below the timeout of an attempt.
     takes_timeout: bool = True
     # The last health check. All streams to the member share it.
@@ -115,20 +129,20 @@ class Member:
     # The last failure or cancellation of a request.
     left_at: float = -math.inf
 
-    def fail(self) -> None:
+    def leave(self) -> None:
+        self.left_at = time.monotonic()
+        if self.connections:
+            self.connections.retire()
+
+    def fail(self, *, is_busy: bool = False) -> None:
         self.failed_at = self.left_at = time.monotonic()
+        # New connections would add to an overload.
+        if not is_busy:
+            self.leave()
 
     def rank(self) -> tuple[bool, float]:
         """Members are tried in this order, so a client stays with a member that works."""
         return time.monotonic() - self.failed_at < _AVOID_FOR, self.left_at
-
-
-@dataclass
-class _Attempt:
-    # aiohttp repeats a request if a reused connection fails, so this can exceed 1.
-    transmissions: int = 0
-    # The transmissions that the member has reported as not applied: 0 or 1.
-    rejections: int = 0
 
 
 class _AbortingResponse(aiohttp.ClientResponse):
@@ -145,7 +159,7 @@ class Transport:
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
         self._members = [Member(url) for url in settings.endpoints]
-        self._session: aiohttp.ClientSession | None = None
+        self._token = Token(settings.token)
         self._loop: asyncio.AbstractEventLoop | None = None
         self._closed = False
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -158,13 +172,18 @@ class Transport:
         task.add_done_callback(self._tasks.discard)
         return task
 
+    def is_temporary(self, error: Error) -> bool:
+        """Returns whether background work continues after the error."""
+        return isinstance(error, Unavailable) or (isinstance(error, Unauthenticated) and self._token.is_replaceable)
+
     async def close(self) -> None:
         self._closed = True
         tasks = list(self._tasks)
         for task in tasks:
             task.cancel()
-        if self._session:
-            await self._session.close()
+        for member in self._members:
+            if member.connections:
+                await member.connections.session.close()
         await asyncio.gather(*tasks, return_exceptions=True)
 
     async def send(self, request: Request, timeout: float | None = None) -> Response:
@@ -184,7 +203,7 @@ class Transport:
             self._in_flight.release()
 
     async def until_unhealthy(self, member: Member) -> None:
-        """Returns when the member hangs or has lost its quorum. Its streams stay open in both cases, but get no events."""
+        """Returns when the member hangs or has lost its quorum. A member before 0.4.0 keeps its streams open without a quorum."""
         interval = self.settings.timeout / 3
         while True:
             await asyncio.sleep(interval)
@@ -197,8 +216,9 @@ class Transport:
     async def _is_healthy(self, member: Member, timeout: float) -> bool:
         try:
             async with asyncio.timeout(timeout):
-                url = f"{member.url}/readyz/linearizable_read"
-                async with self._open().get(url, allow_redirects=False, trace_request_ctx=_Attempt()) as response:
+                connections = self._open(member)
+                url = f"{connections.base_url}/readyz/linearizable_read"
+                async with connections.session.get(url, allow_redirects=False, trace_request_ctx=Tally()) as response:
                     await response.read()
                     return response.status < 500
         except (*NETWORK_ERRORS, Closed):
@@ -214,31 +234,38 @@ class Transport:
     async def _try_members(self, request: Request, headers: dict[str, str], timeout: float, deadline: float) -> Response:
         members, count = sorted(self._members, key=Member.rank), len(self._members)
         failures: dict[str, Exception] = {}
+        tally = Tally()
         in_doubt = False
         for number in itertools.count():
             rounds, offset = divmod(number, count)
             if rounds and not offset:
                 pause = min(0.025 * 2 ** min(rounds, 8), 1, timeout / 10) * random.uniform(0.5, 1)
                 await asyncio.sleep(min(pause, deadline - time.monotonic()))
-            # Two members can hang without using up the timeout.
-            limit = min(max(timeout / min(count, 3), _MIN_ATTEMPT), deadline - time.monotonic())
-            if limit <= 0:
+            if time.monotonic() >= deadline:
                 break
-            member, attempt = members[offset], _Attempt()
+            member = members[offset]
+            attempt = partial(self._attempt, member, request, headers, tally)
             try:
-                response = await self._attempt(member, request, headers, limit, attempt)
+                if count == 1 and request.wait_until is None:
+                    response = await self._overlap(member, attempt, max(timeout / _OVERLAPPING, _MIN_ATTEMPT), deadline)
+                else:
+                    # Two members can hang without using up the timeout.
+                    share = timeout / (2 if count == 2 else 3)
+                    response = await attempt(min(max(share, _MIN_ATTEMPT), deadline - time.monotonic()))
             except asyncio.CancelledError:
-                # Otherwise, a caller with a shorter timeout than `limit` would never leave a member that hangs.
-                member.left_at = time.monotonic()
+                # Otherwise, a caller with a short timeout would never leave a member that hangs.
+                member.leave()
                 raise
             except (Error, *NETWORK_ERRORS) as error:
-                in_doubt |= request.once and attempt.transmissions > attempt.rejections
-                if isinstance(error, Error) and error.status not in _RETRYABLE and error.code not in UNSUPPORTED:
+                in_doubt = request.once and tally.transmissions > tally.rejections
+                if isinstance(error, Error) and request.has_fallback and error.code == "unknown_parameter":
+                    raise
+                if isinstance(error, Error) and _is_final(error):
                     if in_doubt and error.code not in _APPLY_ERRORS:
                         raise OutcomeUnknown(f"the write may have been applied: {error}", error.code, error.status) from error
                     raise
                 log.debug("%s failed at %s: %s", request.method, member.url, _describe(error))
-                member.fail()
+                member.fail(is_busy=isinstance(error, Error) and error.status == 429)
                 # The last attempt can be too short for a response, which would be more informative than its timeout.
                 if not (isinstance(error, TimeoutError) and member.url in failures):
                     failures[member.url] = error
@@ -253,9 +280,67 @@ class Transport:
             raise OutcomeUnknown(f"the write may have been applied, but no member confirmed it: {reasons}", code, status)
         raise Unavailable(f"no member completed the request: {reasons}", code, status)
 
-    async def _attempt(self, member: Member, request: Request, headers: dict[str, str], limit: float, attempt: _Attempt) -> Response:
+    async def _overlap(
+        self, member: Member, attempt: Callable[[float], Coroutine[Any, Any, Response]], interval: float, deadline: float
+    ) -> Response:
+        """Adds an attempt after each `interval` without a response.
+
+        The only endpoint can be a balancer with a hung member. It can also be a slow member, so the earlier attempts continue.
+        """
+        running = {self.spawn(attempt(deadline - time.monotonic()))}
+        pause = interval
+        try:
+            while True:
+                done, _ = await asyncio.wait(running, timeout=pause, return_when=asyncio.FIRST_COMPLETED)
+                for task in done:
+                    running.remove(task)
+                    if task.cancelled():
+                        raise Closed("the client is closed")
+                    error = task.exception()
+                    if error is None or not running or (isinstance(error, Error) and _is_final(error)):
+                        return task.result()
+                pause = _MIN_ATTEMPT if done else interval
+                if not done and deadline - time.monotonic() > _MIN_ATTEMPT:
+                    member.leave()
+                    running.add(self.spawn(attempt(deadline - time.monotonic())))
+        finally:
+            for task in running:
+                task.cancel()
+                task.add_done_callback(_close_unused)
+
+    async def _attempt(self, member: Member, request: Request, headers: dict[str, str], tally: Tally, limit: float) -> Response:
+        """Sends a request, and repeats it after a rejection that the client can correct."""
+        ends_at = time.monotonic() + limit
+        has_timeout = member.takes_timeout
+        can_replace_token = self._token.is_replaceable
+        while True:
+            async with asyncio.timeout(ends_at - time.monotonic()):
+                token = await self._token.get()
+            credentials = {"Authorization": f"Bearer {token}"} if token else {}
+            try:
+                response = await self._exchange(member, request, headers | credentials, tally, ends_at - time.monotonic(), has_timeout)
+            except Unauthenticated:
+                self._token.discard(token)
+                if not can_replace_token:
+                    raise
+                can_replace_token = False
+            except Error as error:
+                # A timeout above `limits.max_timeout` has the code of all invalid input. A request without it shows which was rejected.
+                if error.code != "invalid_request" or not has_timeout:
+                    raise
+                has_timeout = False
+            else:
+                member.takes_timeout = has_timeout
+                return response
+
+    async def _exchange(
+        self, member: Member, request: Request, headers: dict[str, str], tally: Tally, limit: float, has_timeout: bool
+    ) -> Response:
+        if limit <= 0:
+            raise TimeoutError
+        connections = self._open(member)
         # The member times out first, because its error states the cause and the outcome.
-        server_timeout = duration(min(limit * 0.9, _MAX_SERVER_TIMEOUT), "timeout") if member.takes_timeout else None
+        server_timeout = duration(min(limit * 0.9, _MAX_SERVER_TIMEOUT), "timeout") if has_timeout else None
         sent_at = time.monotonic()
         wait = max((request.wait_until or 0) - sent_at, 0)
         params = {**request.params, "timeout": server_timeout, "wait": duration(wait, "wait") if wait else None}
@@ -263,34 +348,31 @@ class Transport:
             f"{name}={value if isinstance(value, int) else escape(value)}" for name, value in params.items() if value is not None
         )
         async with asyncio.timeout(limit + wait) as scope:
-            guard = self.spawn(self._expire_if_unhealthy(member, scope)) if wait else None
+            guard = self.spawn(self._expire_if_unhealthy(member, scope)) if wait > _MAX_SILENCE else None
             try:
-                raw = await self._open().request(
+                raw = await connections.session.request(
                     request.method,
-                    URL(f"{member.url}{request.path}?{query}", encoded=True),
+                    URL(f"{connections.base_url}{request.path}?{query}", encoded=True),
                     data=_payload(request.body),
                     headers=headers,
                     allow_redirects=False,
                     timeout=aiohttp.ClientTimeout(sock_read=_MAX_SILENCE if request.stream else None),
-                    trace_request_ctx=attempt,
+                    trace_request_ctx=tally,
                 )
-                if request.stream and raw.status == 200:
+                is_success = raw.status < 300 and ("Metcd-Member" in raw.headers or "Metcd-Revision" in raw.headers)
+                if request.stream and is_success:
                     return Response(raw, b"", member, sent_at)
                 body = await raw.read()
             finally:
                 if guard:
                     guard.cancel()
-        if raw.status < 300:
+        if is_success:
             return Response(raw, body, member, sent_at)
         problem = _problem(body)
         if problem is None:
-            attempt.rejections = int(raw.status < 500)
-            raise Error(f"{member.url} returned {raw.status} {raw.reason}, which is not an error of metcd", status=raw.status)
-        if server_timeout and problem.get("detail", "").startswith("`timeout` must be at most"):
-            member.takes_timeout = False
-            attempt.transmissions -= 1
-            return await self._attempt(member, request, headers, limit, attempt)
-        attempt.rejections = int(problem.get("outcome") == "not_applied" or raw.status < 500)
+            tally.rejections += 300 <= raw.status < 500
+            raise Unavailable(f"the response {raw.status} {raw.reason} is not from metcd: check the endpoints", status=raw.status)
+        tally.rejections += problem.get("outcome") == "not_applied" or raw.status < 500
         raise from_problem(problem, raw.status)
 
     async def _expire_if_unhealthy(self, member: Member, scope: asyncio.Timeout) -> None:
@@ -298,26 +380,20 @@ class Transport:
         if not scope.expired():
             scope.reschedule(0)
 
-    def _open(self) -> aiohttp.ClientSession:
+    def _open(self, member: Member) -> Connections:
         if self._closed:
             raise Closed("the client is closed")
-        if self._session is None:
-            trace = aiohttp.TraceConfig()
-            trace.on_request_headers_sent.append(_count_transmission)
-            self._loop = asyncio.get_running_loop()
-            self._session = aiohttp.ClientSession(
-                connector=aiohttp.TCPConnector(limit=0, ssl=self.settings.tls or True),
-                headers={"Authorization": f"Bearer {self.settings.token}"} if self.settings.token else None,
-                trace_configs=[trace],
-                response_class=_AbortingResponse,
-            )
+        self._loop = self._loop or asyncio.get_running_loop()
         if self._loop is not asyncio.get_running_loop():
             raise RuntimeError("this AsyncClient belongs to another event loop: create one client per loop")
-        return self._session
+        if member.connections is None:
+            member.connections = Connections(member.url, self.settings.tls, _AbortingResponse)
+        return member.connections
 
 
-async def _count_transmission(_session: aiohttp.ClientSession, context: SimpleNamespace, _params: object) -> None:
-    context.trace_request_ctx.transmissions += 1
+def _close_unused(attempt: "asyncio.Task[Response]") -> None:
+    if not attempt.cancelled() and attempt.exception() is None:
+        attempt.result().raw.close()
 
 
 def _payload(body: bytes | Json | None) -> aiohttp.Payload | None:
@@ -331,11 +407,23 @@ def _problem(body: bytes) -> Json | None:
         problem = json.loads(body)
     except ValueError:
         return None
-    return problem if isinstance(problem, dict) and "code" in problem else None
+    # The errors of some gateways have a `code` too.
+    if isinstance(problem, dict) and isinstance(problem.get("code"), str) and "detail" in problem:
+        return problem
+    return None
+
+
+def _is_final(error: Error) -> bool:
+    """Returns whether the error is the result of the request, on any member."""
+    return not isinstance(error, Unavailable) and error.status not in _RETRYABLE and error.code not in UNSUPPORTED
 
 
 def _is_permanent(error: Exception) -> bool:
-    return isinstance(error, aiohttp.ClientSSLError) or (isinstance(error, Error) and error.code in UNSUPPORTED)
+    """Returns whether this endpoint would fail a retry in the same way."""
+    if not isinstance(error, Error):
+        return isinstance(error, aiohttp.ClientSSLError)
+    is_other_server = error.status is not None and error.status < 300
+    return is_other_server or error.code in UNSUPPORTED or error.status in _TOO_LARGE
 
 
 def _describe(error: Exception) -> str:

@@ -1,0 +1,132 @@
+"""The client inside gunicorn, Celery and an application's tests, and at the exit of a process."""
+
+import signal
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from clusters import free_ports
+from harness import BINARY, Cluster, until
+from terminal import Program, Terminal, visit
+
+import metcd
+
+GLOBALS = """
+import contextlib, os, metcd
+
+p = os.environ["PREFIX"]
+db = metcd.Client(timeout=60)
+config = db.mirror(p)
+lock = db.lock(p + "job", ttl=60)
+assert config[p].text  # The parent of a fork has an open mirror.
+"""
+DJANGO = """
+from django.conf import settings
+from django.core.wsgi import get_wsgi_application
+from django.http import JsonResponse
+from django.urls import path
+from django.utils.asyncio import async_unsafe
+
+def index(request):
+    with lock if request.GET else contextlib.nullcontext():
+        # Each SQL query has this check.
+        return async_unsafe(JsonResponse)(config[p].text, safe=False)
+
+urlpatterns = [path("", index)]
+settings.configure(DEBUG=True, ROOT_URLCONF=__name__, SECRET_KEY="test")
+app = get_wsgi_application()
+"""
+CELERY = """
+import celery
+
+app = celery.Celery(broker="memory://")
+celery.signals.worker_ready.connect(lambda **_: copy.delay(), weak=False)
+
+@app.task
+def copy():
+    with lock:
+        db.put(p + "started", "", fence=lock)
+        next(snapshot for snapshot in config.snapshots() if snapshot[p].text == "second")
+    db.put(p + "done", "")
+"""
+
+
+class Application(Terminal):
+    variables = ""
+
+    def run(self, source: str, command: str) -> Program:
+        (self.directory / "application.py").write_text(source)
+        return self.start(f"{self.variables} exec {command}")
+
+
+@pytest.fixture
+def application(cluster: Cluster, db: metcd.Client, p: str, tmp_path: Path) -> Iterator[Application]:
+    db.put(p, "first")
+    with Application(tmp_path) as started:
+        started.variables = f"PREFIX={p} METCD_ENDPOINTS=localhost:{cluster.client_ports[0]} METCD_CACERT={cluster.cacert}"
+        started.variables += f" METCD_TOKEN={cluster.token_with_rights()} METCD_BIN={Path(BINARY).resolve()}"
+        yield started
+
+
+@pytest.mark.parametrize(
+    ("options", "is_patched"),
+    [("", False), ("--threads 4 --preload", False), ("-k gevent", False), ("-k gevent --preload", False), ("-k gevent --preload", True)],
+)
+def test_django_under_gunicorn(
+    cluster: Cluster, application: Application, db: metcd.Client, p: str, options: str, is_patched: bool
+) -> None:
+    (port,) = free_ports(1)
+    patch = "from gevent import monkey; monkey.patch_all()" if is_patched else ""
+    command = f"gunicorn {options} --timeout 600 --graceful-timeout 600 --bind 127.0.0.1:{port} application:app"
+    server = application.run(patch + GLOBALS + DJANGO, command)
+    until(lambda: visit(port) == "first")
+    db.put(p, "second")
+    until(lambda: visit(port) == "second")
+    with ThreadPoolExecutor() as threads:
+        with db.lock(p + "job", ttl=60):
+            responses = threads.map(lambda _: visit(port, "/?lock=1"), range(3))
+            # A waiting request does not block the others of its worker.
+            until(lambda: cluster.waiting(p + "job") == (3 if options else 1))
+        assert list(responses) == ["second"] * 3
+    server.stop(signal.SIGTERM)
+    assert "Traceback" not in server.errors()
+
+
+def test_celery(application: Application, db: metcd.Client, p: str) -> None:
+    worker = application.run(GLOBALS + CELERY, "celery --app application worker --concurrency 1")
+    until(lambda: db.get(p + "started"))
+    db.put(p, "second")
+    until(lambda: db.get(p + "done"))
+    worker.stop()
+
+
+def test_open_blocks_do_not_prevent_the_exit(application: Application) -> None:
+    source = """
+stack = contextlib.ExitStack()
+for block in (db.mirror(p), db.watch(p), db.lease(), lock, db.register(p + "me", ""), db.observe(p + "job")):
+    stack.enter_context(block)
+
+def suspended():
+    with metcd.Client() as own, own.mirror(p), own.lock(p + "other"):
+        yield
+
+generator = suspended()
+next(generator)
+"""
+    program = application.run(GLOBALS + source, "python application.py")
+    assert (program.result(), program.errors()) == ([], "")
+
+
+def test_fixtures_start_a_member_and_delete_its_keys(application: Application) -> None:
+    source = """
+import metcd, pytest
+
+pytest_plugins = ["metcd.testing"]
+
+@pytest.mark.parametrize("value", "ab")
+def test_default_client_uses_the_member(metcd_client, value):
+    assert metcd_client.create("key", value)
+    assert metcd.Client().get("key").text == value
+"""
+    assert "2 passed" in application.run(source, "pytest -q application.py").result()[-1]

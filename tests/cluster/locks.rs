@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use metcd::client::{Client, Condition, Lock, LockError, Range};
+use metcd::client::{Client, Condition, Lock, LockError, PutOptions, Range, Waited};
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
@@ -178,6 +178,17 @@ async fn the_rust_client_locks_fences_and_observes() {
     assert_eq!(timeout(SOON, bob.lost()).await.unwrap(), LockError::KeyDeleted(bob.key().to_vec()));
     assert!(bob.proclaim(b"bob 2").await.is_err());
     assert_eq!(observed().await, None);
+    assert!(matches!(bob.release().await, Err(LockError::KeyDeleted(_))));
+
+    let lease = client.keep_lease(LONG).await.unwrap();
+    let attached = PutOptions {
+        lease: Some(lease.id()),
+        ..PutOptions::default()
+    };
+    let key = client.key("instance");
+    let put = key.put_with("", &attached).await.unwrap();
+    drop(lease);
+    assert_eq!(key.wait(Some(put.revision), SOON).await.unwrap(), Waited::Absent);
 }
 
 /// The runtime has one thread, so the copy cannot make progress while the test blocks it.

@@ -11,11 +11,11 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 }
 
 pub(crate) async fn tour(client: Client) -> Result<(), Box<dyn std::error::Error>> {
-    let put = client.put(b"app/color", "red").await?;
-    assert_eq!(client.get(b"app/color").await?.map(|kv| kv.value), Some("red".into()));
+    let put = client.key("app/color").put("red").await?;
+    assert_eq!(client.key("app/color").get().await?.map(|kv| kv.value), Some("red".into()));
 
     // A watch keeps this copy current, also across failovers.
-    let mut config = client.local_copy(Range::Prefix("app/".into())).await?;
+    let mut config = client.local_copy(Range::prefix("app/")).await?;
 
     // Both keys change together, unless another client has changed the color.
     let txn = Txn::new()
@@ -25,11 +25,11 @@ pub(crate) async fn tour(client: Client) -> Result<(), Box<dyn std::error::Error
     assert!(client.transact(&txn).await?.succeeded);
 
     config.changed().await?;
-    assert_eq!(config.get(b"app/size").map(|kv| kv.value), Some("12".into()));
+    assert_eq!(config.value("app/size"), Some("12".into()));
 
     // A fenced write fails if the lock was lost. After a crash, the lock is free within 30 s.
-    let lock = client.lock(b"jobs/nightly", Duration::from_secs(30)).await?;
-    lock.fenced().put(b"jobs/report", "done").await?;
+    let lock = client.key("jobs/nightly").lock(Duration::from_secs(30)).await?;
+    lock.fenced().key("jobs/report").put("done").await?;
     lock.release().await?;
     Ok(())
 }

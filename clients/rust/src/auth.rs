@@ -1,12 +1,14 @@
 //! Users, roles and tokens.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use http::{HeaderValue, Method, StatusCode, header};
+use http::{Method, StatusCode, header};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+use super::credentials::{Credentials, bearer};
 use super::encode::Target;
 use super::request::ClientRequest;
 use super::{Client, ClientError, json, percent_encode};
@@ -23,11 +25,26 @@ impl Client {
     /// # Errors
     /// Fails if the token is not a valid header value.
     pub fn with_token(mut self, token: &str) -> Result<Client, ClientError> {
-        let value = HeaderValue::try_from(format!("Bearer {}", crate::text::trim(token)));
-        let mut value = value.map_err(|_| ClientError::Invalid("the token must be a single line of text".to_owned()))?;
-        value.set_sensitive(true);
-        self.authorization = Some(value);
+        self.credentials = Some(Credentials::Constant(bearer(token)?));
         Ok(self)
+    }
+
+    /// Authenticates with the result of a function, which is called again when a member rejects the token. Watches, local copies and
+    /// leases treat a failure of the function or a rejected token as an outage.
+    #[must_use]
+    pub fn with_token_fn<F, E>(mut self, token: impl Fn() -> F + Send + Sync + 'static) -> Client
+    where
+        F: Future<Output = Result<String, E>> + Send + 'static,
+        E: std::fmt::Display,
+    {
+        self.credentials = Some(Credentials::Function {
+            fetch: Arc::new(move || {
+                let token = token();
+                Box::pin(async { token.await.map_err(|error| error.to_string()) })
+            }),
+            cached: Arc::default(),
+        });
+        self
     }
 
     /// Logs in with a password and returns a token that is valid for 12 hours.
@@ -46,7 +63,8 @@ impl Client {
     /// # Errors
     /// See [`ClientError`]. Fails if the client has no token.
     pub async fn logout(&self) -> Result<String, ClientError> {
-        let token = self.authorization.as_ref().and_then(|value| value.to_str().ok());
+        let authorization = self.authorization().await?;
+        let token = authorization.as_ref().and_then(|value| value.to_str().ok());
         let id = token.and_then(|token| token.split('_').nth(1));
         let id = id.ok_or_else(|| ClientError::Invalid("there is no token to revoke".to_owned()))?;
         self.remove_token(id).await.map(|()| id.to_owned())

@@ -189,6 +189,8 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn snapshot(&self) -> Result<ByteStream, ClientError> {
-        Ok(ByteStream::new(self.stream(&self.reading(Target::new("/v1/snapshot"))).await?))
+        Ok(ByteStream::new(
+            self.stream(&self.reading(Target::new("/v1/snapshot"))).await?.response,
+        ))
     }
 }

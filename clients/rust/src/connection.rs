@@ -3,6 +3,7 @@
 //! The client uses hyper directly, because reqwest's URL type normalizes the path segments `.` and `..` even if they are percent-encoded.
 //! Both are valid keys.
 
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,10 +25,12 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Limit for buffered responses. A page contains at most 16 MiB of data, and JSON escaping can expand it sixfold.
 const MAX_ANSWER_BYTES: usize = 128 << 20;
 
+type Pool = legacy::Client<WithSockets, Full<Bytes>>;
+
 /// Keep-alive connections to all endpoints.
 #[derive(Debug, Clone)]
 pub(super) struct Connections {
-    pool: legacy::Client<WithSockets, Full<Bytes>>,
+    pool: Arc<Mutex<Arc<Pool>>>,
     pub(super) trust: Trust,
 }
 
@@ -45,17 +48,13 @@ pub(super) enum Failure {
 impl Connections {
     /// Creates a pool that verifies `https` servers with `trust`.
     pub(super) fn new(trust: Trust) -> Connections {
-        let mut tcp = HttpConnector::new();
-        tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
-        // The pool retries a request only if the pooled connection closed before any byte was written.
-        let pool = legacy::Client::builder(TokioExecutor::new())
-            .pool_idle_timeout(IDLE_TIMEOUT)
-            .pool_timer(TokioTimer::new())
-            .build(WithSockets {
-                tcp: Connector::new(tcp, trust.clone()),
-                trust: trust.clone(),
-            });
+        let pool = Arc::new(Mutex::new(new_pool(&trust)));
         Connections { pool, trust }
+    }
+
+    /// Makes later requests use new connections. Behind a TCP balancer, each open one can lead to the member that has failed.
+    pub(super) fn retire(&self) {
+        *self.pool.lock().unwrap_or_else(PoisonError::into_inner) = new_pool(&self.trust);
     }
 
     /// Sends a request and returns when the response headers have arrived.
@@ -67,7 +66,8 @@ impl Connections {
             .map_err(|error| Failure::Malformed(error.to_string()))?;
         *request.headers_mut() = headers;
         socket::set_host(&mut request);
-        self.pool.request(request).await.map_err(|error| {
+        let pool = self.pool.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        pool.request(request).await.map_err(|error| {
             let is_unsent = error.is_connect() || verdict_of(Some(&error)).is_some();
             match is_unsent {
                 true => Failure::NotConnected(handshake_failure(&error).unwrap_or_else(|| root_cause(&error))),
@@ -75,6 +75,20 @@ impl Connections {
             }
         })
     }
+}
+
+fn new_pool(trust: &Trust) -> Arc<Pool> {
+    let mut tcp = HttpConnector::new();
+    tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
+    // The pool retries a request only if the pooled connection closed before any byte was written.
+    let pool = legacy::Client::builder(TokioExecutor::new())
+        .pool_idle_timeout(IDLE_TIMEOUT)
+        .pool_timer(TokioTimer::new())
+        .build(WithSockets {
+            tcp: Connector::new(tcp, trust.clone()),
+            trust: trust.clone(),
+        });
+    Arc::new(pool)
 }
 
 pub(super) async fn read_whole(body: Incoming) -> Result<Bytes, Failure> {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use http::{HeaderMap, StatusCode, header};
 use serde::Deserialize;
 
+use crate::remedy;
 use crate::tls::trust::TLS_FAILED;
 
 /// Outcome of a failed write. Always `NotApplied` for reads.
@@ -55,7 +56,7 @@ pub enum ClientError {
 fn unreachable(reasons: &str) -> String {
     match reasons.contains(TLS_FAILED) {
         true => format!("cannot connect to {reasons}"),
-        false => format!("no endpoint is reachable ({reasons}): is the server running? Use --endpoints to connect to another address"),
+        false => format!("no endpoint is reachable ({reasons}): is the server running? {}", remedy::ENDPOINTS),
     }
 }
 
@@ -66,10 +67,10 @@ fn doubt(outcome: Outcome) -> &'static str {
     }
 }
 
-fn more_time(outcome: Outcome) -> &'static str {
+fn more_time(outcome: Outcome) -> String {
     match outcome {
-        Outcome::NotApplied => ": check for quorum loss with `metcd status`, or increase --timeout",
-        Outcome::Unknown => doubt(outcome),
+        Outcome::NotApplied => format!(": {}", remedy::TIMEOUT),
+        Outcome::Unknown => doubt(outcome).to_owned(),
     }
 }
 
@@ -107,20 +108,27 @@ impl ClientError {
     /// Whether the error is an expected negative result: a missing resource or a failed condition.
     #[must_use]
     pub fn is_not_met(&self) -> bool {
-        let status = self.problem().map(|problem| problem.status);
-        matches!(status, Some(404 | 412)) && self.code() != Some("unknown_route")
+        self.problem().is_some_and(Problem::is_result)
     }
 
     /// Whether the same request can succeed later.
     pub(super) fn is_transient(&self) -> bool {
-        !matches!(self, Self::Invalid(_)) && self.problem().is_none_or(|problem| problem.status >= 500 || problem.status == 429)
+        match self.problem() {
+            Some(problem) => problem.status >= 500 || problem.is_retryable(),
+            None => !matches!(self, Self::Invalid(_)),
+        }
+    }
+
+    /// Creates the error that a member would return for the same cause.
+    pub(super) fn rejection(status: u16, code: &str, detail: String) -> ClientError {
+        Self::Refused(Box::new(Problem::new(status, code, detail)))
     }
 
     /// Marks the outcome as unknown, because an earlier attempt may have been applied.
     pub(super) fn unsettle(mut self) -> ClientError {
         match &mut self {
             Self::Lost { outcome, .. } | Self::Deadline { outcome, .. } => *outcome = Outcome::Unknown,
-            Self::Refused(problem) if !decided_at_apply(problem.status) => problem.outcome = Some(Outcome::Unknown),
+            Self::Refused(problem) if !problem.is_result() => problem.outcome = Some(Outcome::Unknown),
             Self::Unreachable(endpoints) => {
                 return Self::Lost {
                     endpoint: "every endpoint".to_owned(),
@@ -132,11 +140,6 @@ impl ClientError {
         }
         self
     }
-}
-
-/// These errors are stored under the idempotency key, so they are the result of every attempt.
-fn decided_at_apply(status: u16) -> bool {
-    matches!(status, 404 | 412)
 }
 
 /// Problem details of a server error (RFC 9457).
@@ -163,15 +166,36 @@ pub struct Problem {
 pub const NO_PROBLEM: &str = "http";
 
 impl Problem {
-    /// Parses an error response. Any other body, such as a proxy's error page, gets the code `http`.
-    pub(super) fn read(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Problem {
-        let mut problem = serde_json::from_slice(body).unwrap_or_else(|_| Problem {
-            status: status.as_u16(),
-            code: NO_PROBLEM.to_owned(),
-            detail: format!("the response is {status} and does not come from metcd"),
+    pub(super) fn new(status: u16, code: &str, detail: String) -> Problem {
+        Problem {
+            status,
+            code: code.to_owned(),
+            detail,
             outcome: None,
             compacted_revision: None,
             current_revision: None,
+        }
+    }
+
+    /// Whether the error is the result of a command. It is stored under the idempotency key, so it applies to every attempt.
+    fn is_result(&self) -> bool {
+        matches!(self.status, 404 | 412) && !matches!(self.code.as_str(), "unknown_route" | NO_PROBLEM)
+    }
+
+    /// Whether another attempt within the deadline can succeed.
+    pub(super) fn is_retryable(&self) -> bool {
+        // The page of a proxy says nothing about the request, unless it rejects its size.
+        if self.code == NO_PROBLEM {
+            return !matches!(self.status, 413 | 414 | 431);
+        }
+        matches!(self.status, 408 | 429 | 503 | 504)
+    }
+
+    /// Parses an error response. Any other body, such as a proxy's error page, gets the code `http`.
+    pub(super) fn read(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Problem {
+        let mut problem = serde_json::from_slice(body).unwrap_or_else(|_| {
+            let detail = format!("the response is {status} and does not come from metcd");
+            Problem::new(status.as_u16(), NO_PROBLEM, detail)
         });
         problem.current_revision = headers.get(header::ETAG).and_then(|tag| revision_of_tag(tag.as_bytes()));
         problem

@@ -14,8 +14,20 @@ const CAUTION: f64 = 0.9;
 /// Delay before a failed keepalive is retried.
 const RETRY: Duration = Duration::from_millis(200);
 
+/// A lease that a task renews. Dropping it revokes the lease in the background.
+///
+/// ```no_run
+/// # async fn example(client: metcd_client::Client) -> Result<(), metcd_client::ClientError> {
+/// let lease = client.keep_lease(std::time::Duration::from_secs(10)).await?;
+/// let attached = metcd_client::PutOptions { lease: Some(lease.id()), ..Default::default() };
+/// client.key("services/api/1").put_with("host-1:8080", &attached).await?;
+/// println!("no longer registered: {}", lease.lost().await);
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug)]
-pub(super) struct KeptLease {
+#[must_use = "dropping the lease revokes it"]
+pub struct KeptLease {
     client: Client,
     id: u64,
     ttl: Duration,
@@ -27,6 +39,16 @@ pub(super) struct KeptLease {
     lost: watch::Receiver<Option<String>>,
     renewals: JoinHandle<()>,
     is_revoked: bool,
+}
+
+impl Client {
+    /// Grants a lease that is renewed until it is revoked, dropped or lost.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn keep_lease(&self, ttl: Duration) -> Result<KeptLease, ClientError> {
+        KeptLease::grant(self, ttl, Duration::ZERO).await
+    }
 }
 
 impl KeptLease {
@@ -51,7 +73,9 @@ impl KeptLease {
         })
     }
 
-    pub(super) fn id(&self) -> u64 {
+    /// Returns the ID, which attaches keys.
+    #[must_use]
+    pub fn id(&self) -> u64 {
         self.id
     }
 
@@ -64,14 +88,18 @@ impl KeptLease {
         self.renewed.clone()
     }
 
-    /// Resolves with the reason when the lease has ended or cannot be renewed in time.
-    pub(super) async fn lost(&self) -> String {
+    /// Resolves with the reason when the lease has ended or cannot be renewed in time. Cancel safe.
+    pub async fn lost(&self) -> String {
         let mut lost = self.lost.clone();
         let why = lost.wait_for(Option::is_some).await.ok().and_then(|why| why.clone());
         why.unwrap_or_else(|| "the keepalive task stopped".to_owned())
     }
 
-    pub(super) async fn revoke(mut self) -> Result<(), ClientError> {
+    /// Revokes the lease and deletes its keys.
+    ///
+    /// # Errors
+    /// Fails with `lease_not_found` if the lease had already ended. After another error, it expires with its TTL.
+    pub async fn revoke(mut self) -> Result<(), ClientError> {
         self.renewals.abort();
         let revoked = self.client.revoke_lease(&self.id.to_string()).await;
         self.is_revoked = true;

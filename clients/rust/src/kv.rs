@@ -71,17 +71,6 @@ pub struct GetOptions {
     pub min_revision: Option<u64>,
 }
 
-/// Result of a long poll.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Waited {
-    /// The key exists and has changed.
-    Changed(KeyValue),
-    /// The key does not exist.
-    Absent,
-    /// The wait time elapsed without a change.
-    TimedOut,
-}
-
 /// A key range.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Range {
@@ -97,6 +86,12 @@ pub enum Range {
 }
 
 impl Range {
+    /// Returns the range of all keys that start with this text or these bytes.
+    #[must_use]
+    pub fn prefix(prefix: impl AsRef<[u8]>) -> Range {
+        Range::Prefix(prefix.as_ref().to_vec())
+    }
+
     pub(super) fn set(&self, target: &mut Target) {
         match self {
             Self::Prefix(prefix) => target.set("prefix", prefix),
@@ -189,24 +184,6 @@ impl Client {
         target.set_number("min_revision", options.min_revision);
         let call = self.reading(target).accept("application/json");
         found(self.send(&call).await.and_then(|response| response.json()))
-    }
-
-    /// Waits up to `wait` until the key's revision differs from `seen`. Without `seen`, waits for the next change, and can miss a change
-    /// that occurs during a reconnect.
-    ///
-    /// # Errors
-    /// See [`ClientError`].
-    pub async fn wait(&self, key: &[u8], seen: Option<u64>, wait: Duration) -> Result<Waited, ClientError> {
-        let mut call = self.reading(Target::key(check(key)?)).accept("application/json");
-        call.wait = wait;
-        if let Some(seen) = seen {
-            call = call.header(header::IF_NONE_MATCH, format!("\"{seen}-json\""))?;
-        }
-        match found(self.send(&call).await)? {
-            Some(response) if response.status == StatusCode::NOT_MODIFIED => Ok(Waited::TimedOut),
-            Some(response) => response.json().map(Waited::Changed),
-            None => Ok(Waited::Absent),
-        }
     }
 
     /// Deletes a key. Returns `None` if the key did not exist.
@@ -315,7 +292,7 @@ pub fn delete_operation(key: &[u8]) -> Value {
 }
 
 /// Rejects an empty key, because its path would address the entire key space.
-fn check(key: &[u8]) -> Result<&[u8], ClientError> {
+pub(super) fn check(key: &[u8]) -> Result<&[u8], ClientError> {
     if key.is_empty() {
         return Err(ClientError::Invalid("the key must not be empty".to_owned()));
     }

@@ -11,11 +11,12 @@
 //! | List keys | [`list`](Client::list) for one page, [`scan`](Client::scan) for any number of keys |
 //! | Change several keys atomically | [`transact`](Client::transact) with a [`Txn`] |
 //! | Follow changes | [`watch`](Client::watch) for events, [`local_copy`](Client::local_copy) for the current values |
-//! | Leases | [`grant_lease`](Client::grant_lease), [`keep_lease_alive`](Client::keep_lease_alive), [`revoke_lease`](Client::revoke_lease) |
+//! | Leases | [`keep_lease`](Client::keep_lease) renews itself. Otherwise [`grant_lease`](Client::grant_lease), [`keep_lease_alive`](Client::keep_lease_alive), [`revoke_lease`](Client::revoke_lease) |
 //! | Locks and elections | [`lock`](Client::lock), [`try_lock`](Client::try_lock), [`campaign`](Client::campaign), [`observe`](Client::observe) |
 //! | Monitor and manage a cluster | [`member_status`](Client::member_status), [`member_health`](Client::member_health), [`members`](Client::members), [`snapshot`](Client::snapshot) |
 //!
-//! Keys and values are bytes. Reads are linearizable, unless [`with_serializable_reads`](Client::with_serializable_reads) is set.
+//! Keys and values are bytes, and [`key`](Client::key) also takes text.
+//! Reads are linearizable, unless [`with_serializable_reads`](Client::with_serializable_reads) is set.
 //!
 //! # Connections, TLS and authentication
 //!
@@ -54,6 +55,8 @@
 //! - Each request has one deadline for all attempts ([`Client::with_timeout`]).
 //! - A request fails over to the next endpoint if the attempt cannot have had an effect: the connection failed, or the response was 429 or
 //!   503 with `not_applied`.
+//! - An error response that does not come from metcd counts as a lost connection.
+//! - A single endpoint can be a load balancer. The client repeats an unanswered request on a new connection, and takes the first result.
 //! - A write without a response may have been applied. It is retried only with an `Idempotency-Key`, which the client sends on all routes
 //!   that support it. Otherwise, and at the deadline, the error reports [`Outcome::Unknown`]. An error never reports
 //!   [`Outcome::NotApplied`] if an earlier attempt may have been applied.
@@ -69,17 +72,20 @@
 mod auth;
 mod cluster;
 mod connection;
+mod credentials;
 mod encode;
 mod endpoint;
 mod error;
 mod history;
 mod json;
 mod kept_lease;
+mod key;
 mod kv;
 mod lease;
 mod local_copy;
 mod lock;
 mod request;
+mod retry;
 mod scan;
 mod session;
 mod socket;
@@ -89,11 +95,14 @@ mod stream;
 mod tests;
 mod txn;
 mod usage;
+mod wait;
 pub mod watch;
 
 // Shared with the server, which requires the exact version of this crate. Hidden items can change in any release.
 #[doc(hidden)]
 pub mod member_url;
+#[doc(hidden)]
+pub mod remedy;
 #[doc(hidden)]
 pub mod socket_url;
 #[doc(hidden)]
@@ -111,7 +120,9 @@ pub use encode::percent_encode;
 pub use error::NO_PROBLEM;
 pub use error::{ClientError, Outcome, Problem};
 pub use history::HistoryOptions;
-pub use kv::{Condition, GetOptions, ListOptions, Put, PutOptions, Range, Waited, delete_operation, put_operation};
+pub use kept_lease::KeptLease;
+pub use key::Key;
+pub use kv::{Condition, GetOptions, ListOptions, Put, PutOptions, Range, delete_operation, put_operation};
 pub use local_copy::LocalCopy;
 pub use lock::{Lock, LockError, Observer};
 pub use scan::Scan;
@@ -119,16 +130,17 @@ pub use status::{Health, RaftRole, Status, StoreStatus};
 pub use stream::ByteStream;
 pub use tls::trust::{Trust, TrustError};
 pub use txn::{Compare, CompareOp, Keys, Op, OpResponse, Txn, TxnResponse};
+pub use wait::Waited;
 
 pub use crate::v1::{
     Changes, Deleted, KeyValue, Leader, Lease, LeaseDetail, Member, Members, NewMember, NewToken, Page, PastChange, Role, Token, User,
 };
 
 use connection::Connections;
+use credentials::Credentials;
 use endpoint::Endpoints;
 #[doc(hidden)]
 pub use endpoint::{etcd_spelled_out, peer_spelled_out, spelled_out, spelled_out_as};
-use http::HeaderValue;
 
 /// Default request timeout, equal to the server's default.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -143,8 +155,7 @@ pub struct Client {
     timeout: Duration,
     serializable: bool,
     sends_idempotency_keys: bool,
-    /// Value of the `Authorization` header.
-    authorization: Option<HeaderValue>,
+    credentials: Option<Credentials>,
     /// The name of the lock and the fencing token that writes require.
     fence: Option<(Vec<u8>, u64)>,
 }
@@ -163,7 +174,7 @@ impl Client {
             timeout: DEFAULT_TIMEOUT,
             serializable: false,
             sends_idempotency_keys: true,
-            authorization: None,
+            credentials: None,
             fence: None,
         })
     }
@@ -203,12 +214,13 @@ impl Client {
     pub fn with_endpoints<E: AsRef<str>>(&self, endpoints: impl IntoIterator<Item = E>) -> Result<Client, ClientError> {
         let endpoints = Endpoints::parse(endpoints)?;
         let is_trusted = |url: &str| url.starts_with("https:") || self.endpoints().any(|known| known == url);
-        let authorization = self.authorization.clone().filter(|_| endpoints.urls().all(is_trusted));
-        Ok(Client {
-            endpoints: Arc::new(endpoints),
-            authorization,
-            ..self.clone()
-        })
+        let mut client = self.clone();
+        // The token must not travel in plaintext to an address that the caller has not configured.
+        if !endpoints.urls().all(is_trusted) {
+            client.credentials = None;
+        }
+        client.endpoints = Arc::new(endpoints);
+        Ok(client)
     }
 
     /// Returns a client for a URL from the member list. It has the token only if the URL is an endpoint of this client.
@@ -216,7 +228,7 @@ impl Client {
     pub fn with_discovered_endpoint(&self, url: &str) -> Result<Client, ClientError> {
         let mut client = self.with_endpoints([url])?;
         if !client.endpoints().all(|url| self.endpoints().any(|known| known == url)) {
-            client.authorization = None;
+            client.credentials = None;
         }
         Ok(client)
     }

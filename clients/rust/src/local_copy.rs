@@ -1,26 +1,28 @@
 //! A local copy of a key range that a task keeps current.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
+use super::request::require_cluster;
 use super::watch::{Event, EventKind, Message, WatchOptions};
-use super::{Client, ClientError, KeyValue, ListOptions, Range};
+use super::{Client, ClientError, KeyValue, ListOptions, Page, Range};
 
 /// Delay before a failed list or watch is retried.
 const RETRY: Duration = Duration::from_millis(200);
 
 /// The keys of a range in memory. The copy always equals the range at one revision. It stays current across failovers and compactions,
-/// and keeps its last state during an outage.
+/// and keeps its last state during an outage, which [`is_current`](LocalCopy::is_current) reports.
 ///
 /// ```no_run
 /// # async fn example(client: metcd_client::Client) -> Result<(), metcd_client::ClientError> {
-/// let mut config = client.local_copy(metcd_client::Range::Prefix(b"config/".to_vec())).await?;
+/// let mut config = client.local_copy(metcd_client::Range::prefix("config/")).await?;
 /// loop {
-///     let level = config.get(b"config/log-level");
+///     let level = config.value("config/log-level");
 ///     config.changed().await?;
 /// }
 /// # }
@@ -35,6 +37,9 @@ pub struct LocalCopy {
 struct State {
     revision: u64,
     kvs: BTreeMap<Vec<u8>, KeyValue>,
+    /// The cluster of the revision, if a member has named it.
+    cluster: Option<u64>,
+    is_current: bool,
     /// The error that ended the updates.
     error: Option<ClientError>,
 }
@@ -56,6 +61,18 @@ impl LocalCopy {
     #[must_use]
     pub fn get(&self, key: &[u8]) -> Option<KeyValue> {
         self.state.borrow().kvs.get(key).cloned()
+    }
+
+    /// Returns the value of a key that is given as text or bytes.
+    #[must_use]
+    pub fn value(&self, key: impl AsRef<[u8]>) -> Option<Vec<u8>> {
+        self.get(key.as_ref()).map(|kv| kv.value)
+    }
+
+    /// Returns false while the copy is known to receive no changes: during an outage, and after a permanent error.
+    #[must_use]
+    pub fn is_current(&self) -> bool {
+        self.state.borrow().is_current && !self.updates.is_finished()
     }
 
     /// Returns all keys at one revision, in byte order.
@@ -90,15 +107,21 @@ impl Drop for LocalCopy {
 }
 
 async fn read(client: &Client, range: &Range) -> Result<State, ClientError> {
-    let (mut options, mut kvs) = (ListOptions::default(), BTreeMap::new());
+    let mut options = ListOptions::default();
+    let mut kvs = BTreeMap::new();
+    let mut cluster = None;
     loop {
-        let page = client.list(range, &options).await?;
+        let response = client.send(&client.list_call(range, &options)).await?;
+        require_cluster(&mut cluster, &response.headers)?;
+        let page: Page = response.json()?;
         kvs.extend(page.kvs.into_iter().map(|kv| (kv.key.clone(), kv)));
         if page.next.is_none() {
             let revision = page.revision;
             return Ok(State {
                 revision,
                 kvs,
+                cluster,
+                is_current: true,
                 error: None,
             });
         }
@@ -109,40 +132,60 @@ async fn read(client: &Client, range: &Range) -> Result<State, ClientError> {
 async fn keep_current(client: Client, range: Range, state: watch::Sender<State>) {
     let mut must_read = false;
     loop {
-        let step = match must_read {
-            true => read(&client, &range).await.map(|new| replace(&state, new)),
-            false => follow(&client, &range, &state).await,
-        };
-        match step {
-            Ok(()) => must_read = false,
-            // The revision of a restored cluster can be lower.
-            Err(error) if matches!(error.code(), Some("compacted" | "future_revision")) => must_read = true,
-            Err(error) if error.is_transient() => sleep(RETRY).await,
-            Err(error) => return state.send_modify(|state| state.error = Some(error)),
+        if must_read {
+            match read(&client, &range).await {
+                Ok(new) => drop(state.send_if_modified(|state| std::mem::replace(state, new).kvs != state.kvs)),
+                Err(error) if needs_list(&error) || client.can_recover(&error) => {
+                    sleep(RETRY).await;
+                    continue;
+                }
+                Err(error) => return state.send_modify(|state| state.error = Some(error)),
+            }
         }
+        let Err(error) = follow(&client, &range, &state).await;
+        update_silently(&state, |state| state.is_current = false);
+        must_read = needs_list(&error);
+        if !must_read && !client.can_recover(&error) {
+            return state.send_modify(|state| state.error = Some(error));
+        }
+        sleep(RETRY).await;
     }
 }
 
-fn replace(state: &watch::Sender<State>, new: State) {
-    state.send_if_modified(|state| std::mem::replace(state, new).kvs != state.kvs);
+/// The revision of a restored cluster can be lower.
+fn needs_list(error: &ClientError) -> bool {
+    matches!(error.code(), Some("compacted" | "future_revision"))
 }
 
-/// Applies changes until the watch is idle. An isolated member is idle too, but it rejects the next watch, which then fails over.
-async fn follow(client: &Client, range: &Range, state: &watch::Sender<State>) -> Result<(), ClientError> {
+/// Changes the state without waking [`LocalCopy::changed`].
+fn update_silently(state: &watch::Sender<State>, update: impl FnOnce(&mut State)) {
+    state.send_if_modified(|state| {
+        update(state);
+        false
+    });
+}
+
+/// Applies changes until the first interruption.
+async fn follow(client: &Client, range: &Range, state: &watch::Sender<State>) -> Result<Infallible, ClientError> {
     let mut options = WatchOptions::range(range.clone());
     options.from_revision = Some(state.borrow().revision + 1);
-    let mut watch = client.watch(options).await?;
+    options.outage = Duration::ZERO;
+    let cluster = state.borrow().cluster;
+    let mut watch = client.watch_in(cluster, options).await?;
+    // A member before 0.4.0 does not show whether the cluster is still the same after an interruption.
+    if !state.borrow().is_current && (cluster.is_none() || watch.has_old_member()) {
+        return Err(ClientError::rejection(
+            410,
+            "compacted",
+            "the cluster may have been replaced".to_owned(),
+        ));
+    }
     loop {
         match watch.next().await? {
+            Message::Open { .. } => update_silently(state, |state| state.is_current = true),
             Message::Change { revision, events } => state.send_modify(|state| apply(state, revision, events)),
-            Message::Progress { revision } => {
-                state.send_if_modified(|state| {
-                    state.revision = revision;
-                    false
-                });
-                return Ok(());
-            }
-            Message::Open { .. } | Message::Interrupted { .. } => {}
+            Message::Progress { revision } => update_silently(state, |state| state.revision = revision),
+            Message::Interrupted { .. } => {}
         }
     }
 }

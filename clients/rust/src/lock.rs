@@ -9,14 +9,16 @@ use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 
 use super::kept_lease::KeptLease;
-use super::watch::{Message, WatchOptions};
+use super::watch::WatchOptions;
 use super::{Client, ClientError, Condition, KeyValue, ListOptions, LocalCopy, PutOptions, Range};
 use crate::v1::lock_of_entry;
 
 /// Delay before a failed read is retried.
 const RETRY: Duration = Duration::from_millis(200);
-/// Interval at which an unchanged queue is read again. A watch on an isolated member stays silent, but a read fails over.
+/// Interval at which an unchanged queue is read again. The read shows the eviction of a waiter, and leaves a hung member.
 const RECHECK: Duration = Duration::from_secs(5);
+/// Time for the read that precedes a release.
+const CHECK_WITHIN: Duration = Duration::from_secs(1);
 
 /// Error of a lock or election.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
@@ -163,14 +165,7 @@ impl Lock {
                     self.client.list(&self.own_range(), &ListOptions::default()).await
                 };
                 match looked.await {
-                    Ok(page)
-                        if page
-                            .kvs
-                            .iter()
-                            .any(|kv| kv.create_revision == self.token && is_entry(&self.name, kv)) =>
-                    {
-                        seen = page.revision
-                    }
+                    Ok(page) if page.kvs.iter().any(|kv| self.is_own(kv)) => seen = page.revision,
                     Ok(_) => return self.deleted(),
                     // During an outage, the deadline of the lease applies.
                     Err(_) => sleep(RETRY).await,
@@ -209,12 +204,20 @@ impl Lock {
     /// Releases the lock, or resigns.
     ///
     /// # Errors
-    /// Fails with [`LockError::LeaseLost`] if the lease had already ended. After another error, the lock is released when its TTL ends.
+    /// Fails with [`LockError::LeaseLost`] if the lease had already ended, and with [`LockError::KeyDeleted`] after an eviction.
+    /// After another error, the lock is released when its TTL ends.
     pub async fn release(self) -> Result<(), LockError> {
-        self.lease.revoke().await.map_err(|error| match error.is_not_met() {
-            true => LockError::LeaseLost(error.to_string()),
-            false => error.into(),
-        })
+        // The revocation succeeds after an eviction too. A failed read must not prevent the release.
+        let is_evicted = match timeout(CHECK_WITHIN, self.client.get(&self.key)).await {
+            Ok(Ok(entry)) => !entry.is_some_and(|kv| self.is_own(&kv)),
+            Ok(Err(_)) | Err(_) => false,
+        };
+        match self.lease.revoke().await {
+            Ok(()) if is_evicted => Err(LockError::KeyDeleted(self.key)),
+            Ok(()) => Ok(()),
+            Err(error) if error.is_not_met() => Err(LockError::LeaseLost(error.to_string())),
+            Err(error) => Err(error.into()),
+        }
     }
 }
 
@@ -298,7 +301,7 @@ impl Lock {
                 match is_first().await {
                     Ok(true) => return Ok(()),
                     Ok(false) => {}
-                    Err(LockError::Request(error)) if error.is_transient() => sleep(RETRY).await,
+                    Err(LockError::Request(error)) if self.client.can_recover(&error) => sleep(RETRY).await,
                     Err(error) => return Err(error),
                 }
             }
@@ -314,15 +317,15 @@ impl Lock {
     async fn wait_for_change(&self, key: &[u8], revision: u64) -> Result<(), ClientError> {
         let mut options = WatchOptions::key(key);
         options.from_revision = Some(revision + 1);
-        let change = async {
-            let mut watch = self.client.watch(options).await?;
-            while !matches!(watch.next().await?, Message::Change { .. }) {}
-            Ok::<(), ClientError>(())
-        };
+        let change = async { self.client.watch(options).await?.wait_for_change().await };
         match timeout(RECHECK, change).await {
             Ok(Err(error)) if error.code() != Some("compacted") => Err(error),
             Ok(_) | Err(_) => Ok(()),
         }
+    }
+
+    fn is_own(&self, kv: &KeyValue) -> bool {
+        kv.create_revision == self.token && is_entry(&self.name, kv)
     }
 
     fn own_range(&self) -> Range {

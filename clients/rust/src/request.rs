@@ -1,17 +1,16 @@
-//! Request execution: deadlines, retries and failover.
+//! A request, and one attempt to send it.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use hyper::body::Incoming;
-use rand::RngExt as _;
 use serde::de::DeserializeOwned;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::connection::{Failure, read_whole};
+use super::credentials::{Credentials, unavailable};
 use super::encode::{Target, millis};
 use super::error::{ClientError, Outcome, Problem};
 use super::session::SessionWrite;
@@ -19,14 +18,8 @@ use super::{Client, json};
 
 /// Default of the server's `limits.max_timeout`.
 const MAX_SERVER_TIMEOUT: Duration = Duration::from_secs(60);
-/// Minimum timeout of an attempt, long enough for an election. With several endpoints, a retryable attempt gets half of the remaining time,
-/// so that an unresponsive member cannot use up the deadline. This minimum is capped at three quarters of the remaining time.
-const MIN_SHARE: Duration = Duration::from_secs(2);
 /// Allowance for network delay between the server's timeout and the client's deadline.
 const TRAVEL: Duration = Duration::from_millis(250);
-/// Initial backoff after all endpoints were tried. Doubles up to the maximum, with jitter.
-const FIRST_PAUSE: Duration = Duration::from_millis(25);
-const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
@@ -48,13 +41,11 @@ pub(super) struct ClientRequest {
     pub(super) target: Target,
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
-    repeat: Repeat,
+    pub(super) repeat: Repeat,
     /// The source of the idempotency key.
     session: Option<Arc<SessionWrite>>,
     /// Whether the route accepts `?timeout=`.
     timed: bool,
-    /// Long poll duration, added to the timeout.
-    pub(super) wait: Duration,
 }
 
 impl ClientRequest {
@@ -67,7 +58,6 @@ impl ClientRequest {
             repeat: Repeat::Harmless,
             session: None,
             timed: true,
-            wait: Duration::ZERO,
         }
     }
 
@@ -112,7 +102,7 @@ impl ClientRequest {
         self
     }
 
-    fn is_mutation(&self) -> bool {
+    pub(super) fn is_mutation(&self) -> bool {
         self.method != Method::GET && self.repeat != Repeat::Harmless
     }
 
@@ -125,17 +115,11 @@ impl ClientRequest {
         }
     }
 
-    /// Builds the URL for an attempt with `left` time remaining. `timeout` is the client's timeout, excluding the long poll.
-    fn url(&self, base: &str, left: Duration, timeout: Duration, takes_timeouts: bool) -> String {
+    /// Builds the URL for an attempt with `left` time remaining.
+    fn url(&self, base: &str, left: Duration, has_timeout: bool) -> String {
         let mut target = self.target.clone();
-        // A retry polls only for the remaining time.
-        let wait = left.saturating_sub(timeout).min(self.wait);
-        if !self.wait.is_zero() {
-            target.set("wait", millis(wait));
-        }
-        if self.timed && takes_timeouts {
+        if has_timeout {
             // Let the server time out first, because its error is more specific.
-            let left = left - wait;
             let server = left.saturating_sub(TRAVEL.min(left / 4));
             target.set("timeout", millis(server.min(MAX_SERVER_TIMEOUT)));
         }
@@ -161,165 +145,143 @@ impl RawResponse {
     }
 }
 
+/// Returns the cluster ID of a list or a watch. Members before 0.4.0 send none.
+pub(super) fn cluster_of(headers: &HeaderMap) -> Option<u64> {
+    u64::from_str_radix(headers.get("metcd-cluster")?.to_str().ok()?, 16).ok()
+}
+
+/// Fails if the response comes from another cluster than `known`, whose revisions mean nothing there.
+pub(super) fn require_cluster(known: &mut Option<u64>, headers: &HeaderMap) -> Result<(), ClientError> {
+    if let Some(cluster) = cluster_of(headers)
+        && *known.get_or_insert(cluster) != cluster
+    {
+        let detail = "the endpoint now belongs to another cluster: read the keys again";
+        return Err(ClientError::rejection(410, "compacted", detail.to_owned()));
+    }
+    Ok(())
+}
+
 pub(super) fn number(headers: &HeaderMap, name: &str) -> Option<u64> {
     headers.get(name)?.to_str().ok()?.parse().ok()
 }
 
-/// Error of a single attempt.
-struct AttemptError {
-    error: ClientError,
-    /// The attempt had no effect and cannot have one later.
-    harmless: bool,
-    /// A retry cannot succeed on any endpoint.
-    is_final: bool,
-    not_connected: bool,
+/// A successful response whose body has not been read.
+#[derive(Debug)]
+pub(super) struct Streaming {
+    pub(super) response: Response<Incoming>,
+    /// The index of the endpoint that sends it.
+    pub(super) endpoint: usize,
 }
 
-/// Retry state of a request.
-struct Attempts {
-    deadline: Instant,
-    endpoint: usize,
-    tried: usize,
-    pause: Duration,
-    /// An attempt was made whose outcome is not known.
-    in_doubt: bool,
-    /// Connection errors by endpoint since the last successful connection.
-    refused: BTreeMap<usize, String>,
-    /// The last server error or, if there was none, the first error on an established connection.
-    best_error: Option<ClientError>,
+/// The form in which a caller takes a response.
+pub(super) trait Reply: Sized + Send {
+    fn receive(client: &Client, call: &ClientRequest, opened: Streaming) -> impl Future<Output = Result<Self, AttemptError>> + Send;
+}
+
+impl Reply for RawResponse {
+    async fn receive(client: &Client, call: &ClientRequest, opened: Streaming) -> Result<RawResponse, AttemptError> {
+        let (head, body) = opened.response.into_parts();
+        let body = read_whole(body).await;
+        let body = body.map_err(|failure| client.attempt_error(call, opened.endpoint, failure))?;
+        classify(call, head.status, head.headers, body)
+    }
+}
+
+impl Reply for Streaming {
+    async fn receive(client: &Client, call: &ClientRequest, opened: Streaming) -> Result<Streaming, AttemptError> {
+        if opened.response.status().is_success() {
+            return Ok(opened);
+        }
+        let status = RawResponse::receive(client, call, opened).await?.status;
+        Err(AttemptError::fatal(ClientError::Protocol(format!("status {status}"))))
+    }
+}
+
+/// Error of a single attempt.
+pub(super) struct AttemptError {
+    pub(super) error: ClientError,
+    /// The attempt had no effect and cannot have one later.
+    pub(super) harmless: bool,
+    /// A retry cannot succeed on any endpoint.
+    pub(super) is_final: bool,
+    pub(super) not_connected: bool,
 }
 
 impl Client {
-    /// Sends a request and parses the JSON response.
-    pub(super) async fn fetch<T: DeserializeOwned>(&self, call: &ClientRequest) -> Result<T, ClientError> {
-        self.send(call).await?.json()
-    }
-
-    /// Sends a request and buffers the response. Any status except 2xx and 304 is an error.
-    pub(super) async fn send(&self, call: &ClientRequest) -> Result<RawResponse, ClientError> {
-        self.repeat(call, async |client, call, endpoint, until| {
-            let response = client.attempt(call, endpoint, until).await?;
-            client.receive(call, endpoint, until, response).await
-        })
-        .await
-    }
-
-    /// Sends a request and returns after the headers of a 2xx response, without reading the body.
-    pub(super) async fn stream(&self, call: &ClientRequest) -> Result<Response<Incoming>, ClientError> {
-        self.repeat(call, async |client, call, endpoint, until| {
-            let response = client.attempt(call, endpoint, until).await?;
-            if response.status().is_success() {
-                return Ok(response);
+    /// Sends a request to one endpoint, and repeats it after a rejection that the client can correct.
+    pub(super) async fn attempt<T: Reply>(&self, call: &ClientRequest, endpoint: usize, until: Instant) -> Result<T, AttemptError> {
+        let mut has_timeout = call.timed && self.endpoints.takes_timeout(endpoint);
+        let mut has_dropped_timeout = false;
+        let mut has_replaced_token = false;
+        loop {
+            let authorization = self.authorization_until(until).await?;
+            let exchange = async {
+                let response = self.open(call, endpoint, until, has_timeout, authorization.clone()).await?;
+                if response.status() == StatusCode::UNAUTHORIZED
+                    && let Some(credentials) = &self.credentials
+                    && let Some(rejected) = &authorization
+                {
+                    credentials.discard(rejected).await;
+                }
+                T::receive(self, call, Streaming { response, endpoint }).await
+            };
+            let result = timeout_at(until, exchange).await.map_err(|_elapsed| self.deadline_error(call))?;
+            match &result {
+                Err(failed) if !has_replaced_token && self.needs_new_token(&failed.error) => has_replaced_token = true,
+                // A timeout above the server's `limits.max_timeout` has the same code as other invalid input. An attempt without it shows
+                // which was rejected.
+                Err(failed) if has_timeout && failed.is_invalid_request() => {
+                    has_timeout = false;
+                    has_dropped_timeout = true;
+                }
+                Err(failed) if !failed.error.is_not_met() => return result,
+                Ok(_) | Err(_) => {
+                    if has_dropped_timeout {
+                        self.endpoints.leave_timeout_to_server(endpoint);
+                    }
+                    return result;
+                }
             }
-            let status = client.receive(call, endpoint, until, response).await?.status;
-            Err(AttemptError::fatal(ClientError::Protocol(format!("status {status}"))))
-        })
-        .await
+        }
     }
 
-    /// Reads the entire body. Fails if the response is an error.
-    async fn receive(
+    /// Returns whether background work continues after the error.
+    pub(super) fn can_recover(&self, error: &ClientError) -> bool {
+        error.is_transient() || self.needs_new_token(error)
+    }
+
+    fn needs_new_token(&self, error: &ClientError) -> bool {
+        error.code() == Some("unauthenticated") && matches!(self.credentials, Some(Credentials::Function { .. }))
+    }
+
+    /// Returns the value of the `Authorization` header.
+    pub(super) async fn authorization(&self) -> Result<Option<HeaderValue>, ClientError> {
+        match &self.credentials {
+            Some(credentials) => credentials.header().await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    async fn authorization_until(&self, until: Instant) -> Result<Option<HeaderValue>, AttemptError> {
+        let late = |_elapsed| Err(unavailable("the token function did not return in time".to_owned()));
+        let authorization = timeout_at(until, self.authorization()).await.unwrap_or_else(late);
+        authorization.map_err(|error| AttemptError {
+            is_final: false,
+            ..AttemptError::fatal(error)
+        })
+    }
+
+    /// Sends the request and waits for the response headers.
+    async fn open(
         &self,
         call: &ClientRequest,
         endpoint: usize,
         until: Instant,
-        response: Response<Incoming>,
-    ) -> Result<RawResponse, AttemptError> {
-        let (head, body) = response.into_parts();
-        let body = timeout_at(until, read_whole(body))
-            .await
-            .map_err(|_elapsed| self.deadline_error(call))?;
-        let body = body.map_err(|failure| self.attempt_error(call, endpoint, failure))?;
-        classify(call, head.status, head.headers, body)
-    }
-
-    async fn repeat<T>(
-        &self,
-        call: &ClientRequest,
-        attempt: impl AsyncFn(&Client, &ClientRequest, usize, Instant) -> Result<T, AttemptError>,
-    ) -> Result<T, ClientError> {
-        let mut attempts = Attempts {
-            deadline: Instant::now() + self.timeout + call.wait,
-            endpoint: self.endpoints.preferred(),
-            tried: 0,
-            pause: FIRST_PAUSE,
-            in_doubt: false,
-            refused: BTreeMap::new(),
-            best_error: None,
-        };
-        loop {
-            let until = self.share(call, attempts.deadline);
-            let endpoint = attempts.endpoint;
-            let has_timeout = call.timed && self.endpoints.takes_timeout(endpoint);
-            let mut result = attempt(self, call, endpoint, until).await;
-            // A timeout above the server's `limits.max_timeout` has the same code as other invalid input. An attempt without it shows
-            // which was rejected.
-            if has_timeout && result.as_ref().is_err_and(AttemptError::is_invalid_request) {
-                result = attempt(self, &call.clone().untimed(), endpoint, until).await;
-                if result.as_ref().err().is_none_or(|failed| failed.error.is_not_met()) {
-                    self.endpoints.leave_timeout_to_server(endpoint);
-                }
-            }
-            let attempt_error = match result {
-                Ok(done) => return Ok(done),
-                Err(attempt_error) => attempt_error,
-            };
-            self.prepare_retry(call, &mut attempts, attempt_error).await?;
-        }
-    }
-
-    /// Prepares the next attempt, or returns the final error of the request.
-    async fn prepare_retry(&self, call: &ClientRequest, attempts: &mut Attempts, attempt_error: AttemptError) -> Result<(), ClientError> {
-        let allowed = attempt_error.harmless || call.repeat != Repeat::Never;
-        attempts.in_doubt |= !attempt_error.harmless && call.is_mutation();
-        if attempt_error.not_connected {
-            let why = format!("{}: {}", self.endpoints.url(attempts.endpoint), attempt_error.error);
-            attempts.refused.insert(attempts.endpoint, why);
-        } else {
-            attempts.refused.clear();
-            if attempts.best_error.is_none() || attempt_error.error.problem().is_some() {
-                attempts.best_error = Some(attempt_error.error.clone());
-            }
-        }
-        attempts.tried += 1;
-        let whole_round = attempts.tried.is_multiple_of(self.endpoints.len());
-        let all_unreachable = attempts.refused.len() >= self.endpoints.len();
-        let all_refused = all_unreachable && !attempts.in_doubt;
-        let pause = if whole_round { attempts.next_pause() } else { Duration::ZERO };
-        let no_time = Instant::now() + pause >= attempts.deadline;
-        if attempt_error.is_final || !allowed || all_refused || no_time {
-            let error = match attempts.best_error.take().filter(|_| !all_unreachable) {
-                _ if !attempt_error.not_connected => attempt_error.error,
-                // An error from a reachable member is more useful than connection errors.
-                Some(best_error) => best_error,
-                None => ClientError::Unreachable(attempts.refused.values().map(String::as_str).collect::<Vec<_>>().join(", ")),
-            };
-            return Err(if attempts.in_doubt { error.unsettle() } else { error });
-        }
-        attempts.endpoint = self.endpoints.after(attempts.endpoint);
-        sleep(pause).await;
-        Ok(())
-    }
-
-    /// Returns the deadline of the next attempt.
-    fn share(&self, call: &ClientRequest, deadline: Instant) -> Instant {
-        if call.repeat == Repeat::Never || self.endpoints.len() == 1 || !call.wait.is_zero() {
-            return deadline;
-        }
-        let now = Instant::now();
-        let left = deadline.saturating_duration_since(now);
-        now + (left / 2).max(MIN_SHARE.min(left * 3 / 4))
-    }
-
-    /// Sends one attempt and waits for the response headers.
-    async fn attempt(&self, call: &ClientRequest, endpoint: usize, until: Instant) -> Result<Response<Incoming>, AttemptError> {
+        has_timeout: bool,
+        authorization: Option<HeaderValue>,
+    ) -> Result<Response<Incoming>, AttemptError> {
         let left = until.saturating_duration_since(Instant::now());
-        let url = call.url(
-            &super::socket::base_of(self.endpoints.url(endpoint)),
-            left,
-            self.timeout,
-            self.endpoints.takes_timeout(endpoint),
-        );
+        let url = call.url(&super::socket::base_of(self.endpoints.url(endpoint)), left, has_timeout);
         let mut headers = call.headers.clone();
         if self.sends_idempotency_keys
             && let Some(session) = &call.session
@@ -327,15 +289,11 @@ impl Client {
         {
             headers.insert(IDEMPOTENCY_KEY, key);
         }
-        if let Some(authorization) = &self.authorization {
-            headers.insert(header::AUTHORIZATION, authorization.clone());
+        if let Some(authorization) = authorization {
+            headers.insert(header::AUTHORIZATION, authorization);
         }
         let opened = self.connections.open(&url, &call.method, headers, call.body.clone());
-        match timeout_at(until, opened).await {
-            Ok(Ok(received)) => Ok(received),
-            Ok(Err(failure)) => Err(self.attempt_error(call, endpoint, failure)),
-            Err(_elapsed) => Err(self.deadline_error(call)),
-        }
+        opened.await.map_err(|failure| self.attempt_error(call, endpoint, failure))
     }
 
     fn attempt_error(&self, call: &ClientRequest, endpoint: usize, failure: Failure) -> AttemptError {
@@ -356,17 +314,9 @@ impl Client {
 
     fn deadline_error(&self, call: &ClientRequest) -> AttemptError {
         AttemptError::in_doubt(ClientError::Deadline {
-            timeout: self.timeout + call.wait,
+            timeout: self.timeout,
             outcome: call.outcome_in_doubt(),
         })
-    }
-}
-
-impl Attempts {
-    fn next_pause(&mut self) -> Duration {
-        let pause = self.pause.mul_f64(rand::rng().random_range(0.5..1.0));
-        self.pause = (self.pause * 2).min(MAX_PAUSE);
-        pause
     }
 }
 
@@ -401,15 +351,14 @@ fn classify(call: &ClientRequest, status: StatusCode, headers: HeaderMap, body: 
         return Ok(RawResponse { status, headers, body });
     }
     let problem = Problem::read(status, &headers, &body);
-    let busy = matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
-    let late = status == StatusCode::GATEWAY_TIMEOUT;
+    let is_final = !problem.is_retryable();
     // If the error has no outcome (a proxy's 503), the write may have been applied.
     let harmless = !call.is_mutation() || problem.outcome == Some(Outcome::NotApplied);
     let outcome = problem.outcome.or((!harmless).then_some(Outcome::Unknown));
     Err(AttemptError {
         error: ClientError::Refused(Box::new(Problem { outcome, ..problem })),
         harmless,
-        is_final: !busy && !late,
+        is_final,
         not_connected: false,
     })
 }

@@ -26,7 +26,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn scan(&self, range: &Range, options: &ListOptions) -> Result<Scan, ClientError> {
         let call = self.list_call(range, options).accept("application/x-ndjson");
-        let lines = Lines::new(ByteStream::new(self.stream(&call).await?));
+        let lines = Lines::new(ByteStream::new(self.stream(&call).await?.response));
         Ok(Scan {
             lines,
             count: 0,

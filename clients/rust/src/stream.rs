@@ -84,6 +84,11 @@ impl Lines {
         &self.stream
     }
 
+    /// Returns the number of received bytes that were not returned yet.
+    pub(super) fn buffered(&self) -> usize {
+        self.buffer.len()
+    }
+
     /// Returns the next line without its newline, or `None` at the end of the stream. Discards an incomplete last line. Cancel safe.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, ClientError> {
         loop {

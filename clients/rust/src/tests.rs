@@ -8,7 +8,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::{Instant, timeout};
 
 use super::watch::{Message, WatchOptions};
-use super::{Client, ClientError, Condition, ListOptions, Outcome, Range};
+use super::{Client, ClientError, Condition, ListOptions, Outcome, Range, TrustError};
 
 /// Long enough for any scheduling delay.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -22,6 +22,8 @@ enum Step {
     Drop,
     /// Reads the request and never responds.
     Hang,
+    /// Responds to the first request that hangs, instead of this one.
+    AnswerFirst,
 }
 
 const CREATED: Step = Step::Answer(201, "metcd-revision: 7\r\n", "");
@@ -52,6 +54,7 @@ impl Scripted {
         let (seen, steps) = (requests.clone(), steps.to_vec());
         tokio::spawn(async move {
             let mut number = 0;
+            let mut hanging = Vec::new();
             loop {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 while let Some(request) = read_request(&mut stream).await {
@@ -60,7 +63,11 @@ impl Scripted {
                     number += 1;
                     match step {
                         Some(Step::Answer(status, headers, body)) => answer(&mut stream, status, headers, body).await,
-                        Some(Step::Hang) => std::future::pending().await,
+                        Some(Step::Hang) => {
+                            hanging.push(stream);
+                            break;
+                        }
+                        Some(Step::AnswerFirst) => answer(&mut hanging[0], 201, "metcd-revision: 3\r\n", "").await,
                         Some(Step::Drop) | None => break,
                     }
                 }
@@ -412,4 +419,93 @@ async fn rejected_timeout_is_recognized_without_its_message() {
     }
     let with_timeout: Vec<bool> = server.requests().iter().map(|request| request.contains("?timeout=")).collect();
     assert_eq!(with_timeout, [true, false, true, false, true, false, false]);
+}
+
+const PAGE: Step = Step::Answer(404, "", "<html>");
+const OPEN: &str = "{\"type\":\"open\",\"revision\":4}\n";
+const CHANGE: &str = "{\"type\":\"change\",\"revision\":5,\"events\":[]}\n";
+
+#[tokio::test]
+async fn page_of_a_proxy_is_retried_and_is_no_result() {
+    let server = Scripted::new(&[PAGE, Step::Answer(502, "", ""), CREATED, PAGE]).await;
+    assert_eq!(client(&[&server.url]).put(b"a", "1").await.unwrap().revision, 7);
+    let error = hurried(&server, &[]).await;
+    assert!(!error.is_not_met() && error.outcome() == Outcome::Unknown, "{error:?}");
+}
+
+#[tokio::test]
+async fn single_endpoint_gets_a_second_attempt_while_the_first_continues() {
+    let revision_after = async |second: Step| {
+        let server = Scripted::new(&[Step::Hang, second]).await;
+        let client = client(&[&server.url]).with_timeout(Duration::from_secs(20));
+        let put = client.put(b"a", "1").await.unwrap();
+        assert_eq!(key_of(&server.requests()[0]), key_of(&server.requests()[1]));
+        put.revision
+    };
+    assert_eq!(tokio::join!(revision_after(CREATED), revision_after(Step::AnswerFirst)), (7, 3));
+}
+
+#[tokio::test]
+async fn impatient_caller_leaves_a_member_that_hangs() {
+    let hanging = Scripted::new(&[Step::Hang]).await;
+    let good = Scripted::new(&[CREATED]).await;
+    let client = client(&[&hanging.url, &good.url]);
+    timeout(Duration::from_millis(100), client.put(b"a", "1")).await.unwrap_err();
+    assert_eq!(client.endpoints.preferred(), 1);
+}
+
+#[tokio::test]
+async fn watch_resumes_although_each_call_is_dropped() {
+    let server = Scripted::new(&[Step::Answer(200, "", OPEN), PAGE, Step::Answer(200, "", CHANGE)]).await;
+    let mut watch = client(&[&server.url]).watch(WatchOptions::key(b"a")).await.unwrap();
+    let change = async {
+        while !matches!(
+            timeout(Duration::from_millis(1), watch.next()).await,
+            Ok(Ok(Message::Change { .. }))
+        ) {}
+    };
+    timeout(TIMEOUT, change).await.unwrap();
+}
+
+#[tokio::test]
+async fn errors_name_no_flags() {
+    let closed = ClosedPort::new();
+    let late = ClientError::Deadline {
+        timeout: TIMEOUT,
+        outcome: Outcome::NotApplied,
+    };
+    let mut messages = vec![late.to_string(), client(&[&closed.url]).get(b"a").await.unwrap_err().to_string()];
+    messages.extend([TrustError::NoSystem, TrustError::UnknownIssuer, TrustError::CertificateRequired].map(|error| error.to_string()));
+    assert!(!messages.concat().contains("--"), "{messages:?}");
+}
+
+#[tokio::test]
+async fn stream_of_a_watch_ends_at_another_cluster() {
+    let steps = [
+        Step::Answer(200, "metcd-cluster: a\r\n", OPEN),
+        Step::Answer(200, "metcd-cluster: a\r\n", CHANGE),
+        Step::Answer(200, "metcd-cluster: b\r\n", CHANGE),
+    ];
+    let server = Scripted::new(&steps).await;
+    let watch = client(&[&server.url]).key("a").watch().await.unwrap();
+    let items: Vec<_> = timeout(TIMEOUT, futures_util::StreamExt::collect(watch)).await.unwrap();
+    assert!(
+        matches!(&items[..], [Ok(_), Ok(_), Err(error)] if error.code() == Some("compacted")),
+        "{items:?}"
+    );
+}
+
+#[tokio::test]
+async fn token_function_is_called_after_its_failure_and_after_a_rejection() {
+    const REJECTED: Step = Step::Answer(401, "", r#"{"status":401,"code":"unauthenticated","outcome":"not_applied"}"#);
+    let server = Scripted::new(&[CREATED, REJECTED, CREATED, REJECTED]).await;
+    let tokens = Mutex::new([Err("offline"), Ok("first"), Ok("second"), Ok("third")].into_iter());
+    let next = move || std::future::ready(tokens.lock().unwrap().next().unwrap().map(str::to_owned));
+    let client = client(&[&server.url]).with_token_fn(next);
+    client.put(b"a", "1").await.unwrap();
+    client.put(b"a", "2").await.unwrap();
+    assert_eq!(client.put(b"a", "3").await.unwrap_err().code(), Some("unauthenticated"));
+    for (request, token) in server.requests().iter().zip(["first", "first", "second", "second", "third"]) {
+        assert!(request.contains(&format!("Bearer {token}")), "{request}");
+    }
 }

@@ -1,19 +1,24 @@
 //! Watches that deliver each change once and in order, across reconnects.
 
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures_util::Stream;
 use http::HeaderName;
 use serde::Deserialize;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, Sleep, sleep};
 
 use super::encode::Target;
 use super::error::Problem;
+use super::request::{ClientRequest, Streaming, cluster_of, require_cluster};
 use super::stream::{ByteStream, Lines};
 use super::{Client, ClientError, Range, json};
 pub use crate::v1::{Event, EventKind};
 
-/// Read timeout. The server sends a message at least every 10 s.
-const SILENCE: Duration = Duration::from_secs(30);
+/// Read timeout. The server sends a message after 10 s of silence, and up to 3 s later during an election.
+const SILENCE: Duration = Duration::from_secs(15);
 /// Delay between reconnects.
 const RESUME_PAUSE: Duration = Duration::from_millis(200);
 /// Minimum duration of a reported interruption. Longer than a normal leader change.
@@ -112,11 +117,17 @@ enum Wire {
 }
 
 /// A watch that resumes automatically. Dropping it closes the stream.
+///
+/// It is also a [`Stream`] of the results of [`next`](Watch::next), which ends after the first error.
 #[derive(Debug)]
 pub struct Watch {
     client: Client,
     options: WatchOptions,
-    lines: Option<Lines>,
+    link: Link,
+    /// The cluster of the revisions, if a member has named it.
+    cluster: Option<u64>,
+    /// The [`Stream`] has ended.
+    has_failed: bool,
     /// All events up to this revision were delivered.
     seen: Option<u64>,
     opened: bool,
@@ -125,22 +136,98 @@ pub struct Watch {
     reported: bool,
 }
 
+/// The connection of a watch. It owns all timers and requests, so that they outlive a dropped call of [`Watch::next`].
+#[derive(Debug)]
+enum Link {
+    Down,
+    Connecting(JoinHandle<Result<Streaming, ClientError>>),
+    Up(Box<Connection>),
+}
+
+impl Drop for Link {
+    fn drop(&mut self) {
+        if let Link::Connecting(task) = self {
+            task.abort();
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Connection {
+    lines: Lines,
+    endpoint: usize,
+    silence: Pin<Box<Sleep>>,
+    /// The length of the incomplete line when `silence` started.
+    buffered: usize,
+    /// The member runs a release before 0.4.0.
+    is_old: bool,
+}
+
+impl Connection {
+    async fn next(&mut self) -> Result<Wire, ClientError> {
+        let broken = |why: &str| ClientError::Protocol(why.to_owned());
+        loop {
+            tokio::select! {
+                biased;
+                line = self.lines.next() => {
+                    self.restart_silence();
+                    return json::parse(&line?.ok_or_else(|| broken("the watch stream was closed"))?);
+                }
+                () = &mut self.silence => {
+                    // A large message can take longer on a slow network.
+                    if self.lines.buffered() == self.buffered {
+                        return Err(broken("the watch stream timed out"));
+                    }
+                    self.restart_silence();
+                }
+            }
+        }
+    }
+
+    fn restart_silence(&mut self) {
+        self.buffered = self.lines.buffered();
+        self.silence.as_mut().reset(Instant::now() + SILENCE);
+    }
+}
+
+impl Stream for Watch {
+    type Item = Result<Message, ClientError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.has_failed {
+            return Poll::Ready(None);
+        }
+        // The future has no state of its own, and the link keeps the waker.
+        let message = ready!(pin!(Watch::next(&mut self)).poll(cx));
+        self.has_failed = message.is_err();
+        Poll::Ready(Some(message))
+    }
+}
+
 impl Client {
     /// Starts a watch.
     ///
     /// # Errors
     /// See [`ClientError`]. Fails with `compacted` if the start revision is no longer available.
     pub async fn watch(&self, options: WatchOptions) -> Result<Watch, ClientError> {
+        self.watch_in(None, options).await
+    }
+
+    /// Starts a watch whose revisions belong to this cluster.
+    pub(super) async fn watch_in(&self, cluster: Option<u64>, options: WatchOptions) -> Result<Watch, ClientError> {
         let mut watch = Watch {
             client: self.clone(),
             options,
-            lines: None,
+            link: Link::Down,
+            cluster,
+            has_failed: false,
             seen: None,
             opened: false,
             broken_since: None,
             reported: false,
         };
-        watch.connect().await?;
+        let opened = self.stream(&watch.request()?).await?;
+        watch.accept(opened)?;
         Ok(watch)
     }
 }
@@ -149,7 +236,8 @@ impl Watch {
     /// Returns the next message. Cancel safe.
     ///
     /// # Errors
-    /// Fails with `compacted` if the watch cannot resume, or with the last error if an interruption exceeds [`WatchOptions::outage`].
+    /// Fails with `compacted` if the missed events are no longer stored, or if the endpoint now belongs to another cluster. Fails
+    /// with the last error if an interruption exceeds [`WatchOptions::outage`].
     pub async fn next(&mut self) -> Result<Message, ClientError> {
         loop {
             let problem = match self.next_wire().await {
@@ -166,6 +254,10 @@ impl Watch {
                 }
                 Ok(Wire::Progress { revision }) => {
                     self.note(revision);
+                    // An old member reports progress without a quorum too, but then rejects a new watch.
+                    if self.has_old_member() {
+                        self.link = Link::Down;
+                    }
                     return Ok(Message::Progress { revision });
                 }
                 Ok(Wire::Error {
@@ -175,11 +267,31 @@ impl Watch {
                 }) => rejection(code, detail, compacted_revision),
                 Err(error) => error,
             };
-            self.lines = None;
+            if let Link::Up(connection) = &self.link {
+                self.client.leave(connection.endpoint);
+            }
+            self.link = Link::Down;
             if let Some(interrupted) = self.retry_after(problem)? {
                 return Ok(interrupted);
             }
         }
+    }
+
+    /// Waits for an event, or for a compaction that may hide one.
+    pub(super) async fn wait_for_change(&mut self) -> Result<(), ClientError> {
+        loop {
+            match self.next().await {
+                Ok(Message::Change { .. }) => return Ok(()),
+                Ok(_) => {}
+                Err(error) if error.code() == Some("compacted") => return Ok(()),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Returns whether the watch is connected to a member before 0.4.0.
+    pub(super) fn has_old_member(&self) -> bool {
+        matches!(&self.link, Link::Up(connection) if connection.is_old)
     }
 
     fn note(&mut self, revision: u64) {
@@ -189,35 +301,56 @@ impl Watch {
     }
 
     async fn next_wire(&mut self) -> Result<Wire, ClientError> {
-        if self.lines.is_none() {
-            sleep(RESUME_PAUSE).await;
-            self.connect().await?;
+        loop {
+            match &mut self.link {
+                Link::Up(connection) => return connection.next().await,
+                Link::Down => {
+                    let client = self.client.clone();
+                    let call = self.request()?;
+                    let is_retry = self.broken_since.is_some();
+                    self.link = Link::Connecting(tokio::spawn(async move {
+                        if is_retry {
+                            sleep(RESUME_PAUSE).await;
+                        }
+                        client.stream(&call).await
+                    }));
+                }
+                Link::Connecting(task) => {
+                    let opened = task
+                        .await
+                        .map_err(|error| ClientError::Invalid(format!("the watch cannot resume: {error}")))?;
+                    self.accept(opened?)?;
+                }
+            }
         }
-        let broken = |why: &str| ClientError::Protocol(why.to_owned());
-        let lines = self.lines.as_mut().ok_or_else(|| broken("no stream"))?;
-        let line = timeout(SILENCE, lines.next()).await;
-        match line.map_err(|_elapsed| broken("the watch stream timed out"))?? {
-            Some(line) => json::parse(&line),
-            None => Err(broken("the watch stream was closed")),
-        }
+    }
+
+    fn accept(&mut self, Streaming { response, endpoint }: Streaming) -> Result<(), ClientError> {
+        require_cluster(&mut self.cluster, response.headers())?;
+        self.link = Link::Up(Box::new(Connection {
+            is_old: cluster_of(response.headers()).is_none(),
+            lines: Lines::new(ByteStream::new(response)),
+            endpoint,
+            silence: Box::pin(sleep(SILENCE)),
+            buffered: 0,
+        }));
+        Ok(())
     }
 
     /// Decides whether to retry after an error. Reports a long interruption once.
     fn retry_after(&mut self, problem: ClientError) -> Result<Option<Message>, ClientError> {
         let since = *self.broken_since.get_or_insert_with(Instant::now);
-        // A client error would recur on any member.
-        let is_final = problem
-            .problem()
-            .is_some_and(|problem| problem.status < 500 && problem.status != 429);
-        if is_final || since.elapsed() >= self.options.outage {
+        if !self.client.can_recover(&problem) || since.elapsed() >= self.options.outage {
             return Err(problem);
         }
-        let should_report = !self.reported && since.elapsed() >= REPORT_AFTER;
-        self.reported |= should_report;
-        Ok(should_report.then(|| Message::Interrupted { why: problem.to_string() }))
+        if self.reported || since.elapsed() < REPORT_AFTER {
+            return Ok(None);
+        }
+        self.reported = true;
+        Ok(Some(Message::Interrupted { why: problem.to_string() }))
     }
 
-    async fn connect(&mut self) -> Result<(), ClientError> {
+    fn request(&self) -> Result<ClientRequest, ClientError> {
         let mut target = Target::new("/v1/watch");
         match &self.options.target {
             WatchTarget::Key(key) => target.set("key", key),
@@ -234,9 +367,7 @@ impl Watch {
         if let Some(seen) = self.seen {
             call = call.header(HeaderName::from_static("last-event-id"), seen.to_string())?;
         }
-        let received = self.client.stream(&call).await?;
-        self.lines = Some(Lines::new(ByteStream::new(received)));
-        Ok(())
+        Ok(call)
     }
 }
 
@@ -244,12 +375,8 @@ impl Watch {
 fn rejection(code: String, detail: String, compacted_revision: Option<u64>) -> ClientError {
     let status = if code == "compacted" { 410 } else { 503 };
     ClientError::Refused(Box::new(Problem {
-        status,
-        code,
-        detail,
-        outcome: None,
         compacted_revision,
-        current_revision: None,
+        ..Problem::new(status, &code, detail)
     }))
 }
 

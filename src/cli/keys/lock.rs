@@ -1,11 +1,13 @@
 //! `metcd lock` and `metcd elect`: run a command while a [`Lock`] is held.
 
+use std::cell::Cell;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use clap::Args;
+use futures_util::FutureExt as _;
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -24,6 +26,8 @@ const ELECTIONS: &str = "elect/";
 
 /// A candidate reports the holder after this time, so that brief contention prints nothing.
 const REPORT_AFTER: Duration = Duration::from_secs(1);
+/// Time for the release after a signal.
+const EXIT_WITHIN: Duration = Duration::from_secs(2);
 
 const ENVIRONMENT: &str = "The environment of the command contains METCD_FENCING_TOKEN (increases with each holder), METCD_LOCK_KEY and METCD_LEASE_ID. If \
  the lease is lost, the command gets SIGTERM, then SIGKILL within 5 s, before the lease can expire, and metcd exits with code 1. SIGTERM, SIGINT, SIGQUIT and \
@@ -140,18 +144,27 @@ async fn observe(session: &Session, name: &[u8]) -> Result<(), CliError> {
 /// `value` is the value of an election candidate. The key of a lock identifies this process instead.
 async fn compete(session: &Session, name: &[u8], value: Option<&[u8]>, args: &HoldArgs) -> Result<(), CliError> {
     let mut lock = Lock::prepare_with_grace(&session.client, name, args.ttl, args.grace()).await?;
-    let result = hold(session, &mut lock, value, args).await;
+    let has_signal = Cell::new(false);
+    // One listener covers the wait and the command, so that no signal is lost.
+    let stop = interrupted().inspect(|_| has_signal.set(true));
+    let result = hold(session, &mut lock, value, args, stop).await;
     // The release can be interrupted, because the lease expires anyway.
     tokio::select! {
         _ = lock.release() => {}
         _ = interrupted() => {}
+        () = sleep(EXIT_WITHIN), if has_signal.get() => {}
     }
     result
 }
 
-async fn hold(session: &Session, lock: &mut Lock, value: Option<&[u8]>, args: &HoldArgs) -> Result<(), CliError> {
-    // Use one listener for the entire function, so that no signal is lost.
-    let mut stop = pin!(interrupted());
+async fn hold(
+    session: &Session,
+    lock: &mut Lock,
+    value: Option<&[u8]>,
+    args: &HoldArgs,
+    stop: impl Future<Output = u8>,
+) -> Result<(), CliError> {
+    let mut stop = pin!(stop);
     tokio::select! {
         biased;
         number = &mut stop => return Err(CliError::Interrupted(number)),

@@ -17,7 +17,7 @@ use tokio_rustls::rustls::{
 
 use super::anchors::{self, Usage};
 use super::{pem, provider};
-use crate::verify_signatures;
+use crate::{remedy, verify_signatures};
 
 /// Common name of the certificates that are derived from a secret. Clients use it to detect that they connected to a peer port.
 pub const PEER_NAME: &str = "a member of a metcd cluster";
@@ -65,19 +65,19 @@ pub enum TrustError {
     #[error("a certificate cannot be used: {0}")]
     Unusable(String),
     /// No CA is configured and the system trust store is empty.
-    #[error("the system trust store is empty (see SSL_CERT_FILE): specify the server's CA with --cacert FILE")]
+    #[error("the system trust store is empty (see SSL_CERT_FILE): specify the server's CA {}", remedy::CA)]
     NoSystem,
     /// The server responded in plaintext.
     #[error("the server uses plaintext HTTP: use http:// for this port")]
     Plain,
     /// The issuer of the certificate is not trusted.
-    #[error("the server certificate is signed by an unknown CA: specify the CA with --cacert FILE")]
+    #[error("the server certificate is signed by an unknown CA: specify the CA {}", remedy::CA)]
     UnknownIssuer,
     /// The client connected to a peer port.
     #[error("this is a peer port: connect to the client port (3379 by default)")]
     ForMembers,
     /// The server requires a client certificate.
-    #[error("the server requires a client certificate: specify it with --cert FILE and --key FILE")]
+    #[error("the server requires a client certificate: specify it {}", remedy::CERTIFICATE)]
     CertificateRequired,
     /// The server sent this alert for the client certificate.
     #[error("the server rejected the client certificate: {0}")]
@@ -250,7 +250,7 @@ impl ServerCertVerifier for Verifier {
             (None, None) => Err(CertificateError::ApplicationVerificationFailure.into()),
         };
         match verdict {
-            // This is a peer port, so suggesting `--cacert` would mislead.
+            // This is a peer port, so suggesting another CA would mislead.
             Err(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) if is_of_member(own) => {
                 Err(CertificateError::Other(OtherError(Arc::new(TrustError::ForMembers))).into())
             }

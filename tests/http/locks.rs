@@ -144,13 +144,19 @@ fn a_retry_continues_its_acquisition_and_outlives_the_first_attempt() {
         assert_eq!(token(&again), acquired[0]);
         release(&server, acquired[0]);
 
-        // The first attempt deletes the shared entry when it disconnects.
+        // The disconnect of the first attempt does not cost the place.
         let blocker = token(&post(&server, "/v1/locks/job", ""));
         let attempt = queue_up(&server, query, headers, 1);
+        let place = server.get("/v1/locks/job").revision();
         let retry = queue_up(&server, query, headers, 1);
+        wait_until(|| server.get("/v1/locks/job").revision() > place);
         drop(attempt);
+        // The server processes the disconnect during these writes.
+        (0..20).for_each(|_| assert!(server.put("/other", "").status < 300));
         release(&server, blocker);
-        let acquired = token(&retry.finish(false));
+        let response = retry.finish(false);
+        let acquired = token(&response);
+        assert_eq!((acquired, &response.json()["ttl"]), (place, &json!(600)), "{query}");
         assert_eq!(holder(&server)["fencing_token"], acquired, "{query}");
         release(&server, acquired);
     }
@@ -158,6 +164,34 @@ fn a_retry_continues_its_acquisition_and_outlives_the_first_attempt() {
     let shared = [("Idempotency-Key", "today")];
     token(&server.send("POST", "/v1/locks/job", &shared, b"host-1"));
     server.send("POST", "/v1/locks/job", &shared, b"host-2").refused(409, "lock_held");
+}
+
+#[test]
+fn keep_place_outlasts_the_wait_and_a_disconnect() {
+    let server = Server::start();
+    grant(&server, 7);
+    post(&server, "/v1/locks/job?keep_place=true", "").refused(400, "invalid_request");
+    for (tenure, headers) in [("lease=7", &[][..]), ("ttl=10m", &[("Idempotency-Key", "k")][..])] {
+        let query = format!("&{tenure}&keep_place=true");
+        let poll = |wait: &str| server.send("POST", &format!("/v1/locks/job?wait={wait}{query}"), headers, b"");
+        let blocker = token(&post(&server, "/v1/locks/job", ""));
+        let attempt = queue_up(&server, &query, headers, 1);
+        let place = server.get("/v1/locks/job").revision();
+        drop(attempt);
+        for wait in ["0", "50ms", "0"] {
+            poll(wait).refused(409, "lock_held");
+        }
+        assert_eq!(server.get("/v1/locks/job").revision(), place, "a poll creates no revision");
+        release(&server, blocker);
+        assert_eq!(token(&poll("0")), place);
+        release(&server, place);
+    }
+    // A waiter that stops polling expires.
+    token(&post(&server, "/v1/locks/job?ttl=1h", ""));
+    server
+        .send("POST", "/v1/locks/job?ttl=1s&keep_place=true", &[("Idempotency-Key", "k")], b"")
+        .refused(409, "lock_held");
+    wait_for_waiters(&server, 0);
 }
 
 #[test]

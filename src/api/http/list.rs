@@ -85,6 +85,7 @@ pub(crate) async fn list(State(app): State<Arc<App>>, caller: Reader, Query(opti
         next_query,
     } = options;
     let mut context = caller.context();
+    let in_cluster = |response| respond::in_cluster(response, app.api.cluster_id());
     let mut counted = None;
     if let Some(after) = &after {
         counted = continue_after(&mut query, after)?;
@@ -100,7 +101,7 @@ pub(crate) async fn list(State(app): State<Arc<App>>, caller: Reader, Query(opti
     if form == Form::Ndjson {
         query.with_count = query.count_only || (limit.is_some() && counted.is_none());
         let range = app.api.stream_range(&context, query.clone(), limit).await?;
-        return Ok(stream_range(range, query, counted, app.config.limits.max_stream));
+        return Ok(in_cluster(stream_range(range, query, counted, app.config.limits.max_stream)));
     }
     query.limit = usize::try_from(limit.unwrap_or(DEFAULT_LIMIT)).unwrap_or(usize::MAX);
     let links = Links {
@@ -113,10 +114,10 @@ pub(crate) async fn list(State(app): State<Arc<App>>, caller: Reader, Query(opti
     if let Some(mut folders) = folders {
         folders.range.limit = query.limit;
         let encode = move |query: &FolderQuery, page| folders::respond_with_page(query, &page, counted, &links);
-        return Ok(app.api.folders(&context, folders, encode).await?);
+        return Ok(in_cluster(app.api.folders(&context, folders, encode).await?));
     }
     let encode = move |query: &RangeQuery, page| respond_with_page(query, &page, counted, &links);
-    Ok(app.api.range(&context, query, encode).await?)
+    Ok(in_cluster(app.api.range(&context, query, encode).await?))
 }
 
 fn descending(order: Option<&[u8]>) -> Result<bool, ApiError> {

@@ -55,6 +55,7 @@ pub(crate) struct AcquireOptions {
     ttl: Option<Duration>,
     lease: Option<u64>,
     raw: bool,
+    keep_place: bool,
 }
 
 impl FromQuery for AcquireOptions {
@@ -64,6 +65,7 @@ impl FromQuery for AcquireOptions {
             ttl: params.duration("ttl", false, MAX_TTL)?,
             lease: lease(params)?,
             raw: params.flag("raw")?,
+            keep_place: params.flag("keep_place")?,
         };
         params.finish()?;
         if options.lease.is_some() && options.ttl.is_some() {
@@ -78,11 +80,12 @@ pub(crate) async fn acquire(
     State(api): State<Api>,
     LockName(name): LockName,
     caller: Requester,
-    Query(AcquireOptions { wait, ttl, lease, raw }): Query<AcquireOptions>,
+    Query(options): Query<AcquireOptions>,
     _: Unconditional,
     idempotency: Idempotency,
     Description(value): Description,
 ) -> Reply {
+    let AcquireOptions { wait, ttl, lease, .. } = options;
     let context = caller.context();
     if wait.is_none() && ttl.is_none() && lease.is_none() {
         reject_misplaced_request(&name, value.as_deref().unwrap_or_default())?;
@@ -98,8 +101,13 @@ pub(crate) async fn acquire(
     context.stages.note(|times| times.waited = wait.is_some());
     let lock = api.lock(&context, name.clone(), Dialect::Native);
     let until = Some(Instant::now() + wait.unwrap_or_default());
-    let acquired = lock.acquire(Claim { tenure, value, until }).await?;
-    if raw {
+    let claim = Claim { tenure, value, until };
+    let acquired = if options.keep_place {
+        lock.poll(claim).await?
+    } else {
+        lock.acquire(claim).await?
+    };
+    if options.raw {
         let token = respond::text(format!("{}\n", acquired.entry.create_revision));
         return Ok(respond::at_revision(token, acquired.revision));
     }

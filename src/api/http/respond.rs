@@ -11,6 +11,8 @@ use crate::api::WriteResult;
 
 /// The ID of the responding member.
 pub(crate) static METCD_MEMBER: HeaderName = HeaderName::from_static("metcd-member");
+/// The cluster to which the revisions of a list or a watch belong.
+static METCD_CLUSTER: HeaderName = HeaderName::from_static("metcd-cluster");
 /// The revision of the response.
 pub(crate) static METCD_REVISION: HeaderName = HeaderName::from_static("metcd-revision");
 /// The age of the data of a serializable read, in seconds.
@@ -88,6 +90,16 @@ pub(super) fn applied<T>(applied: &WriteResult<T>, response: impl IntoResponse) 
 pub(super) fn at_revision(response: impl IntoResponse, revision: u64) -> Response {
     let mut response = response.into_response();
     response.headers_mut().insert(&METCD_REVISION, HeaderValue::from(revision));
+    response
+}
+
+/// Sets `Metcd-Cluster`. A member that has no cluster yet has the ID 0, and sends no header.
+pub(super) fn in_cluster(mut response: Response, id: u64) -> Response {
+    if id != 0
+        && let Ok(id) = HeaderValue::try_from(format!("{id:016x}"))
+    {
+        response.headers_mut().insert(&METCD_CLUSTER, id);
+    }
     response
 }
 

@@ -9,7 +9,7 @@
 //! Invariants:
 //! - Each revision is one message.
 //! - `open` is the first message, and no message follows `error`.
-//! - `progress` is sent only after all changes up to its revision.
+//! - `progress` is sent only after all changes up to its revision, and only by a member that is current.
 
 mod patient;
 
@@ -110,7 +110,8 @@ pub(crate) async fn watch(State(api): State<Api>, caller: Reader, Query(options)
         if let RequestError::State(CommandError::Auth(_)) = failed.rejection {
             return Err(failed.into());
         }
-        return Ok(respond_with(form, patient::body(watch, failed.rejection, format)));
+        let response = respond_with(form, patient::body(watch, failed.rejection, format));
+        return Ok(respond::in_cluster(response, api.cluster_id()));
     }
     let feed = Feed::new(watch.open()?, format);
     let after = feed.watch.after();
@@ -118,7 +119,8 @@ pub(crate) async fn watch(State(api): State<Api>, caller: Reader, Query(options)
         let chunk = feed.next_chunk().await?;
         Some((chunk, feed))
     }));
-    Ok(respond::at_revision(respond_with(form, body), after))
+    let response = respond::at_revision(respond_with(form, body), after);
+    Ok(respond::in_cluster(response, api.cluster_id()))
 }
 
 /// Builds a watch response.
@@ -204,7 +206,7 @@ impl Feed {
             if std::mem::take(&mut self.gives_way) {
                 yield_now().await;
             }
-            match self.watch.next(self.progress_at).await {
+            match self.watch.next_if_current(self.progress_at).await {
                 Ok(Some(changes)) => (self.changes, self.next_change) = (Some(changes), 0),
                 Ok(None) => {
                     self.progress_at = Instant::now() + PROGRESS_EVERY;

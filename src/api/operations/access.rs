@@ -276,6 +276,15 @@ impl AuthorizedNode {
         Ok(self.node.read_barrier(deadline).await?)
     }
 
+    /// Like [`catch_up`](Self::catch_up), but the periodic barrier of the member suffices, so that idle watches cause no Raft messages.
+    pub(super) async fn require_recent_state(&self, deadline: Instant) -> Result<(), FailedRequest> {
+        const RECENT: Duration = Duration::from_secs(2);
+        if self.node.shared().data_age().is_some_and(|age| age < RECENT) {
+            return Ok(());
+        }
+        self.catch_up(deadline).await
+    }
+
     /// Waits for the last step of a revocation that began at `revision`. Returns a revision at which all keys of the lease are deleted.
     pub(super) async fn wait_for_lease_deletion(&self, id: u64, revision: u64, deadline: Instant) -> Result<u64, FailedRequest> {
         let reader = self.node.reader();

@@ -3,6 +3,7 @@
 //! Events are produced on demand, so a client that does not read costs no memory or CPU time.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
@@ -13,6 +14,9 @@ use super::{Api, Unavailable, WatchPermit};
 use crate::replication::raft_loop::Stages;
 use crate::state::command::KeySpan;
 use crate::state::watch::{Changes, PrevValues, WatchFilter, WatchMark, Watcher};
+
+/// Time for the read barrier of an idle watch. It outlasts an election. Clients expect a message within 15 s.
+const CURRENT_WITHIN: Duration = Duration::from_secs(3);
 
 /// A requested watch that has not read the store yet.
 pub struct NewWatch {
@@ -34,6 +38,7 @@ pub struct Watch {
     span: KeySpan,
     watcher: Watcher,
     after: u64,
+    is_serializable: bool,
 }
 
 impl Api {
@@ -104,6 +109,7 @@ impl NewWatch {
             span,
             watcher: watcher.with_prev_values(self.prev_values),
             after,
+            is_serializable: self.consistency.serializable,
         })
     }
 
@@ -132,6 +138,16 @@ impl Watch {
     /// Checks permissions again before buffered events are sent to a slow watcher.
     pub fn confirm(&self) -> Result<(), FailedRequest> {
         self.permit.access().confirm(&self.caller, Request::Range(&self.span))
+    }
+
+    /// Like [`next`](Self::next), but `None` also means that this member is current. An isolated or stalled member has no events
+    /// either, and its client must move to another member.
+    pub async fn next_if_current(&mut self, until: Instant) -> Result<Option<Changes>, FailedRequest> {
+        let changes = self.next(until).await?;
+        if changes.is_none() && !self.is_serializable {
+            self.permit.access().require_recent_state(Instant::now() + CURRENT_WITHIN).await?;
+        }
+        Ok(changes)
     }
 
     /// Returns the next events, or `None` at `until`. Cancel safe.

@@ -231,7 +231,11 @@ impl Pipeline {
             headers.append(header::VARY, HeaderValue::from_static("Origin"));
         }
         // The unread body would block the next request.
-        if exchange.measurements.has_unread_body.load(Ordering::Relaxed) && parts.version <= Version::HTTP_11 {
+        let has_unread_body = exchange.measurements.has_unread_body.load(Ordering::Relaxed);
+        // A web page cannot choose a new connection, so a TCP balancer would pass each retry of its copy to this member.
+        let is_unavailable = matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT);
+        let must_move = is_unavailable && matches!(route, Route::Range | Route::Watch);
+        if (has_unread_body || must_move) && parts.version <= Version::HTTP_11 {
             headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
         if let Some(age) = exchange.measurements.stages.times().data_age {

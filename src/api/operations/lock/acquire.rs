@@ -6,6 +6,9 @@
 //! - An entry is deleted only together with a comparison that its predecessor exists, or by its creator while it is unconfirmed. Only
 //!   the entry of a claim that cannot be retried is deleted without these conditions.
 //!
+//! A retry also keeps the place of a waiter. It *marks* the adopted entry with a write, and an abandoned attempt deletes only an entry
+//! that is unchanged. An attempt of [`Lock::poll`] deletes no entry, so its retries need no mark.
+//!
 //! With [`Tenure::Ttl`], a waiting entry has a short lease that this member renews, so it disappears soon after a crash of the member.
 //! The confirmation replaces that lease with one of the requested TTL. Both leases belong to the key and are deleted with it.
 
@@ -25,6 +28,7 @@ use crate::api::operations::{
     CommandError, Compare, CompareOp, CompareTarget, FailedRequest, KeySpan, KeyValue, Put, RequestError, Txn, TxnOpBody, Watch,
     WatchFilter,
 };
+use crate::state::level;
 use crate::v1::GENERATED_ENTRY_ID;
 
 /// Bounds of the TTL of a waiting entry with [`Tenure::Ttl`]. The lower bound tolerates a slow renewal.
@@ -60,16 +64,36 @@ pub struct Claim {
     pub until: Option<Instant>,
 }
 
+impl Claim {
+    /// Returns whether another attempt can find the entry.
+    fn is_retryable(&self) -> bool {
+        !matches!(self.tenure, Tenure::Ttl { retry_key: None, .. })
+    }
+}
+
 type Reply = oneshot::Sender<Result<Acquired, LockError>>;
 
 impl Lock {
     /// Waits for the lock. If the future is dropped, the contender leaves the queue.
     pub async fn acquire(&self, claim: Claim) -> Result<Acquired, LockError> {
+        self.attempt(claim, false).await
+    }
+
+    /// Like [`acquire`](Self::acquire), but the contender stays in the queue until its lease ends. A client can thus wait with a series
+    /// of short requests.
+    pub async fn poll(&self, claim: Claim) -> Result<Acquired, LockError> {
+        if !claim.is_retryable() {
+            return Err(RequestError::invalid("`keep_place` requires `lease` or an `Idempotency-Key`, which identifies the waiter").into());
+        }
+        self.attempt(claim, true).await
+    }
+
+    async fn attempt(&self, claim: Claim, keeps_place: bool) -> Result<Acquired, LockError> {
         // Otherwise, a client that has left would get the lock and hold it for its TTL.
         crate::listener::cancel_at_half_close();
         let (reply, result) = oneshot::channel();
         // A separate task, so that a disconnect cannot interrupt a write whose result is needed to leave the queue.
-        tokio::spawn(Attempt::new(self.clone(), claim).run(reply));
+        tokio::spawn(Attempt::new(self.clone(), claim, keeps_place).run(reply));
         result.await.unwrap_or_else(|_| Err(RequestError::Internal.into()))
     }
 }
@@ -83,6 +107,8 @@ struct Attempt {
     entry: Option<KeyValue>,
     /// An earlier attempt created the entry.
     is_adopted: bool,
+    /// See [`Lock::poll`].
+    keeps_place: bool,
 }
 
 /// The end of a wait.
@@ -91,12 +117,12 @@ enum Turn {
     First(KeyValue, u64),
     /// The entry does not exist at this revision.
     Gone(u64),
-    /// The time is over, and the entry was deleted. Contains the holder.
+    /// The time is over. Contains the holder.
     Missed(KeyValue),
 }
 
 impl Attempt {
-    fn new(lock: Lock, claim: Claim) -> Attempt {
+    fn new(lock: Lock, claim: Claim, keeps_place: bool) -> Attempt {
         let id = match &claim.tenure {
             Tenure::Lease(id) => *id,
             Tenure::Ttl { retry_key: None, .. } => GENERATED_ENTRY_ID | rand::random::<u64>(),
@@ -115,6 +141,7 @@ impl Attempt {
             claim,
             entry: None,
             is_adopted: false,
+            keeps_place,
         }
     }
 
@@ -126,7 +153,7 @@ impl Attempt {
         if let (Err(LockError::Failed(failed)), Some(_)) = (&result, &self.entry) {
             if let RequestError::Unavailable(cause) = &failed.rejection {
                 // The client of the HTTP API is expected to retry on another member, so it keeps its place.
-                must_leave = self.lock.dialect == Dialect::Etcd || !self.is_retryable();
+                must_leave = self.lock.dialect == Dialect::Etcd || !self.claim.is_retryable();
                 result = Err(LockError::Interrupted(cause.clone()));
             } else {
                 must_leave = self.try_to_leave().await.is_err();
@@ -175,7 +202,7 @@ impl Attempt {
         check_put(&self.first_put(), &inner.config.limits)?;
         inner.access.admit(&context, Request::Range(&span_of(&self.lock.name))).await?;
         self.lock.check_write_permission(&self.key).await?;
-        if self.is_over() {
+        if self.is_over() && !self.keeps_place {
             let entries = self.lock.queue().await?.entries;
             if let Some(holder) = entries.first().filter(|_| entries.iter().all(|entry| entry.key != self.key)) {
                 return Err(LockError::Held(Box::new(holder.clone())));
@@ -187,6 +214,8 @@ impl Attempt {
     fn first_put(&self) -> Put {
         let (lease, ttl_ms) = match self.claim.tenure {
             Tenure::Lease(id) => (id, 0),
+            // The lease must last until the next request of the client.
+            Tenure::Ttl { ttl_ms, .. } if self.keeps_place => (0, ttl_ms.max(WAITING_TTL_MS.0)),
             Tenure::Ttl { ttl_ms, .. } => (0, waiting_ttl_ms(ttl_ms)),
         };
         Put {
@@ -209,7 +238,7 @@ impl Attempt {
         };
         let joined = self.lock.api.txn(&self.lock.context(), join, None).await?;
         self.is_adopted = !joined.result.succeeded;
-        let entry = last_read(joined.result).ok_or(RequestError::Internal)?;
+        let mut entry = last_read(joined.result).ok_or(RequestError::Internal)?;
         // `metcd lock` of 0.2.0 writes lease IDs in decimal, so its lease 10 has the key of lease 16.
         if let Tenure::Lease(id) = self.claim.tenure
             && entry.lease != id
@@ -223,10 +252,36 @@ impl Attempt {
             );
         }
         self.entry = Some(entry.clone());
-        if let Some(value) = self.claim.value.clone().filter(|value| self.is_adopted && *value != entry.value) {
-            self.lock.proclaim(&entry.key, entry.create_revision, None, value).await?;
+        if self.is_adopted
+            && let Some(value) = &self.claim.value
+            && *value != entry.value
+        {
+            entry.mod_revision = self.lock.proclaim(&entry.key, entry.create_revision, None, value.clone()).await?;
+        } else if self.must_mark(&entry).await? {
+            let unchanged = Put {
+                key: entry.key.clone(),
+                keep_value: true,
+                keep_lease: true,
+                ..Put::default()
+            };
+            let exists = vec![is_created_at(&entry.key, entry.create_revision)];
+            entry.mod_revision = self.lock.write(exists, vec![TxnOpBody::Put(unchanged)]).await?.revision;
         }
+        self.entry = Some(entry.clone());
         Ok(entry)
+    }
+
+    async fn must_mark(&self, entry: &KeyValue) -> Result<bool, FailedRequest> {
+        // etcd creates no revision for a retry.
+        if !self.is_adopted || self.keeps_place || self.lock.dialect == Dialect::Etcd {
+            return Ok(false);
+        }
+        // A member of 0.3.0 would take the mark for the confirmation, and return the short lease of a waiter.
+        if matches!(self.claim.tenure, Tenure::Ttl { .. }) && self.lock.api.0.access.feature_level() < level::FIFTH {
+            return Ok(false);
+        }
+        // The confirmation protects the first entry.
+        Ok(matches!(self.lock.queue().await?.position(entry), Some(1..)))
     }
 
     async fn wait_for_turn(&self, entry: &KeyValue) -> Result<Turn, FailedRequest> {
@@ -250,8 +305,15 @@ impl Attempt {
             Some(position) => &queue.entries[position - 1],
         };
         if self.is_over() {
-            let has_left = self.leave_behind(entry, predecessor).await?;
-            return Ok(has_left.then(|| Turn::Missed(queue.entries.swap_remove(0))));
+            let is_settled = if self.keeps_place {
+                self.keep_waiting(entry, Instant::now() + self.check_interval()).await?
+            } else {
+                self.delete_if(both_exist(entry, predecessor)).await?
+            };
+            if !is_settled {
+                return Ok(None);
+            }
+            return Ok(Some(Turn::Missed(queue.entries.swap_remove(0))));
         }
         // A put without the lease also ends an entry.
         let watch = self
@@ -297,7 +359,11 @@ impl Attempt {
         let is_confirmed = entry.version > 1;
         let (needs_write, new_ttl_ms) = match self.claim.tenure {
             Tenure::Lease(_) => (self.is_adopted && !is_confirmed, 0),
-            Tenure::Ttl { ttl_ms, .. } => (!is_confirmed, ttl_ms),
+            // A mark raises the version too, but keeps the lease of a waiter.
+            Tenure::Ttl { ttl_ms, .. } => (
+                !is_confirmed || self.ttl_of(entry.lease)?.is_some_and(|granted| granted != ttl_ms),
+                ttl_ms,
+            ),
         };
         if needs_write {
             let put = Put {
@@ -308,7 +374,7 @@ impl Attempt {
                 ..Put::default()
             };
             let then = vec![TxnOpBody::Put(put), get(&entry.key, false)];
-            let written = self.lock.write(is_unconfirmed(&entry), then).await?;
+            let written = self.lock.write(vec![is_unchanged(&entry)], then).await?;
             let Some(confirmed) = last_read(written.result) else {
                 return Ok(None);
             };
@@ -318,15 +384,17 @@ impl Attempt {
             Tenure::Ttl { ttl_ms, .. } if needs_write => Some(ttl_ms),
             // The client counts the TTL from this response, not from that of the earlier attempt.
             Tenure::Ttl { .. } => self.lock.renew_lease(entry.lease).await?,
-            Tenure::Lease(id) => {
-                let node = self.lock.api.0.access.authorized_node(&self.lock.caller, Request::Identity)?;
-                node.reader().lease(id).map(|lease| lease.ttl_ms)
-            }
+            Tenure::Lease(id) => self.ttl_of(id)?,
         };
         if ttl_ms.is_none() && self.is_over() {
             return Err(RequestError::State(CommandError::LeaseNotFound { id: entry.lease }).into());
         }
         Ok(ttl_ms.map(|ttl_ms| Acquired { revision, entry, ttl_ms }))
+    }
+
+    fn ttl_of(&self, lease: u64) -> Result<Option<u64>, FailedRequest> {
+        let node = self.lock.api.0.access.authorized_node(&self.lock.caller, Request::Identity)?;
+        Ok(node.reader().lease(lease).map(|lease| lease.ttl_ms))
     }
 
     async fn leave(&self) {
@@ -336,10 +404,13 @@ impl Attempt {
         }
     }
 
-    /// Deletes the entry, unless another attempt may have reported it as the holder.
+    /// Deletes the entry, unless another attempt waits with it or may have reported it as the holder.
     async fn try_to_leave(&self) -> Result<(), FailedRequest> {
         let Some(entry) = &self.entry else { return Ok(()) };
-        if !self.is_retryable() {
+        if self.keeps_place {
+            return Ok(());
+        }
+        if !self.claim.is_retryable() {
             return self.lock.remove(&entry.key, entry.create_revision).await.map(drop);
         }
         if !self.is_adopted && self.delete_if(is_unconfirmed(entry)).await? {
@@ -350,16 +421,17 @@ impl Attempt {
             let Some(position @ 1..) = queue.position(entry) else {
                 return Ok(());
             };
-            if self.leave_behind(entry, &queue.entries[position - 1]).await? {
+            let current = &queue.entries[position];
+            // A retry has marked the entry.
+            if self.lock.dialect == Dialect::Native && current.mod_revision != entry.mod_revision {
+                return Ok(());
+            }
+            let mut conditions = both_exist(entry, &queue.entries[position - 1]);
+            conditions.push(is_unchanged(current));
+            if self.delete_if(conditions).await? {
                 return Ok(());
             }
         }
-    }
-
-    /// Deletes the entry if its predecessor still exists.
-    async fn leave_behind(&self, entry: &KeyValue, predecessor: &KeyValue) -> Result<bool, FailedRequest> {
-        let both_exist = [entry, predecessor].map(|kv| is_created_at(&kv.key, kv.create_revision));
-        self.delete_if(both_exist.into()).await
     }
 
     async fn delete_if(&self, conditions: Vec<Compare>) -> Result<bool, FailedRequest> {
@@ -368,11 +440,6 @@ impl Attempt {
 
     fn is_over(&self) -> bool {
         self.claim.until.is_some_and(|until| Instant::now() >= until)
-    }
-
-    /// Returns whether another attempt can find the entry.
-    fn is_retryable(&self) -> bool {
-        !matches!(self.claim.tenure, Tenure::Ttl { retry_key: None, .. })
     }
 
     fn check_interval(&self) -> Duration {
@@ -386,6 +453,14 @@ impl Attempt {
 
 fn waiting_ttl_ms(ttl_ms: u64) -> u64 {
     ttl_ms.clamp(WAITING_TTL_MS.0, WAITING_TTL_MS.1)
+}
+
+fn both_exist(entry: &KeyValue, predecessor: &KeyValue) -> Vec<Compare> {
+    [entry, predecessor].map(|kv| is_created_at(&kv.key, kv.create_revision)).into()
+}
+
+fn is_unchanged(entry: &KeyValue) -> Compare {
+    compare(&entry.key, CompareTarget::ModRevision, CompareOp::Equal, entry.mod_revision)
 }
 
 fn is_unconfirmed(entry: &KeyValue) -> Vec<Compare> {

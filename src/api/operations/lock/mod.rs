@@ -42,7 +42,7 @@ const MAX_VALUE_BYTES: usize = 4 << 20;
 /// The cause of a failed request that concerns a lock or an election.
 #[derive(Debug, Clone, PartialEq)]
 pub enum LockError {
-    /// The time for the acquisition is over, and the contender has left the queue. Contains the holder.
+    /// The time for the acquisition is over. Contains the holder.
     Held(Box<KeyValue>),
     /// The entry does not exist, or is not the holder.
     Lost {

@@ -10,11 +10,12 @@ const SETTING: &str = "METCD__";
 const METCD_PREFIX: &str = "METCD_";
 
 /// Variables used by the client commands and scripts.
-const OTHERS: [&str; 15] = [
+const OTHERS: [&str; 16] = [
     "DEFAULT_CONFIG",
     "ENDPOINTS",
     "CLIENT_CERT",
     "CLIENT_KEY",
+    "TOKEN_FILE",
     "EVENT",
     "KEY",
     "REVISION",

@@ -181,7 +181,7 @@ impl Client {
     pub async fn hash(&self, revision: Option<u64>) -> Result<Value, ClientError> {
         let mut target = Target::new("/v1/hash");
         target.set_number("revision", revision);
-        self.fetch(&self.reading(target)).await
+        self.fetch(&self.reading(target).slow()).await
     }
 
     /// Streams a consistent snapshot. The stream includes a checksum.
@@ -190,7 +190,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn snapshot(&self) -> Result<ByteStream, ClientError> {
         Ok(ByteStream::new(
-            self.stream(&self.reading(Target::new("/v1/snapshot"))).await?.response,
+            self.stream(&self.reading(Target::new("/v1/snapshot")).slow()).await?.response,
         ))
     }
 }

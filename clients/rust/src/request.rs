@@ -46,6 +46,8 @@ pub(super) struct ClientRequest {
     session: Option<Arc<SessionWrite>>,
     /// Whether the route accepts `?timeout=`.
     timed: bool,
+    /// A healthy member can take long, and a second attempt would add to its work.
+    pub(super) is_slow: bool,
 }
 
 impl ClientRequest {
@@ -58,6 +60,7 @@ impl ClientRequest {
             repeat: Repeat::Harmless,
             session: None,
             timed: true,
+            is_slow: false,
         }
     }
 
@@ -82,6 +85,11 @@ impl ClientRequest {
     /// Marks the request as idempotent.
     pub(super) fn harmless(mut self) -> ClientRequest {
         self.repeat = Repeat::Harmless;
+        self
+    }
+
+    pub(super) fn slow(mut self) -> ClientRequest {
+        self.is_slow = true;
         self
     }
 

@@ -116,7 +116,7 @@ impl Client {
     /// the earlier attempts continue.
     async fn try_endpoint<T: Reply>(&self, call: &ClientRequest, endpoint: usize, until: Instant) -> Result<T, AttemptError> {
         let is_repeatable = call.repeat == Repeat::Harmless || (call.repeat == Repeat::Keyed && self.sends_idempotency_keys);
-        let can_overlap = is_repeatable && self.endpoints.len() == 1;
+        let can_overlap = is_repeatable && !call.is_slow && self.endpoints.len() == 1;
         let interval = (self.timeout / OVERLAPPING).max(MIN_ATTEMPT);
         let mut next_at = Instant::now() + interval;
         let mut is_harmless = true;

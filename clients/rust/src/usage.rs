@@ -30,17 +30,17 @@ impl Client {
     /// Returns the keys, live bytes and history bytes per prefix.
     #[doc(hidden)]
     pub async fn usage(&self, query: &UsageQuery) -> Result<Usage, ClientError> {
-        self.fetch(&self.reading(grouped("/v1/usage", query))).await
+        self.fetch(&self.reading(grouped("/v1/usage", query)).slow()).await
     }
 
     /// Returns the load of the responding member during the next `interval`.
     #[doc(hidden)]
     pub async fn top(&self, query: &UsageQuery, interval: Duration) -> Result<Top, ClientError> {
-        // Unlike a long poll, a retry needs the entire interval.
+        // A retry needs the entire interval.
         let mut target = grouped("/v1/top", query);
         target.set("wait", millis(interval));
         let client = self.clone().with_timeout(self.timeout.saturating_add(interval));
-        client.fetch(&ClientRequest::read(target).untimed()).await
+        client.fetch(&ClientRequest::read(target).untimed().slow()).await
     }
 
     /// Lists the quotas with their usage.

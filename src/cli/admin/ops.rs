@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use crate::cli::CliError;
 use crate::cli::client::{Session, advice};
 use crate::cli::io::output::{self, Format, Table, age, size};
+use crate::cli::io::remedies::name_flags;
 use crate::client::{Client, ClientError, Member};
 use crate::v1::usage::Usage;
 
@@ -114,8 +115,8 @@ pub(crate) async fn status(session: &Session) -> Result<(), CliError> {
         .map(|seen| match &seen.status {
             Ok(status) => json!({"endpoint": seen.url, "status": status}),
             Err(error) => match &seen.known {
-                Some(member) => json!({"endpoint": seen.url, "id": member.id, "name": member.name, "error": error.to_string()}),
-                None => json!({"endpoint": seen.url, "error": error.to_string()}),
+                Some(member) => json!({"endpoint": seen.url, "id": member.id, "name": member.name, "error": name_flags(error)}),
+                None => json!({"endpoint": seen.url, "error": name_flags(error)}),
             },
         })
         .collect();
@@ -205,8 +206,8 @@ fn warn_of_witness_outage(seen: &[MemberRow]) {
 
 fn reason(status: &Result<Value, ClientError>) -> String {
     match status {
-        Err(ClientError::Unreachable(reason)) => reason.clone(),
-        Err(error) => error.to_string(),
+        Err(ClientError::Unreachable(reason)) => name_flags(reason),
+        Err(error) => name_flags(error),
         Ok(_) => String::new(),
     }
 }

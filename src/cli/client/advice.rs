@@ -4,6 +4,7 @@ use clap::Subcommand as _;
 
 use super::ClientCommand;
 use crate::cli::CliError;
+use crate::cli::io::remedies::name_flags;
 
 /// Remedies in server errors, with their command line equivalents.
 const ADVICE: [(&str, &str); 7] = [
@@ -25,7 +26,7 @@ const UNRELATED: [&str; 4] = ["backup", "export", "import", "snapshot"];
 pub(crate) fn as_typed_here(message: &str) -> String {
     ADVICE
         .iter()
-        .fold(message.to_owned(), |message, (http, here)| message.replace(http, here))
+        .fold(name_flags(message), |message, (http, here)| message.replace(http, here))
 }
 
 /// Makes the commands that an error suggests connect to the same cluster.
@@ -40,6 +41,7 @@ pub(crate) fn for_same_cluster(error: CliError, flags: &str) -> CliError {
 /// Adds the flags that select the cluster to each client command in backticks, unless the message already has them.
 pub(crate) fn with_flags(message: String, flags: &str) -> String {
     const START: &str = "`metcd ";
+    let message = name_flags(message);
     if message.contains(flags) {
         return message;
     }

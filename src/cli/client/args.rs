@@ -21,6 +21,8 @@ use crate::tls::Trust;
 const ENDPOINTS_VARIABLE: &str = "METCD_ENDPOINTS";
 /// There is no flag for the token, because command lines are visible to other users.
 const TOKEN_VARIABLE: &str = "METCD_TOKEN";
+/// The file is read again if a member rejects its token.
+const TOKEN_FILE_VARIABLE: &str = "METCD_TOKEN_FILE";
 const CACERT_VARIABLE: &str = "METCD_CACERT";
 /// `METCD_KEY` is taken: `metcd watch` passes the changed key in it.
 const CERT_VARIABLE: &str = "METCD_CLIENT_CERT";
@@ -163,7 +165,10 @@ impl ClientArgs {
     /// Adds missing schemes. Credentials are sent to another machine in plaintext only if the endpoint starts with `http://`.
     fn spelled_out(&self, typed: &str) -> Vec<String> {
         let (plain, secure) = (spelled_out_as("http", typed), spelled_out_as("https", typed));
-        let (has_files, has_secret) = (self.has_tls_files(), self.sends_password || self.token().is_some());
+        let (has_files, has_secret) = (
+            self.has_tls_files(),
+            self.sends_password || self.constant_token().is_some() || token_file().is_some(),
+        );
         let is_here = |url: &str| MemberUrl::parse(url).is_ok_and(|url| url.is_loopback());
         let pairs = plain.into_iter().zip(secure);
         pairs
@@ -234,8 +239,11 @@ impl ClientArgs {
             .with_trust(self.trust()?)
             .with_timeout(self.timeout_or_default())
             .with_serializable_reads(self.serializable);
-        if let Some(token) = self.token() {
+        if let Some(token) = self.constant_token() {
             client = client.with_token(&token)?;
+        } else if let Some(file) = token_file() {
+            read_token(&file).map_err(CliError::Usage)?;
+            client = client.with_token_fn(move || std::future::ready(read_token(&file)));
         }
         Ok(Session {
             client,
@@ -246,8 +254,13 @@ impl ClientArgs {
         })
     }
 
-    /// Returns the token. The admin token of `--local` takes precedence, because `METCD_TOKEN` may have expired.
+    /// Returns the current token.
     pub(crate) fn token(&self) -> Option<String> {
+        self.constant_token().or_else(|| read_token(&token_file()?).ok())
+    }
+
+    /// The admin token of `--local` takes precedence, because `METCD_TOKEN` may have expired.
+    fn constant_token(&self) -> Option<String> {
         let given = || std::env::var(TOKEN_VARIABLE).ok().filter(|token| !token.trim().is_empty());
         self.token.clone().or_else(given).map(|token| crate::text::trim(&token).to_owned())
     }
@@ -391,6 +404,19 @@ pub(crate) fn read_input(file: &Path, setting: &str, max_bytes: u64) -> Result<V
             crate::cli::io::output::size(max_bytes)
         ))),
         false => Ok(content),
+    }
+}
+
+fn token_file() -> Option<PathBuf> {
+    std::env::var_os(TOKEN_FILE_VARIABLE)
+        .filter(|file| !file.is_empty())
+        .map(PathBuf::from)
+}
+
+fn read_token(file: &Path) -> Result<String, String> {
+    match std::fs::read_to_string(file) {
+        Ok(token) => Ok(crate::text::trim(&token).to_owned()),
+        Err(error) => Err(format!("cannot read {} ({TOKEN_FILE_VARIABLE}): {error}", file.display())),
     }
 }
 

@@ -6,5 +6,6 @@ pub(super) mod foreign;
 pub(super) mod output;
 pub(super) mod paths;
 pub(super) mod process;
+pub(crate) mod remedies;
 pub(super) mod signals;
 pub(super) mod watchdog;

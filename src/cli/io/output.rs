@@ -15,6 +15,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::Serialize;
 
 use crate::cli::CliError;
+use crate::cli::io::remedies::name_flags;
 pub(in crate::cli) use crate::text::escape::visible;
 use crate::text::escape::{Escape, escaped, is_unsafe, visible_json};
 
@@ -119,7 +120,7 @@ pub(crate) fn print_styled(text: &str) -> Result<(), CliError> {
 
 /// Prints a line on stderr.
 pub fn warn(text: &str) {
-    print_error(&format!("metcd: {text}"));
+    print_error(&format!("metcd: {}", name_flags(text)));
 }
 
 /// Prints a line on stderr only if stderr is a terminal.

@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use raft::eraftpb::Message;
 use tokio::runtime::Handle;
 
-use crate::client::{Client, ClientError, NO_PROBLEM};
+use crate::client::{Client, ClientError, NO_PROBLEM, remedy};
 use crate::config::Config;
 use crate::datadir::DataDir;
 use crate::replication::raft_loop::{Event, NodeShared, Phase};
@@ -170,8 +170,8 @@ async fn register_at(
 fn rejection<T>(url: &str, error: ClientError) -> Result<Result<T, String>, ServerError> {
     // `serve` has no --cacert flag.
     let as_setting = |text: &str| {
-        text.replace("--cert FILE and --key FILE", "cluster.join_cert and cluster.join_key")
-            .replace("--cacert FILE", "--cacert")
+        text.replace(remedy::CERTIFICATE, "with cluster.join_cert and cluster.join_key")
+            .replace(remedy::CA, "with --cacert")
             .replace("--cacert", "--set cluster.join_ca=FILE")
     };
     if let ClientError::Unreachable(reason) = error {

@@ -14,6 +14,7 @@ use super::source::{LeaseTime, Source};
 use super::target::{LeaseState, Target};
 use crate::api::etcd::client::Trouble;
 use crate::cli::CliError;
+use crate::cli::io::remedies::name_flags;
 
 /// Interval for checking which leases need renewal.
 const TICK: Duration = Duration::from_millis(200);
@@ -187,12 +188,14 @@ impl From<Fault> for CliError {
         match fault {
             Fault::Source(Trouble::Lost(cause)) if cause.contains(crate::tls::TLS_FAILED) => {
                 let flags = ["cacert", "cert", "key"].iter();
-                let cause = flags.fold(cause, |cause, flag| cause.replace(&format!("--{flag}"), &format!("--etcd-{flag}")));
+                let cause = flags.fold(name_flags(cause), |cause, flag| {
+                    cause.replace(&format!("--{flag}"), &format!("--etcd-{flag}"))
+                });
                 CliError::Failed(format!("cannot connect to etcd at {cause}"))
             }
             Fault::Source(Trouble::Lost(cause)) => CliError::Failed(format!(
                 "etcd does not respond ({}): check that it is running and that the URL has the right scheme (http or https)",
-                cause.replace("--cacert", "--etcd-cacert")
+                name_flags(cause).replace("--cacert", "--etcd-cacert")
             )),
             Fault::Source(trouble) => CliError::Failed(format!("etcd: {trouble}")),
             Fault::Target(error) => error,

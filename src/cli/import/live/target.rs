@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use super::report::Report;
 use crate::cli::CliError;
 use crate::cli::import::batch::{Batch, BatchWriter, Change, KeyResult, Write};
-use crate::client::{Client, ClientError, ListOptions, Range, Scan};
+use crate::client::{Client, ClientError, ListOptions, NO_PROBLEM, Range, Scan};
 
 /// Maximum number of transactions in flight.
 const TXNS_AT_ONCE: usize = 8;
@@ -168,6 +168,8 @@ fn found<T>(response: Result<T, ClientError>) -> Result<Option<T>, ClientError> 
 fn is_transient(error: &ClientError) -> bool {
     match error {
         ClientError::Unreachable(_) | ClientError::Lost { .. } | ClientError::Deadline { .. } => true,
+        // The page of a proxy is a connection failure, unless it rejects the size of the request.
+        ClientError::Refused(problem) if problem.code == NO_PROBLEM => !matches!(problem.status, 413 | 414 | 431),
         ClientError::Refused(problem) => matches!(problem.status, 429 | 502..=504),
         ClientError::Invalid(_) | ClientError::Protocol(_) => false,
     }

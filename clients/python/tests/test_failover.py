@@ -2,6 +2,9 @@
 
 import asyncio
 import itertools
+import os
+from contextlib import closing
+from http.client import HTTPSConnection
 
 import pytest
 from harness import PATIENCE, Cluster, eventually
@@ -97,5 +100,10 @@ async def test_quorum_loss(cluster: Cluster, p: str) -> None:
                 await db.put("filler", "")
             assert len(mirror) == len(await db.list(p, serializable=True)) == 0
             assert await db.get(p, serializable=True) is None
+            # A browser behind a TCP balancer could not leave this member otherwise.
+            with closing(HTTPSConnection("127.0.0.1", cluster.client_ports[survivor])) as connection:
+                connection.request("GET", "/v1/kv?timeout=10ms", headers={"Authorization": f"Bearer {os.environ['METCD_TOKEN']}"})
+                with connection.getresponse() as response:
+                    assert response.will_close
         cluster.call("PUT", f"/v1/kv/{p}", "")
         await eventually(lambda: p in mirror)

@@ -24,7 +24,7 @@ _MAX_WAIT = 24 * 3600 - 1
 # The seconds of one request of a waiter. A proxy ends a silent request, and a hung member delays the waiter for this time.
 _POLL = 5
 # Without a response, an acquisition fails this number of seconds after `wait`. A short wait still has time for an election.
-_OVERTIME = 1
+_OVERTIME = 1.5
 _MIN_LIMIT = 3
 # Most locks are released sooner, and need no connection for a watch.
 _WATCH_AFTER = 0.1
@@ -110,6 +110,12 @@ async def _contend(transport: Transport, name: str, request: Request, ttl: float
             has_queued = True
             try:
                 entry = await _wait_for_turn(transport, keeper, replace(request, params={"lease": keeper.id}), give_up_at)
+            except LockBusy:
+                # A slow revocation must not replace this result.
+                if not limit.expired():
+                    limit.reschedule(None)
+                await keeper.release(asyncio.CancelledError())
+                raise
             except BaseException as error:
                 # The revocation would wait for the same members.
                 if limit.expired():

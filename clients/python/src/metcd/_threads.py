@@ -34,6 +34,8 @@ def native_lock() -> threading.Lock:
 
 def start_daemon(work: Callable[[], None]) -> None:
     if _has_greenlets():
+        # The first hub imports its event loop. Two threads that do so at the same time deadlock.
+        sys.modules["gevent"].get_hub()
         original("_thread", "start_new_thread")(work, ())
     else:
         threading.Thread(target=work, name="metcd", daemon=True).start()

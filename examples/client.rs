@@ -25,22 +25,6 @@ async fn increment(client: &Client, key: &[u8]) -> Result<u64, Error> {
     }
 }
 
-/// Acquires a lock for at most 60 s and returns the fencing token.
-async fn lock(client: &Client, key: &[u8]) -> Result<u64, ClientError> {
-    let options = PutOptions {
-        ttl: Some(Duration::from_secs(60)),
-        condition: Condition::Absent,
-        ..PutOptions::default()
-    };
-    loop {
-        match client.put_with(key, "", &options).await {
-            Err(error) if error.code() == Some("precondition_failed") => {}
-            result => return Ok(result?.revision),
-        }
-        tokio::time::sleep(Duration::from_millis(500)).await;
-    }
-}
-
 /// Prints all keys of a range, then its changes. The watch resumes automatically.
 async fn list_and_watch(client: &Client, range: Range) -> Result<(), ClientError> {
     let mut scan = client.scan(&range, &ListOptions::default()).await?;
@@ -63,17 +47,17 @@ async fn list_and_watch(client: &Client, range: Range) -> Result<(), ClientError
 #[tokio::main]
 async fn main() -> Result<(), Error> {
     let client = Client::new(std::env::args().skip(1))?.with_timeout(Duration::from_secs(30));
-    client.put(b"my app/greeting", "hello").await?;
-    let kv = client.get(b"my app/greeting").await?.ok_or("key not found")?;
+    client.key("my app/greeting").put("hello").await?;
+    let kv = client.key("my app/greeting").get().await?.ok_or("key not found")?;
     println!("get {}", kv.value.escape_ascii());
     println!("counter {}", increment(&client, b"counter").await?);
 
-    let token = lock(&client, b"job-lock").await?;
-    println!("lock {token}");
-    client.delete(b"job-lock", Condition::Revision(token)).await?;
+    let lock = client.key("job-lock").lock(Duration::from_secs(60)).await?;
+    println!("lock {}", lock.fencing_token());
+    lock.release().await?;
 
     loop {
-        match list_and_watch(&client, Range::Prefix("my app/".into())).await {
+        match list_and_watch(&client, Range::prefix("my app/")).await {
             Err(error) if error.code() == Some("compacted") => {}
             result => result?,
         }

@@ -3,13 +3,14 @@
 // The token is sent only in the header `Authorization`, which `EventSource` cannot do.
 
 /** Milliseconds without a response, and without a message of a watch, after which the next member is tried. An idle watch has a message every 10 s. */
-const [RESPONSE_WITHIN, MESSAGE_WITHIN] = [8000, 25000];
+const [RESPONSE_WITHIN, MESSAGE_WITHIN] = [8000, 15000];
+const BODY_WITHIN = 25000;
 /** Errors that a retry cannot resolve, if they end a stream. */
 const STATUS_OF = { unauthenticated: 401, permission_denied: 403 };
 
 /**
  * @typedef {object} Options
- * @property {string | (() => string | Promise<string>)} [token] A function is called for each request, so it can renew the token.
+ * @property {string | (() => string | Promise<string>)} [token] A function is called for each request, so it can renew the token. Its failures are retried.
  * @property {string[]} [endpoints] The client URLs of the members. Default: the member that served this module.
  * @property {AbortSignal} [signal] Ends the iteration without an error.
  * @property {(error: Error) => void} [onRetry] Called before each retry. The copy may be stale until a member responds.
@@ -28,11 +29,15 @@ export async function* follow(prefix, { token, endpoints = [new URL('..', import
   const range = `prefix=${encodeURIComponent(prefix)}`;
   let [keys, revision] = [new Map(), 0];
   let [member, failures, isRenewed] = [0, 0, false];
+  let cluster;
   while (!signal?.aborted) {
-    const connection = connect(members[member % members.length], token, signal);
+    // A member before 0.4.0 does not show whether the cluster is still the same.
+    if (!cluster) revision = 0;
+    const connection = connect(members[member % members.length], token, signal, revision ? cluster : undefined);
     try {
       if (!revision) {
         [keys, revision] = await list(connection, range);
+        cluster = connection.cluster();
         yield new Map(keys);
       }
       for await (const messages of connection.lines(`v1/watch?${range}&from_revision=${revision + 1}`)) {
@@ -47,14 +52,14 @@ export async function* follow(prefix, { token, endpoints = [new URL('..', import
         if (received.length) [failures, isRenewed] = [0, false];
         if (events.length) yield new Map(keys);
         if (error) throw failure(STATUS_OF[error.code] ?? 503, error);
-        // A member that has lost its quorum still sends progress notifications, but fails this request.
-        if (received.at(-1)?.type === 'progress') await connection.json('leader?timeout=3s');
+        // A member before 0.4.0 that has lost its quorum still sends progress notifications, but fails this request.
+        if (connection.isOld() && received.at(-1)?.type === 'progress') await connection.json('leader?timeout=3s');
       }
     } catch (error) {
       if (signal?.aborted) return;
       if (error.code === 'compacted' || error.code === 'future_revision') revision = 0;
       else if (error.status === 401 && typeof token === 'function' && !isRenewed) isRenewed = true;
-      else if (error.status === undefined || (error.status >= 400 && error.status < 500 && error.status !== 408 && error.status !== 429)) throw error;
+      else if (isFinal(error)) throw error;
       else {
         onRetry(error);
         member++;
@@ -63,15 +68,34 @@ export async function* follow(prefix, { token, endpoints = [new URL('..', import
       connection.close();
     }
     // The random part spreads the pages that a failure has disconnected.
-    await new Promise(resolve => setTimeout(resolve, Math.min(100 * 2 ** failures++, 3000) * (0.5 + Math.random())));
+    await pause(Math.min(100 * 2 ** failures++, 3000) * (0.5 + Math.random()), signal);
   }
 }
 
 const warn = error => console.warn(`metcd: ${error.message}`);
 const failure = (status, { code, detail }) => Object.assign(new Error(detail ?? `status ${status}`), { status, code });
+const foreign = (member, status) => failure(status, { code: 'unreachable', detail: `the response ${status} of ${member} is not from metcd` });
 const bytesOf = base64 => Uint8Array.from(atob(base64), char => char.charCodeAt(0));
 const keyOf = kv => kv.key ?? new TextDecoder().decode(bytesOf(kv.key_base64));
 const valueOf = kv => kv.value ?? bytesOf(kv.value_base64);
+
+function isFinal({ status, code }) {
+  if (code === 'unreachable') return false;
+  return status === undefined || (status >= 400 && status < 500 && status !== 408 && status !== 429);
+}
+
+/** Resolves after a time, or at the signal. */
+function pause(ms, signal) {
+  return new Promise(resolve => {
+    const end = () => {
+      clearTimeout(timer);
+      signal?.removeEventListener('abort', end);
+      resolve(undefined);
+    };
+    const timer = setTimeout(end, signal?.aborted ? 0 : ms);
+    signal?.addEventListener('abort', end);
+  });
+}
 
 /** Returns the keys of a range and their revision. */
 async function list(connection, range) {
@@ -84,8 +108,13 @@ async function list(connection, range) {
   }
 }
 
-/** Returns functions that send requests to one member. Their errors have a `status`, which is 0 without a response. */
-function connect(member, token, signal) {
+/**
+ * Returns functions that send requests to one member. Their errors have a `status`, which is 0 without a response.
+ * `resumed` is the cluster of the copy that the requests continue.
+ */
+function connect(member, token, signal, resumed) {
+  let cluster = resumed;
+  let isOld = false;
   const controller = new AbortController();
   const close = () => {
     controller.abort();
@@ -105,11 +134,34 @@ function connect(member, token, signal) {
     }
   }
 
+  async function fetchToken() {
+    const late = pause(BODY_WITHIN, controller.signal).then(() => Promise.reject(new Error('no result')));
+    try {
+      const secret = await Promise.race([late, (async () => token())()]);
+      // A backend can return an error page.
+      if (secret && !/^[!-~]*$/.test(secret.trim())) throw new Error('its result is no token');
+      return secret;
+    } catch (error) {
+      throw failure(0, { code: 'unreachable', detail: `the token function failed: ${error}` });
+    }
+  }
+
   async function request(path, accept) {
-    const secret = typeof token === 'function' ? await token() : token;
+    const secret = typeof token === 'function' ? await fetchToken() : token;
     const headers = new Headers({ Accept: accept, ...(secret && { Authorization: `Bearer ${secret.trim()}` }) });
     const response = await within(RESPONSE_WITHIN, fetch(new URL(path, member), { headers, signal: controller.signal, cache: 'no-store' }));
-    if (!response.ok) throw failure(response.status, await within(RESPONSE_WITHIN, response.json()).catch(() => ({})));
+    if (!response.ok) {
+      const problem = await within(RESPONSE_WITHIN, response.json()).catch(() => undefined);
+      // The errors of some gateways have a `code` too.
+      if (typeof problem?.code !== 'string' || problem.detail === undefined) throw foreign(member, response.status);
+      throw failure(response.status, problem);
+    }
+    if (!response.headers.get('Content-Type')?.startsWith(accept)) throw foreign(member, response.status);
+    const responding = response.headers.get('Metcd-Cluster');
+    isOld = !responding;
+    cluster ??= responding;
+    // The revisions of one cluster mean nothing in another.
+    if (responding !== cluster && (responding || resumed)) throw failure(410, { code: 'compacted', detail: `${member} belongs to another cluster` });
     return response;
   }
 
@@ -125,5 +177,5 @@ function connect(member, token, signal) {
     }
   }
 
-  return { close, lines, json: async path => within(MESSAGE_WITHIN, (await request(path, 'application/json')).json()) };
+  return { close, lines, cluster: () => cluster, isOld: () => isOld, json: async path => within(BODY_WITHIN, (await request(path, 'application/json')).json()) };
 }

@@ -36,18 +36,23 @@ public class Client {
         return HttpRequest.newBuilder(uri).timeout(Duration.ofSeconds(10));
     }
 
-    /** Retries temporary failures. Throws for errors other than 404 and 412. */
-    static HttpResponse<String> request(String method, String path, String body, String... headers) throws Exception {
+    static boolean isRetryable(HttpResponse<?> response) {
+        boolean isFromProxy = response.headers().firstValue("Metcd-Member").isEmpty();
+        return isFromProxy || RETRYABLE.contains(response.statusCode());
+    }
+
+    /** Retries temporary failures. Throws for errors other than 404, 409 and 412. */
+    static HttpResponse<String> request(String method, String path, String body, String... header) throws Exception {
         var id = UUID.randomUUID().toString();
         for (int attempt = 0; ; attempt++) {
             Thread.sleep(200L * attempt);
-            var request = builder(attempt, path).method(method, BodyPublishers.ofString(body));
-            if (headers.length > 0) request.headers(headers);
+            var request = builder(attempt, path).method(method, BodyPublishers.ofString(body)).header("Idempotency-Key", id);
+            if (header.length > 0) request.setHeader(header[0], header[1]);
             try {
-                var response = HTTP.send(request.header("Idempotency-Key", id).build(), BodyHandlers.ofString());
+                var response = HTTP.send(request.build(), BodyHandlers.ofString());
                 int status = response.statusCode();
-                if (status < 300 || status == 404 || status == 412) return response;
-                if (RETRYABLE.contains(status)) throw new IOException(response.body());
+                if (isRetryable(response)) throw new IOException(response.body());
+                if (status < 300 || status == 404 || status == 409 || status == 412) return response;
                 throw new IllegalStateException(response.body());
             } catch (IOException error) {
                 if (attempt == 9) throw error;
@@ -70,11 +75,12 @@ public class Client {
     }
 
     /** Acquires a lock for at most 60 s and returns the fencing token. */
-    static long lock(String key) throws Exception {
+    static long lock(String name) throws Exception {
+        var path = "/v1/locks/" + escape(name) + "?ttl=60s&wait=5s&keep_place=true&raw=true";
+        var waiter = UUID.randomUUID().toString();
         while (true) {
-            var put = request("PUT", keyPath(key) + "?ttl=60s", "", "If-None-Match", "*");
-            if (put.statusCode() == 201) return put.headers().firstValueAsLong("Metcd-Revision").orElseThrow();
-            Thread.sleep(500);
+            var response = request("POST", path, "", "Idempotency-Key", waiter);
+            if (response.statusCode() == 200) return Long.parseLong(response.body().trim());
         }
     }
 
@@ -99,8 +105,8 @@ public class Client {
                 var response = HTTP.send(request, BodyHandlers.ofInputStream());
                 int status = response.statusCode();
                 try (var body = response.body(); var lines = new BufferedReader(new InputStreamReader(body, UTF_8))) {
+                    if (isRetryable(response)) throw new IOException("status " + status);
                     if (status == 410) return;
-                    if (RETRYABLE.contains(status)) throw new IOException("status " + status);
                     if (status != 200) throw new IllegalStateException("status " + status);
                     // The request timeout does not cover the body.
                     var close = new FutureTask<>(() -> { body.close(); return null; });
@@ -131,7 +137,7 @@ public class Client {
         try {
             System.out.println("lock " + token);
         } finally {
-            request("DELETE", keyPath("job-lock"), "", "If-Match", "\"" + token + "\"");
+            request("DELETE", "/v1/locks/job-lock?fencing_token=" + token, "");
         }
         while (true) watch("my app/", list("my app/"));
     }

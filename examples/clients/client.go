@@ -41,10 +41,15 @@ func send(attempt int, method, path, body string, header http.Header) (*http.Res
 		return nil, err
 	}
 	req.Header = header
-	return client.Do(req)
+	res, err := client.Do(req)
+	if err == nil && res.Header.Get("Metcd-Member") == "" {
+		res.Body.Close()
+		return nil, fmt.Errorf("%s is not from metcd", res.Status)
+	}
+	return res, err
 }
 
-// request retries temporary failures. The statuses 404 and 412 are not errors.
+// request retries temporary failures. The statuses 404, 409 and 412 are not errors.
 func request(method, path, body string, condition http.Header) (_ response, err error) {
 	header := http.Header{"Idempotency-Key": {rand.Text()}}
 	maps.Copy(header, condition)
@@ -60,7 +65,7 @@ func request(method, path, body string, condition http.Header) (_ response, err 
 		if err != nil {
 			continue
 		}
-		if r.status < 300 || r.status == 404 || r.status == 412 {
+		if r.status < 300 || r.status == 404 || r.status == 409 || r.status == 412 {
 			return r, nil
 		}
 		if err = fmt.Errorf("%s: %s", res.Status, r.body); !retryable[r.status] {
@@ -89,12 +94,13 @@ func increment(key string) (int, error) {
 }
 
 // lock acquires a lock for at most 60 s and returns the fencing token.
-func lock(key string) (string, error) {
+func lock(name string) (string, error) {
+	waiter := http.Header{"Idempotency-Key": {rand.Text()}}
 	for {
-		if r, err := request("PUT", keyPath(key)+"?ttl=60s", "", ifAbsent); r.status != 412 {
-			return r.header.Get("Metcd-Revision"), err
+		r, err := request("POST", "/v1/locks/"+escape(name)+"?ttl=60s&wait=5s&keep_place=true&raw=true", "", waiter)
+		if err != nil || r.status == 200 {
+			return strings.TrimSpace(string(r.body)), err
 		}
-		time.Sleep(500 * time.Millisecond)
 	}
 }
 
@@ -174,7 +180,7 @@ func main() {
 
 	token := must(lock("job-lock"))
 	fmt.Println("lock", token)
-	must(request("DELETE", keyPath("job-lock"), "", http.Header{"If-Match": {`"` + token + `"`}}))
+	must(request("DELETE", "/v1/locks/job-lock?fencing_token="+token, "", nil))
 
 	for {
 		if err := watch("my app/", must(list("my app/"))); err != nil {

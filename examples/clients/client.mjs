@@ -7,19 +7,23 @@ const retryable = new Set([408, 429, 500, 502, 503, 504]);
 const ifAbsent = { 'If-None-Match': '*' };
 
 const keyPath = key => `/v1/kv/${encodeURIComponent(key)}`;
-const send = (attempt, path, options) =>
-  fetch(endpoints[attempt % endpoints.length] + path, { ...options, signal: AbortSignal.timeout(30_000) });
 const httpError = (status, text) => Object.assign(new Error(`${status} ${text}`), { fatal: !retryable.has(status) });
 
-/** Retries temporary failures. Throws for errors other than 404 and 412. */
+async function send(attempt, path, options) {
+  const response = await fetch(endpoints[attempt % endpoints.length] + path, { ...options, signal: AbortSignal.timeout(30_000) });
+  if (!response.headers.has('Metcd-Member')) throw new Error(`${response.status} is not from metcd`);
+  return response;
+}
+
+/** Retries temporary failures. Throws for errors other than 404, 409 and 412. */
 async function request(method, path, body, condition) {
-  const headers = { ...condition, 'Idempotency-Key': crypto.randomUUID() };
+  const headers = { 'Idempotency-Key': crypto.randomUUID(), ...condition };
   for (let attempt = 0; ; attempt++) {
     try {
       const response = await send(attempt, path, { method, headers, body });
       const { ok, status } = response;
       const text = await response.text();
-      if (!ok && status !== 404 && status !== 412) throw httpError(status, text);
+      if (!ok && ![404, 409, 412].includes(status)) throw httpError(status, text);
       return { ok, headers: response.headers, text };
     } catch (error) {
       if (error.fatal || attempt === 9) throw error;
@@ -39,13 +43,16 @@ async function increment(key) {
 }
 
 /** Holds a lock for at most 60 s and calls `work` with the fencing token. */
-async function lock(key, work) {
+async function lock(name, work) {
+  const path = `/v1/locks/${encodeURIComponent(name)}`;
+  const waiter = { 'Idempotency-Key': crypto.randomUUID() };
   let held;
-  while (!(held = await request('PUT', `${keyPath(key)}?ttl=60s`, '', ifAbsent)).ok) await sleep(500);
+  while (!held?.ok) held = await request('POST', `${path}?ttl=60s&wait=5s&keep_place=true&raw=true`, '', waiter);
+  const token = Number(held.text);
   try {
-    return await work(Number(held.headers.get('Metcd-Revision')));
+    return await work(token);
   } finally {
-    await request('DELETE', keyPath(key), undefined, { 'If-Match': held.headers.get('ETag') });
+    await request('DELETE', `${path}?fencing_token=${token}`);
   }
 }
 

@@ -44,6 +44,8 @@ export const origins = {
     const urls = [];
     page.on('request', request => urls.push(request.url()));
     for (const file of ['web-ui.md', 'recipes.md']) {
+      // The page of the recipe has no token.
+      if (file === 'recipes.md') server.run('user', 'add', 'anonymous', '--role', 'flags');
       pages[`/${file}`] = exampleIn(file, server.url, token);
       server.run('put', 'flags/dark', 'on');
       await page.goto(`${origin}/${file}`);
@@ -53,6 +55,7 @@ export const origins = {
     }
 
     await page.goto(origin);
+    server.run('user', 'remove', 'anonymous');
     await startFollowing(page, server.url, 'other/', { token });
     await expect(page, 'ended', '403 permission_denied');
     await startFollowing(page, server.url, 'flags/', { tokens: ['mct_9_expired', token] });
@@ -121,7 +124,7 @@ export const origins = {
     await page.evaluate(() => window.stop.abort());
     await expect(page, 'ended', 'stopped');
 
-    // A member without a quorum keeps its watches open.
+    // A member without a quorum ends its watches.
     await startFollowing(page, first.url, 'late', {});
     await expect(page, 'copy', {});
     await until('a write', async () => (await put(first, 'late', '')).ok);

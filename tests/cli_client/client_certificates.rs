@@ -11,6 +11,7 @@ use metcd::client::{Client, Outcome};
 use metcd::tls::{Connector, Trust};
 use prost_reflect::{DescriptorPool, Kind};
 
+use crate::launcher::launch;
 use crate::program::program;
 use crate::support::{Done, Running, SOON, TIMEOUT, free_port, metcd, run, until};
 
@@ -40,17 +41,13 @@ impl Member {
         offline("cert new other --client root");
         let mut server = metcd();
         server.args(["serve", "--config", "member1/metcd.toml"]).current_dir(&dir);
-        for setting in ["tls.client.crl=crl.pem", "wal.sync=false", "limits.request_timeout=60s"]
-            .iter()
-            .chain(settings)
-        {
+        for setting in ["tls.client.crl=crl.pem", "wal.sync=false"].iter().chain(settings) {
             server.args(["--set", setting]);
         }
-        let log = std::fs::File::create(dir.path().join("log")).unwrap();
         let member = Member {
             url: format!("https://127.0.0.1:{port}"),
             root_token: std::fs::read_to_string(dir.path().join("root.token")).unwrap().trim().to_owned(),
-            process: Running(server.stderr(log).spawn().unwrap()),
+            process: launch(&mut server, &dir.path().join("log")),
             dir,
         };
         until("authentication is enabled", || {

@@ -5,6 +5,7 @@ use std::io::Write as _;
 
 use serde_json::{Value, json};
 
+use crate::launcher::{launch, url_flags};
 use crate::ports::free_ports;
 use crate::program::{METCD, program};
 use crate::support::{Running, run, until};
@@ -26,23 +27,15 @@ impl Member {
     fn start(&self, flags: &[&str]) -> Running {
         let [client, peer] = [self.client, self.peer].map(|port| format!("http://127.0.0.1:{port}"));
         let mut command = program(METCD);
-        command.args([
-            "etcd",
-            "--unsafe-no-fsync",
-            "--listen-client-urls",
-            &client,
-            "--advertise-client-urls",
-            &client,
-        ]);
         command
-            .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
+            .args(["etcd", "--unsafe-no-fsync"])
+            .args(url_flags(&client, &peer))
             .args(flags);
-        command
-            .env_clear()
-            .env("METCD__LIMITS__REQUEST_TIMEOUT", "60s")
-            .current_dir(&self.dir);
-        let file = |name| File::create(self.dir.path().join(name)).unwrap();
-        Running(command.stdout(file("stdout")).stderr(file("stderr")).spawn().unwrap())
+        let stdout = File::create(self.dir.path().join("stdout")).unwrap();
+        launch(
+            command.env_clear().current_dir(&self.dir).stdout(stdout),
+            &self.dir.path().join("stderr"),
+        )
     }
 
     fn serve(&self, flags: &[&str]) -> Running {

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use metcd::tls::{Authority, Issued};
 use serde_json::{Value, json};
 
+use crate::launcher::{fetch, launch};
 use crate::ports::free_ports;
 use crate::program::program;
 use crate::support::{Running, SOON, run, until};
@@ -59,14 +60,8 @@ impl Node {
     }
 
     fn start(&self, dir: &Path) -> Running {
-        let log = std::fs::File::create(dir.join(format!("{}.log", self.name))).unwrap();
-        Running(
-            self.command(dir)
-                .env("NOTIFY_SOCKET", dir.join("notify"))
-                .stderr(log)
-                .spawn()
-                .unwrap(),
-        )
+        let log = dir.join(format!("{}.log", self.name));
+        launch(self.command(dir).env("NOTIFY_SOCKET", dir.join("notify")), &log)
     }
 
     fn wait_until_ready(&self, dir: &Path) {
@@ -84,8 +79,7 @@ impl Node {
 }
 
 fn curl(dir: &Path, args: &[&str]) -> Option<String> {
-    let done = run(program("curl").args(["-sf", "--cacert", "ca.crt"]).args(args).current_dir(dir), b"");
-    (done.code == 0).then(|| done.text())
+    fetch(dir, &[&["--cacert", "ca.crt"], args].concat())
 }
 
 fn save(dir: &Path, name: &str, issued: &Issued) {

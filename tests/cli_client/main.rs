@@ -14,6 +14,7 @@ mod foreign_certificates;
 mod from_etcd;
 mod import;
 mod keys;
+mod launcher;
 mod library;
 mod load;
 mod lock_command;

@@ -9,6 +9,7 @@ use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 
 use super::etcd::{has_etcd, is_installed, minor_release, offline, ok};
+use crate::launcher::{fetch, launch, url_flags};
 use crate::program::{METCD, program, wait_for};
 use crate::support::{Done, Running, metcd, nowhere, run, until};
 
@@ -37,14 +38,13 @@ impl Member {
     fn new(root: &Path, name: &str) -> Member {
         let (dir, url, peer_url) = (root.join(name), nowhere(), nowhere());
         let flags = format!(
-            "--name={name} --data-dir={} --listen-client-urls={url} --advertise-client-urls={url} --listen-peer-urls={peer_url} \
-             --initial-advertise-peer-urls={peer_url} --initial-cluster={name}={peer_url} --bcrypt-cost=4 --heartbeat-interval=30 \
+            "--name={name} --data-dir={} --initial-cluster={name}={peer_url} --bcrypt-cost=4 --heartbeat-interval=30 \
              --election-timeout=300 --backend-batch-interval=1h",
             dir.display()
         );
         Member {
             name: name.to_owned(),
-            flags: flags.split(' ').map(str::to_owned).collect(),
+            flags: flags.split(' ').map(str::to_owned).chain(url_flags(&url, &peer_url)).collect(),
             dir,
             url,
             peer_url,
@@ -55,12 +55,11 @@ impl Member {
 
     fn spawn(&mut self, command: &mut Command) -> &mut Member {
         self.kill();
-        let log = std::fs::File::create(self.dir.with_extension("log")).unwrap();
         let command = command.args(&self.flags).env_clear().env("PATH", std::env::var_os("PATH").unwrap());
         if self.name == "b" {
             command.envs([("METCD__STORE__BACKEND", "sled"), ("METCD__WAL__ENGINE", "raft-engine")]);
         }
-        self.process = Some(Running(command.stdout(Stdio::null()).stderr(log).spawn().unwrap()));
+        self.process = Some(launch(command.stdout(Stdio::null()), &self.dir.with_extension("log")));
         self
     }
 
@@ -100,8 +99,8 @@ impl Member {
 
     fn try_call(&self, path: &str, body: &Value) -> Option<Value> {
         let (url, token) = (format!("{}/v3/{path}", self.url), format!("Authorization: {}", self.token));
-        let done = run(program("curl").args(["-sfm3", "-H", &token, "-d", &body.to_string(), &url]), b"");
-        (done.code == 0).then(|| serde_json::from_slice(&done.stdout).unwrap())
+        let text = fetch(Path::new("."), &["-m3", "-H", &token, "-d", &body.to_string(), &url])?;
+        Some(serde_json::from_str(&text).unwrap())
     }
 
     /// Repeats the request until it succeeds.
@@ -362,7 +361,8 @@ fn restored_members_form_one_cluster_from_one_snapshot() {
     let mut members = ["a", "b", "c"].map(|name| Member::new(root.path(), name));
     let list = list(&members);
     for (member, file) in members.iter_mut().zip([&old, &new, &new]) {
-        let flags = [0, 1, 5].map(|position| member.flags[position].as_str());
+        let flags = ["--name=", "--data-dir=", "--initial-advertise-peer-urls="]
+            .map(|name| member.flags.iter().find(|flag| flag.starts_with(name)).unwrap().as_str());
         offline(&[&["snapshot", "restore", file, &list], &flags[..]].concat());
         member.flags.push(list.clone());
     }

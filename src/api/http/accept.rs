@@ -32,7 +32,8 @@ type Rank = (u16, u8, std::cmp::Reverse<usize>);
 /// Returns the preferred representation. The default wins ties, and is used instead of a 406 if the client accepts neither. An exact type
 /// beats a wildcard of the same quality, so `application/json, */*` selects JSON.
 pub(crate) fn negotiate(headers: &HeaderMap, default: Form, other: Form) -> Form {
-    if !headers.contains_key(ACCEPT) {
+    // Most clients have no preference.
+    if headers.get_all(ACCEPT).iter().all(|line| line == "*/*") {
         return default;
     }
     match (rank(headers, default), rank(headers, other)) {

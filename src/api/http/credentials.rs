@@ -26,6 +26,10 @@ impl App {
     /// Returns the claimed identity. `Authorization` takes precedence over the client certificate.
     pub(crate) fn caller_of(&self, parts: &Parts) -> Caller {
         let remote = parts.extensions.get::<Remote>();
+        let certificate_user = remote.and_then(|remote| remote.certificate_user.as_ref());
+        if !parts.headers.contains_key(AUTHORIZATION) {
+            return Caller::Anonymous.or_certificate(certificate_user);
+        }
         let remembers = remote.zip(only(&parts.headers));
         if let Some(credentials) = remembers.and_then(|(remote, header)| remote.token.get(header)) {
             return Caller::Known(credentials);
@@ -46,7 +50,7 @@ impl App {
         {
             remote.token.set(header, credentials.clone());
         }
-        caller.or_certificate(remote.and_then(|remote| remote.certificate_user.as_ref()))
+        caller.or_certificate(certificate_user)
     }
 
     /// Returns whether this is the admin token from the data directory, sent from this machine.

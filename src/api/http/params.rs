@@ -30,8 +30,9 @@ struct Pair {
 impl Params {
     /// Splits and decodes a query string.
     pub(crate) fn parse(query: Option<&str>) -> Result<Params, ApiError> {
+        let Some(query) = query else { return Ok(Params::default()) };
         let mut pairs: Vec<Pair> = Vec::new();
-        for part in query.unwrap_or_default().split('&').filter(|part| !part.is_empty()) {
+        for part in query.split('&').filter(|part| !part.is_empty()) {
             let (name, value, bare) = part.split_once('=').map_or((part, "", true), |(name, value)| (name, value, false));
             let name = decode(name, "parameter name", Problem::InvalidRequest)?;
             // An invalid key has the same problem code in the query as in the path.

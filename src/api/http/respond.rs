@@ -42,17 +42,22 @@ pub(super) fn etag(mod_revision: u64, json: bool) -> HeaderValue {
     HeaderValue::from_maybe_shared(Bytes::from(tag)).unwrap_or(HeaderValue::from_static("\"\""))
 }
 
+fn build(status: StatusCode, body: Body) -> Response {
+    let mut response = Response::new(body);
+    *response.status_mut() = status;
+    // The response to a GET has nine headers. A growing map would insert most of them twice.
+    *response.headers_mut() = HeaderMap::with_capacity(12);
+    response
+}
+
 /// Builds a response without a body.
 pub(crate) fn empty(status: StatusCode) -> Response {
-    let mut response = Response::new(Body::empty());
-    *response.status_mut() = status;
-    response
+    build(status, Body::empty())
 }
 
 /// Builds a response with a body.
 pub(crate) fn with_body(status: StatusCode, content_type: HeaderValue, body: impl Into<Body>) -> Response {
-    let mut response = Response::new(body.into());
-    *response.status_mut() = status;
+    let mut response = build(status, body.into());
     response.headers_mut().insert(header::CONTENT_TYPE, content_type);
     response
 }

@@ -188,10 +188,13 @@ impl Guard {
     }
 
     fn knows(&self, host: &str, is_public: bool) -> bool {
-        let host = host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase();
+        let host = host.strip_suffix('.').unwrap_or(host);
+        if host.parse::<Ipv4Addr>().is_ok() {
+            return true;
+        }
+        let host = host.to_ascii_lowercase();
         let v6 = host.strip_prefix('[').and_then(|inner| inner.strip_suffix(']'));
         host == "localhost"
-            || host.parse::<Ipv4Addr>().is_ok()
             || v6.is_some_and(|inner| inner.parse::<Ipv6Addr>().is_ok())
             || self.hosts.iter().any(|known| is_named(&host, known))
             || (is_public && is_private_name(&host))

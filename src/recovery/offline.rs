@@ -23,6 +23,11 @@ const READ_BYTES: u64 = 4 << 20;
 /// # Errors
 /// The same as at startup.
 pub(super) fn latest_state(config: &Config, data_dir: &DataDir, scratch: &Path) -> Result<State, RecoveryError> {
+    Ok(latest_with_committed_revision(config, data_dir, scratch)?.0)
+}
+
+/// Like [`latest_state`]. Also returns the last revision that is known to be committed.
+pub(super) fn latest_with_committed_revision(config: &Config, data_dir: &DataDir, scratch: &Path) -> Result<(State, u64), RecoveryError> {
     let identity = data_dir.identity();
     if identity.cluster_id.is_none() || identity.node_id.is_none() {
         return Err(RecoveryError::Refused(
@@ -35,12 +40,17 @@ pub(super) fn latest_state(config: &Config, data_dir: &DataDir, scratch: &Path) 
         StoreBackend::Sled | StoreBackend::RocksDb => copy(&found, Scratch::for_size(scratch, found.reader().logical_bytes())?)?,
     };
     let mut next = state.applied().index + 1;
-    while next <= log.last_index {
-        let entries = wal.entries(next, log.last_index + 1, READ_BYTES)?;
-        next += entries.len() as u64;
-        replay(&mut state, &entries, &mut |_| {})?;
-    }
-    Ok(state)
+    let mut apply_through = |last: u64| -> Result<u64, RecoveryError> {
+        while next <= last {
+            let entries = wal.entries(next, last + 1, READ_BYTES)?;
+            next += entries.len() as u64;
+            replay(&mut state, &entries, &mut |_| {})?;
+        }
+        Ok(state.reader().revision())
+    };
+    let committed_revision = apply_through(log.hard_state.commit.min(log.last_index))?;
+    apply_through(log.last_index)?;
+    Ok((state, committed_revision))
 }
 
 fn copy(state: &State, copy: Arc<dyn KvStore>) -> Result<State, RecoveryError> {

@@ -96,7 +96,7 @@ pub fn revert(config: &Config, options: &RevertOptions) -> Result<Option<Reverte
         }
         etcd::keep_files_of_etcd(path)?;
     }
-    let state = offline::latest_state(config, &data_dir, &path.join(names::BACKUP_SCRATCH))?;
+    let (state, committed_revision) = offline::latest_with_committed_revision(config, &data_dir, &path.join(names::BACKUP_SCRATCH))?;
     let mut marker = last_start.clone().unwrap_or_else(|| Marker::of(config));
     marker.has_peer_tls = (options.has_peer_tls.or(last_start.map(|marker| marker.has_peer_tls))).ok_or_else(|| {
         RecoveryError::Refused("the directory does not record whether the peers use TLS: specify --peer-scheme http or https".into())
@@ -110,7 +110,14 @@ pub fn revert(config: &Config, options: &RevertOptions) -> Result<Option<Reverte
     warnings.extend_from_slice(export.warnings());
     let voters = members.iter().filter(|member| !member.is_learner).map(name_of).collect();
     let (term, index) = (applied.term, applied.index);
-    let bootstrap = Bootstrap::new(cluster_id, own_id, members, Position { term, index });
+    let mut bootstrap = Bootstrap::new(cluster_id, own_id, members, Position { term, index });
+    if !bootstrap.keep_in_log(&export, committed_revision)? {
+        warnings.push(
+            "the database has writes that can be uncommitted. If etcd reports `found data inconsistency with peers`, start it once \
+             without its initial corruption check"
+                .to_owned(),
+        );
+    }
 
     if let Some(wal_dir) = wal_dir.filter(|wal_dir| wal_dir.join("FORMAT").exists()) {
         return Err(RecoveryError::Refused(format!(

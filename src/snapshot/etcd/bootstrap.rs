@@ -5,6 +5,8 @@
 //! - The log starts at that snapshot, so a member with an older state receives the database of the leader.
 //! - A member with a newer state than the leader would never be corrected. The snapshot therefore has additional voters that do not exist,
 //!   so that an election needs all real voters. The log ends with uncommitted entries that remove them.
+//! - Uncommitted revisions are entries that end at the position of the state. The snapshot moves back by their number. Members at one
+//!   position thus have matching logs, even if they know different commit indexes.
 
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -16,8 +18,10 @@ use serde_json::{Value, json};
 use super::log::{self, EntryRecord, HardState, Metadata, Position};
 use super::members::{Configuration, ConfigurationChange, REMOVE, SnapFile, Snapshot, SnapshotMetadata};
 use super::{EtcdMember, Export};
+use crate::state::StateError;
 use crate::storage::disk::{self, NewFile};
 
+const NORMAL_ENTRY: i32 = 0;
 const CONFIGURATION_ENTRY: i32 = 1;
 /// No connection to port 0 succeeds.
 const NOWHERE: &str = "http://127.0.0.1:0";
@@ -42,7 +46,10 @@ struct SnapshotInLog {
 #[derive(Debug, Clone)]
 pub struct Bootstrap {
     metadata: Metadata,
+    /// The position of the snapshot.
     pub(super) position: Position,
+    /// The requests after the snapshot, one for each revision.
+    pub(super) tail: Vec<Bytes>,
     /// Includes the placeholders.
     members: Vec<EtcdMember>,
     placeholders: Vec<u64>,
@@ -69,14 +76,31 @@ impl Bootstrap {
                 term: term << TERM_SHIFT,
                 index: term * INDEXES_PER_TERM + (index << INDEX_SHIFT),
             },
+            tail: Vec::new(),
             members,
             placeholders,
         }
     }
 
+    /// Moves the revisions after `committed` from the database to the log. Returns false if they stay in the database.
+    pub(crate) fn keep_in_log(&mut self, export: &Export, committed: u64) -> Result<bool, StateError> {
+        // Without a second voter, no other history exists.
+        if self.placeholders.is_empty() {
+            return Ok(true);
+        }
+        // The snapshot must stay above the entire log of a member at the previous position.
+        let limit = ((1_u64 << INDEX_SHIFT) - 1).saturating_sub(self.placeholders.len() as u64);
+        let Some(tail) = export.requests_after(committed, limit)? else {
+            return Ok(false);
+        };
+        self.position.index -= tail.len() as u64;
+        self.tail = tail;
+        Ok(true)
+    }
+
     /// Returns the index of the last entry of the log.
     pub fn last_index(&self) -> u64 {
-        self.position.index + self.placeholders.len() as u64
+        self.position.index + (self.tail.len() + self.placeholders.len()) as u64
     }
 
     /// Writes `snap/` with the content of `export` durably.
@@ -127,7 +151,11 @@ impl Bootstrap {
                 .encode_to_vec(),
             ),
         ];
-        for (index, member_id) in (index + 1..).zip(self.placeholders.iter().copied()) {
+        for (index, data) in (index + 1..).zip(self.tail.iter().cloned()) {
+            let kind = NORMAL_ENTRY;
+            records.push((log::ENTRY, EntryRecord { kind, term, index, data }.encode_to_vec()));
+        }
+        for (index, member_id) in (index + self.tail.len() as u64 + 1..).zip(self.placeholders.iter().copied()) {
             let (kind, context) = (REMOVE, Bytes::new());
             let data = ConfigurationChange { kind, member_id, context }.encode_to_vec().into();
             let kind = CONFIGURATION_ENTRY;

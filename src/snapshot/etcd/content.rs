@@ -7,6 +7,7 @@ use prost::Message;
 
 use super::accounts::EtcdAccounts;
 use super::bbolt::{Cursor, Database};
+use super::live::{LiveCursor, key_bucket};
 use super::schema::{self, AlarmRecord, LeaseRecord, RoleRecord, UserRecord};
 use super::{EtcdFileError, corrupt};
 use crate::state::HistoryEntry;
@@ -81,6 +82,8 @@ fn check_version(version: &str) -> Result<(), EtcdFileError> {
 /// A database, and the changes of the entries that were replayed on it.
 pub(super) struct Content {
     database: Database,
+    /// Set if etcd can be running. It replaces the history in `database`.
+    pub(super) live: Option<LiveCursor>,
     pub(super) meta: Meta,
     pub(super) accounts: EtcdAccounts,
     /// The TTL of each lease in seconds.
@@ -95,6 +98,7 @@ impl Content {
     pub(super) fn read(database: &Database) -> Result<Content, EtcdFileError> {
         Ok(Content {
             database: database.clone(),
+            live: None,
             meta: Meta::read(database)?,
             accounts: read_accounts(database)?,
             leases: read_leases(database)?,
@@ -106,7 +110,10 @@ impl Content {
     /// Returns all versions in revision order. `step` names the pass in progress reports.
     pub(super) fn history(&self, step: &'static str) -> Result<History, EtcdFileError> {
         Ok(History {
-            stored: key_bucket(&self.database)?,
+            stored: match &self.live {
+                Some(live) => Records::Live(live.clone()),
+                None => Records::Locked(key_bucket(&self.database)?),
+            },
             later: self.later.clone().into_iter(),
             progress: Progress::new(step, self.database.bytes()),
             read_bytes: 0,
@@ -127,9 +134,14 @@ pub(super) fn corruption_alarm(alarms: &BTreeSet<(i32, u64)>) -> Option<String> 
     })
 }
 
+enum Records {
+    Locked(Cursor),
+    Live(LiveCursor),
+}
+
 /// The result of [`Content::history`].
 pub(super) struct History {
-    stored: Cursor,
+    stored: Records,
     later: std::vec::IntoIter<HistoryEntry>,
     progress: Progress,
     read_bytes: u64,
@@ -137,7 +149,11 @@ pub(super) struct History {
 
 impl History {
     pub(super) fn next_entry(&mut self) -> Result<Option<HistoryEntry>, EtcdFileError> {
-        match self.stored.next_record()? {
+        let record = match &mut self.stored {
+            Records::Locked(cursor) => cursor.next_record()?,
+            Records::Live(cursor) => cursor.next_record()?,
+        };
+        match record {
             Some((key, value)) => {
                 self.read_bytes += (key.len() + value.len()) as u64;
                 self.progress.reach(self.read_bytes);
@@ -146,12 +162,6 @@ impl History {
             None => Ok(self.later.next()),
         }
     }
-}
-
-pub(super) fn key_bucket(database: &Database) -> Result<Cursor, EtcdFileError> {
-    let missing =
-        || EtcdFileError::Unsupported("this bbolt file has no bucket `key`: specify a snapshot or a data directory of etcd 3".into());
-    database.bucket(schema::KEYS)?.ok_or_else(missing)
 }
 
 pub(super) fn read_alarms(database: &Database) -> Result<BTreeSet<(i32, u64)>, EtcdFileError> {
@@ -164,7 +174,7 @@ pub(super) fn read_alarms(database: &Database) -> Result<BTreeSet<(i32, u64)>, E
     Ok(alarms)
 }
 
-pub(super) fn read_accounts(database: &Database) -> Result<EtcdAccounts, EtcdFileError> {
+fn read_accounts(database: &Database) -> Result<EtcdAccounts, EtcdFileError> {
     let mut accounts = EtcdAccounts::default();
     let invalid = || corrupt("the authentication status cannot be decoded");
     for_each(database, schema::AUTH, |key, value| {

@@ -70,6 +70,17 @@ impl Export {
         Export { raft: Some(raft), ..self }
     }
 
+    /// Returns the revisions after `base` as requests for the log, unless they exceed `limit` or cannot be reproduced.
+    pub(super) fn requests_after(&self, base: u64, limit: u64) -> Result<Option<Vec<Bytes>>, StateError> {
+        if self.view.revision <= base {
+            return Ok(Some(Vec::new()));
+        }
+        if self.view.revision - base > limit {
+            return Ok(None);
+        }
+        super::tail::requests_after(base, &self.view, &self.accounts)
+    }
+
     /// Describes the users that cannot authenticate in etcd as they do in metcd.
     pub fn warnings(&self) -> &[String] {
         &self.accounts.warnings
@@ -146,9 +157,14 @@ impl Pass {
     ) -> Result<(Vec<u8>, Option<Layout>), StateError> {
         let mut layout = None;
         if !self.has_all_keys {
+            let last = view.revision - raft.map_or(0, |raft| raft.tail.len() as u64);
             match self.state.next_entries(STEP_BYTES)? {
-                Some(entries) => entries.into_iter().for_each(|entry| self.put_entry(entry)),
-                None => self.end_keys(view),
+                Some(entries) => {
+                    for entry in entries.into_iter().filter(|entry| entry.kv.mod_revision <= last) {
+                        self.put_entry(entry);
+                    }
+                }
+                None => self.end_keys(last),
             }
         } else if !self.put_leases() {
             self.writer.end_bucket(schema::LEASES);
@@ -165,12 +181,12 @@ impl Pass {
         self.writer.put_packed(&key, &self.value);
     }
 
-    fn end_keys(&mut self, view: &SnapshotView) {
-        if self.revision < view.revision {
+    fn end_keys(&mut self, last_revision: u64) {
+        if self.revision < last_revision {
             // etcdutl takes the revision from the last record, also for `--bump-revision`. The empty key never exists, so its deletion only
             // sets the revision.
             let kv = KeyValue {
-                mod_revision: view.revision,
+                mod_revision: last_revision,
                 ..KeyValue::default()
             };
             self.put_entry(HistoryEntry {

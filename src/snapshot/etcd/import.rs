@@ -21,7 +21,7 @@ use crate::state::usage::{Usage, UsageQuery, UsageTally};
 use crate::state::{ImportError, Record, RowEncoder, State, StateError, StateImport};
 
 /// Memory of each of the three sorters.
-const RUN_BYTES: usize = 4 << 20;
+pub(super) const RUN_BYTES: usize = 4 << 20;
 /// The limit of metcd's API.
 pub(super) const MAX_KEY_BYTES: usize = 4096;
 
@@ -220,7 +220,7 @@ fn select_versions(
     Ok((index.finish().map_err(&failed)?, rows.finish().map_err(&failed)?))
 }
 
-fn scratch_error(directory: &Path) -> impl Fn(io::Error) -> EtcdFileError {
+pub(super) fn scratch_error(directory: &Path) -> impl Fn(io::Error) -> EtcdFileError {
     move |source| EtcdFileError::Scratch {
         directory: directory.to_owned(),
         source,

@@ -14,11 +14,13 @@ mod accounts;
 pub mod bbolt;
 mod bootstrap;
 mod content;
+mod digests;
 mod directory;
 mod export;
 mod file;
 pub(crate) mod fuzzing;
 mod import;
+mod live;
 mod log;
 mod members;
 mod open;
@@ -26,12 +28,14 @@ mod replay;
 mod schema;
 mod sort;
 mod survey;
+mod tail;
 
 use std::io;
 use std::path::PathBuf;
 
 pub use self::accounts::NoAdministrator;
 pub use self::bootstrap::Bootstrap;
+pub use self::digests::{Comparison, Digests, Reached, Sample};
 pub use self::directory::Directory;
 pub(crate) use self::directory::{log_directory, path_in_member};
 pub use self::export::{Chunk, Export};

@@ -1,27 +1,18 @@
 //! Inspects the data directory of an etcd that can be running. It takes no lock and changes nothing.
-//!
-//! bbolt never overwrites a page of its last transaction. A read is therefore consistent if no transaction ends during it. The history is
-//! read in such short steps, and each step continues after the last revision of the previous one.
 
 use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::Bytes;
-
-use super::bbolt::{Database, Source};
-use super::content::{Content, key_bucket, read_accounts};
+use super::bbolt::Source;
+use super::content::Content;
 use super::directory::{Stored, log_files, member_directory};
 use super::import::MAX_KEY_BYTES;
+use super::live::{LiveCursor, consistent};
 use super::log::Log;
 use super::replay::replay;
-use super::{Directory, EtcdFile, EtcdFileError, EtcdMember, accounts, schema};
-use crate::state::outcome::KeyValue;
+use super::{Directory, EtcdFile, EtcdFileError, EtcdMember, accounts};
 use crate::state::{HistoryEntry, ImportError, StateImport};
-
-const STEP_BYTES: usize = 1 << 20;
-/// etcd normally ends ten transactions per second, and a step takes about a millisecond.
-const MAX_ATTEMPTS: usize = 1000;
 
 /// What a conversion of a data directory would find.
 #[derive(Debug, Default)]
@@ -55,15 +46,23 @@ impl Survey {
         let source: Arc<dyn Source> = Arc::new(File::open(&path).map_err(|source| EtcdFileError::Open { path, source })?);
         let mut survey = Survey::default();
 
-        let (database, stored) = consistent(&source, |database| Ok((database.clone(), Stored::read(database)?)))?;
+        let (database, stored, mut content) = consistent(&source, |database| {
+            let mut content = Content::read(database)?;
+            content.live = Some(LiveCursor::new(source.clone(), database)?);
+            Ok((database.clone(), Stored::read(database)?, content))
+        })?;
         let log = Log::read(&log_files(&member, wal_dir)?, stored.meta.applied)?;
         let directory = Directory::new(EtcdFile::unverified(database), stored, log, &member.join("snap"))?;
-        (survey.member_id, survey.members) = (directory.member_id, directory.members(directory.last.index));
+        survey.member_id = directory.member_id;
+        survey.members = directory.members(directory.last.index);
         survey.problems.extend(directory.loss_of_v2_keys(directory.last.index));
         survey.warnings.extend(directory.disagreement.clone());
-        let later = survey.try_replay(&directory)?;
+        let requests = directory.file_through(directory.last.index)?.requests;
+        if let Err(error) = replay(&mut content, &requests.unwrap_or_default()) {
+            survey.problems.push(error.to_string());
+        }
 
-        let (accounts, warnings) = accounts::from_etcd(consistent(&source, read_accounts)?);
+        let (accounts, warnings) = accounts::from_etcd(std::mem::take(&mut content.accounts));
         survey.warnings.extend(warnings);
         if let Err(error @ ImportError::Account(_)) = StateImport::new(0, false, &accounts) {
             survey.problems.push(EtcdFileError::from(error).to_string());
@@ -78,73 +77,20 @@ impl Survey {
                  data, and run `etcdctl alarm disarm`"
             ));
         }
-        survey.read_history(&source, &later)?;
+        survey.read_history(&content)?;
         Ok((survey, directory))
     }
 
-    /// Replays the log as the conversion does, and returns the versions that the database lacks.
-    fn try_replay(&mut self, directory: &Directory) -> Result<Vec<HistoryEntry>, EtcdFileError> {
-        let file = directory.file_through(directory.last.index)?;
-        let replayed = Content::read(&file.database).and_then(|mut content| {
-            replay(&mut content, file.requests.as_deref().unwrap_or_default())?;
-            Ok(content.later)
-        });
-        // etcd has saved its database since, so the read can be inconsistent, and the conversion replays other entries.
-        if !file.database.is_newest()? {
-            return Ok(Vec::new());
-        }
-        self.problems.extend(replayed.as_ref().err().map(ToString::to_string));
-        Ok(replayed.unwrap_or_default())
-    }
-
-    fn read_history(&mut self, source: &Arc<dyn Source>, later: &[HistoryEntry]) -> Result<(), EtcdFileError> {
+    fn read_history(&mut self, content: &Content) -> Result<(), EtcdFileError> {
         let mut long_keys = std::collections::BTreeSet::new();
-        let mut check_key = |kv: &KeyValue| {
-            if kv.key.len() > MAX_KEY_BYTES && long_keys.insert(blake3::hash(&kv.key).as_bytes().to_owned()) {
-                self.problems.push(super::import::long_key(kv).to_string());
-            }
-        };
-        later.iter().for_each(|entry| check_key(&entry.kv));
-        let mut last = Bytes::new();
-        // Later writes would prolong the survey without end.
-        let mut end = None;
-        loop {
-            let (records, newest) = consistent(source, |database| {
-                let (mut cursor, mut records, mut bytes) = (key_bucket(database)?, Vec::new(), 0);
-                cursor.skip_while(|key| key <= &last[..])?;
-                while bytes < STEP_BYTES
-                    && let Some((key, value)) = cursor.next_record()?
-                {
-                    bytes += key.len() + value.len();
-                    records.push((key, value));
-                }
-                Ok((records, key_bucket(database)?.skip_while(|_| true)?))
-            })?;
-            let end = end.get_or_insert(newest);
-            for (key, value) in &records {
-                let kv = schema::decode_entry(key, value.clone())?.kv;
-                self.versions += 1;
-                self.bytes += (kv.key.len() + kv.value.len()) as u64;
-                check_key(&kv);
-            }
-            match records.into_iter().next_back() {
-                Some((key, _)) if Some(&key) < end.as_ref() => last = key,
-                Some(_) | None => return Ok(()),
+        let mut history = content.history("reading the history of etcd")?;
+        while let Some(HistoryEntry { kv, .. }) = history.next_entry()? {
+            self.versions += 1;
+            self.bytes += (kv.key.len() + kv.value.len()) as u64;
+            if kv.key.len() > MAX_KEY_BYTES && long_keys.insert(*blake3::hash(&kv.key).as_bytes()) {
+                self.problems.push(super::import::long_key(&kv).to_string());
             }
         }
+        Ok(())
     }
-}
-
-/// Repeats `read` until no transaction of etcd ends during it.
-fn consistent<T>(source: &Arc<dyn Source>, read: impl Fn(&Database) -> Result<T, EtcdFileError>) -> Result<T, EtcdFileError> {
-    for _ in 0..MAX_ATTEMPTS {
-        let database = Database::open(source.clone())?;
-        let result = read(&database);
-        if database.is_newest()? {
-            return result;
-        }
-    }
-    Err(EtcdFileError::Unsupported(
-        "etcd changes its database too often for a consistent read: repeat the command when etcd has less load".into(),
-    ))
 }

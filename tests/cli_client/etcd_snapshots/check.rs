@@ -1,6 +1,7 @@
 //! `metcd etcd check` beside a running etcd.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -95,6 +96,61 @@ fn check_reports_all_problems_of_a_running_etcd_and_changes_nothing() {
     for expected in [&missing, "has 4097 bytes", "has 5000 bytes"] {
         assert!(text.contains(expected) && !text.contains('\u{1b}'), "{expected}: {text}");
     }
+}
+
+#[test]
+fn check_replays_the_log_while_etcd_saves_its_database() {
+    if !has_etcd("metcd etcd check under load") {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let data_dir = path(dir.path(), "etcd");
+    let etcd = Etcd::start_with(data_dir.as_ref(), None, &["--backend-batch-interval=1h"]);
+    post(
+        &etcd.url,
+        "kv/put",
+        "",
+        json!({"key": "YQ==", "value": BASE64_STANDARD.encode(vec![7; 400_000])}),
+    );
+    for _ in 0..80 {
+        post(&etcd.url, "kv/put", "", json!({"key": "YQ==", "ignore_value": true}));
+    }
+    post(&etcd.url, "maintenance/defragment", "", json!({}));
+    post(&etcd.url, "kv/put", "", json!({"key": BASE64_STANDARD.encode("k".repeat(5000))}));
+    drop(etcd);
+
+    // Empty transactions leave the long key in the log. They change only the number and the checksum in the meta pages.
+    let file = std::fs::File::options()
+        .read(true)
+        .write(true)
+        .open(format!("{data_dir}/member/snap/db"))
+        .unwrap();
+    let number = |page: &[u8; 80]| u64::from_le_bytes(page[64..72].try_into().unwrap());
+    let mut pages = [[0; 80]; 2];
+    file.read_exact_at(&mut pages[0], 0).unwrap();
+    let page_bytes = u64::from(u32::from_le_bytes(pages[0][24..28].try_into().unwrap()));
+    file.read_exact_at(&mut pages[1], page_bytes).unwrap();
+    let mut page = pages.into_iter().max_by_key(number).unwrap();
+    let done = std::thread::scope(|scope| {
+        let command = scope.spawn(|| check(&data_dir, &[]));
+        while !command.is_finished() {
+            let next = number(&page) + 1;
+            page[64..72].copy_from_slice(&next.to_le_bytes());
+            let fnv = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
+            let checksum = page[16..72].iter().fold(0xcbf2_9ce4_8422_2325, fnv);
+            page[72..].copy_from_slice(&checksum.to_le_bytes());
+            file.write_all_at(&page, next % 2 * page_bytes).unwrap();
+            std::thread::park_timeout(std::time::Duration::from_millis(5));
+        }
+        command.join().unwrap()
+    });
+    assert_eq!(done.code, 1, "{}", done.text());
+    // A slow machine can fail to read one step between two transactions.
+    assert!(
+        ["has 5000 bytes", "too often"].iter().any(|text| done.text().contains(text)),
+        "{}",
+        done.text()
+    );
 }
 
 /// Sets records, each with its bucket, in the database of a stopped etcd without users or leases.

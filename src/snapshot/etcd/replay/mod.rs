@@ -9,7 +9,7 @@
 //! - Only the keys that the entries name are in memory.
 
 mod keys;
-mod request;
+pub(super) mod request;
 mod spans;
 mod users;
 
@@ -32,8 +32,8 @@ use crate::etcd_proto::etcdserverpb::{AlarmRequest, TxnRequest};
 /// etcd raises a smaller TTL to this value, unless its election timeout is changed.
 const MIN_TTL_S: i64 = 2;
 
-/// Applies encoded requests, each with the index of its entry.
-pub(super) fn replay(content: &mut Content, entries: &[(u64, Bytes)]) -> Result<(), EtcdFileError> {
+/// Applies encoded requests, each with the index of its entry. Returns the indexes of those that created a revision.
+pub(super) fn replay(content: &mut Content, entries: &[(u64, Bytes)]) -> Result<Vec<u64>, EtcdFileError> {
     let (mut requests, mut needed) = (Vec::new(), Needed::default());
     for (index, data) in entries {
         let request = Request::decode(data.clone()).map_err(|error| needs_etcd(*index, &format!("cannot be decoded ({error})")))?;
@@ -54,7 +54,9 @@ pub(super) fn replay(content: &mut Content, entries: &[(u64, Bytes)]) -> Result<
         keys,
         rights: BTreeMap::new(),
     };
+    let mut changes = Vec::new();
     for (index, request) in requests {
+        let before = replay.keys.revision;
         let caller = request.caller.unwrap_or_default();
         let unknown = |UnknownResult| needs_etcd(index, "is a request that only some releases of etcd permit");
         if let Some(change) = request.user_change {
@@ -63,9 +65,12 @@ pub(super) fn replay(content: &mut Content, entries: &[(u64, Bytes)]) -> Result<
         if let Some(write) = request.write {
             replay.write(&write, &caller).map_err(unknown)?;
         }
+        if replay.keys.revision != before {
+            changes.push(index);
+        }
     }
     replay.content.later = replay.keys.history;
-    Ok(())
+    Ok(changes)
 }
 
 fn needs_etcd(index: u64, problem: &str) -> EtcdFileError {

@@ -5,29 +5,29 @@ use prost::{Message, Oneof};
 use crate::etcd_proto::etcdserverpb as pb;
 
 #[derive(Message)]
-pub(super) struct Request {
+pub struct Request {
     #[prost(message, optional, tag = "100")]
-    pub(super) caller: Option<Caller>,
+    pub caller: Option<Caller>,
     #[prost(oneof = "Write", tags = "4, 5, 6, 7, 8, 9, 10")]
-    pub(super) write: Option<Write>,
+    pub write: Option<Write>,
     #[prost(oneof = "UserChange", tags = "1000, 1011, 1100, 1101, 1103, 1104, 1105, 1200, 1201, 1203, 1204")]
-    pub(super) user_change: Option<UserChange>,
+    pub user_change: Option<UserChange>,
 }
 
 #[derive(Message)]
-pub(super) struct Caller {
+pub struct Caller {
     /// Unique for each request.
     #[prost(uint64, tag = "1")]
-    pub(super) request_id: u64,
+    pub request_id: u64,
     #[prost(string, tag = "2")]
-    pub(super) user: String,
+    pub user: String,
     /// The revision of the users at which the caller was authenticated.
     #[prost(uint64, tag = "3")]
-    pub(super) revision: u64,
+    pub revision: u64,
 }
 
 #[derive(Oneof)]
-pub(super) enum Write {
+pub enum Write {
     #[prost(message, tag = "4")]
     Put(pb::PutRequest),
     #[prost(message, tag = "5")]
@@ -46,7 +46,7 @@ pub(super) enum Write {
 
 impl Write {
     /// Returns a put, a delete or a transaction as a transaction.
-    pub(super) fn as_txn(&self) -> Option<pb::TxnRequest> {
+    pub fn as_txn(&self) -> Option<pb::TxnRequest> {
         let operation = match self {
             Write::Put(put) => pb::request_op::Request::RequestPut(put.clone()),
             Write::Delete(delete) => pb::request_op::Request::RequestDeleteRange(delete.clone()),
@@ -61,7 +61,7 @@ impl Write {
 }
 
 #[derive(Oneof)]
-pub(super) enum UserChange {
+pub enum UserChange {
     #[prost(message, tag = "1000")]
     Enable(pb::AuthEnableRequest),
     #[prost(message, tag = "1011")]

@@ -14,6 +14,8 @@ const PURE: &[&str] = &[
     "server/first_start/decision.rs",
     "server/first_start/decision/etcd.rs",
     "server/first_start/agreement.rs",
+    "server/cluster_check/claims.rs",
+    "server/cluster_check/rules.rs",
 ];
 
 /// Names that are forbidden in pure modules, with the reason.

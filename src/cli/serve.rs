@@ -290,7 +290,7 @@ async fn serve(config: Config, log: LogHandle) -> Result<(), CliError> {
         Ok(()) => Ok(()),
         Err(error @ (ServerError::StartAgain | ServerError::ConvertAgain)) => {
             if matches!(error, ServerError::StartAgain) {
-                tracing::warn!("an older cluster lists this member, whose own cluster has no data; starting again");
+                tracing::warn!("another cluster lists this member, whose own cluster has no data; starting again");
             }
             Err(CliError::Failed(format!(
                 "{error} (the automatic restart failed: {})",

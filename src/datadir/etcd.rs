@@ -1,8 +1,9 @@
 //! A directory under the name `etcd`, which etcd and metcd can own in turn.
 //!
 //! ```text
-//! ├─ member/                 etcd owns the directory
-//! ├─ member                  the marker, a regular file on which etcd exits: metcd owns the directory
+//! ├─ member/                 the files of etcd, which owns the directory. Or the marker (`marker.rs`): metcd owns the directory
+//! ├─ member.sealed           metcd has written the marker, so its absence is a request to empty the member
+//! ├─ member.scratch          a marker, while it is written or deleted
 //! ├─ member.converting/      etcd's files, until the converted cluster has committed an entry
 //! ├─ member.before-metcd-1/  etcd's files, until the operator deletes them
 //! ├─ member.reverting/       the files for etcd, while they are written
@@ -23,15 +24,19 @@ use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use super::identity::{IDENTITY_NAME, hex_always, read_toml, write_toml};
+use super::marker::{self, Layout, Owner};
 use super::replace::{is_mounted, remove_tree};
 use super::unbound::remove_durably;
-use super::{DataDir, DataDirError, names};
+use super::{DataDir, DataDirError, Identity, names};
 use crate::config::Config;
+use crate::state::level::FIFTH;
 use crate::storage::disk;
 
 const MEMBER_NAME: &str = "member";
 const CONVERTING_NAME: &str = "member.converting";
 const REVERTING_NAME: &str = "member.reverting";
+const SCRATCH_NAME: &str = "member.scratch";
+pub(super) const SEALED_NAME: &str = "member.sealed";
 const KEPT_PREFIX: &str = "member.before-metcd-";
 pub(super) const REVERTED_NAME: &str = "reverted.toml";
 /// The default of etcd's `--quota-backend-bytes`.
@@ -48,6 +53,9 @@ pub struct Marker {
     pub wal_dir: Option<String>,
     /// etcd's `--quota-backend-bytes`, or 0 without a quota. Missing in the files of 0.3.0.
     pub(crate) quota_bytes: Option<u64>,
+    /// `cluster.feature_level` does not keep a rollback to 0.3.0 possible.
+    #[serde(default)]
+    allows_directory: bool,
 }
 
 impl Marker {
@@ -59,12 +67,17 @@ impl Marker {
             has_peer_tls: config.tls_peer.is_enabled(),
             wal_dir: wal_dir.map(|path| path.display().to_string()),
             quota_bytes: config.as_etcd.as_ref().map(|_| config.limits.max_store_bytes),
+            allows_directory: config.cluster.feature_level.is_none_or(|level| level >= FIFTH),
         }
     }
 
     /// Returns `None` if the marker is missing or corrupted.
     pub fn read(data_dir: &Path) -> Option<Marker> {
-        read_toml(&data_dir.join(MEMBER_NAME)).ok().flatten()
+        let member = data_dir.join(MEMBER_NAME);
+        if !marker::exists(&member) {
+            return None;
+        }
+        read_toml(&marker::settings_file(&member)).ok().flatten()
     }
 }
 
@@ -83,22 +96,67 @@ pub struct Reverted {
 /// Returns the directory with the data of etcd, if etcd owns `data_dir` or a conversion is incomplete.
 pub fn files_of_etcd(data_dir: &Path) -> Option<PathBuf> {
     let member = [MEMBER_NAME, CONVERTING_NAME].map(|name| data_dir.join(name));
-    member.into_iter().find(|member| member.is_dir())
+    member.into_iter().find(|member| is_for_etcd(member))
+}
+
+fn is_for_etcd(path: &Path) -> bool {
+    path.is_dir() && !marker::exists(path)
 }
 
 /// Whether etcd could start on the directory with its files.
 pub fn is_owned_by_etcd(data_dir: &Path) -> bool {
-    data_dir.join(MEMBER_NAME).is_dir()
+    is_for_etcd(&data_dir.join(MEMBER_NAME))
 }
 
 /// Whether the files of etcd can still be needed.
 pub fn is_converting(data_dir: &Path) -> bool {
-    data_dir.join(CONVERTING_NAME).is_dir()
+    is_for_etcd(&data_dir.join(CONVERTING_NAME))
+}
+
+/// Whether `member` was deleted or emptied, which leaves etcd without its data. An unreadable file does not count as deleted.
+pub(crate) fn is_erased(data_dir: &Path) -> bool {
+    let member = data_dir.join(MEMBER_NAME);
+    let lacks_database = member.join("snap/db").try_exists().is_ok_and(|exists| !exists);
+    data_dir.join(SEALED_NAME).exists() && lacks_database && !marker::exists(&member)
+}
+
+/// Makes the data of metcd independent of `member`, until the next start under the name `etcd`.
+pub(crate) fn detach_marker(data_dir: &Path) -> Result<(), DataDirError> {
+    remove_durably(data_dir, SEALED_NAME).map_err(|source| DataDirError::io(data_dir, source))
+}
+
+/// Rejects a marker that was copied or moved back without its data. etcd would serve that data, so the member must not start without it.
+pub(super) fn check_marker(data_dir: &Path) -> Result<(), DataDirError> {
+    let Some(Layout::Directory(owner)) = marker::layout(&data_dir.join(MEMBER_NAME)) else {
+        return Ok(());
+    };
+    let is_own = Identity::read(data_dir)?.is_some_and(|identity| identity.incarnation == owner.incarnation);
+    // A recovery replaces the data next to the marker.
+    let is_recovered = DataDir::is_bound(data_dir) && !data_dir.join(SEALED_NAME).exists();
+    if is_own || is_recovered {
+        return Ok(());
+    }
+    Err(DataDirError::Mismatch {
+        path: data_dir.display().to_string(),
+        what: "the member",
+        theirs: "whose marker is in `member`".to_owned(),
+        ours: "a directory without its data".to_owned(),
+        remedy: "metcd keeps its data next to `member`. Restore the entire data directory, or move the content of before-recovery-N \
+                 back. For an empty member, delete `member`",
+    })
+}
+
+/// Replaces the regular file of 0.3.0 with the directory, when that release can no longer open the data.
+pub(super) fn upgrade_marker(data_dir: &Path, identity: &Identity) -> Result<(), DataDirError> {
+    match Marker::read(data_dir) {
+        Some(marker) if identity.format >= FIFTH && data_dir.join(MEMBER_NAME).is_file() => seal(data_dir, identity, &marker),
+        Some(_) | None => Ok(()),
+    }
 }
 
 /// Whether `metcd etcd revert` has completed, and metcd has not taken the directory again.
 pub(super) fn is_reverted(data_dir: &Path) -> bool {
-    data_dir.join(REVERTED_NAME).exists() && !data_dir.join(MEMBER_NAME).is_file() && !data_dir.join(REVERTING_NAME).is_dir()
+    data_dir.join(REVERTED_NAME).exists() && !marker::exists(&data_dir.join(MEMBER_NAME)) && !is_for_etcd(&data_dir.join(REVERTING_NAME))
 }
 
 /// Fails if metcd cannot use a directory that etcd accepts. Changes nothing.
@@ -146,7 +204,7 @@ impl DataDir {
     /// # Errors
     /// The files cannot be written or renamed.
     pub fn seal_for_conversion(&self, marker: &Marker) -> Result<(), DataDirError> {
-        self.replace_with_marker(&self.path.join(CONVERTING_NAME), marker)
+        replace_with_marker(&self.path, &self.identity, &self.path.join(CONVERTING_NAME), marker)
     }
 
     /// Writes or updates the marker. A `member` directory, which must be without data, is kept under another name.
@@ -154,25 +212,7 @@ impl DataDir {
     /// # Errors
     /// The files cannot be written or renamed.
     pub fn seal(&self, marker: &Marker) -> Result<(), DataDirError> {
-        if is_owned_by_etcd(&self.path) {
-            let kept = self.at(MEMBER_NAME, |_| unused_name(&self.path, KEPT_PREFIX))?;
-            return self.replace_with_marker(&kept, marker);
-        }
-        match Marker::read(&self.path).as_ref() == Some(marker) {
-            true => Ok(()),
-            false => write_toml(&self.path.join(MEMBER_NAME), marker),
-        }
-    }
-
-    fn replace_with_marker(&self, moved: &Path, marker: &Marker) -> Result<(), DataDirError> {
-        write_toml(moved, marker)?;
-        if self.at(MEMBER_NAME, |member| exchange(member, moved))? {
-            return Ok(());
-        }
-        self.at(MEMBER_NAME, |member| {
-            fs::remove_file(moved).and_then(|()| fs::rename(member, moved))
-        })?;
-        write_toml(&self.path.join(MEMBER_NAME), marker)
+        seal(&self.path, &self.identity, marker)
     }
 
     /// Returns an unbound directory to its state before [`seal_for_conversion`](Self::seal_for_conversion). Idempotent.
@@ -180,20 +220,22 @@ impl DataDir {
     /// # Errors
     /// The files cannot be renamed.
     pub fn unseal(&self) -> Result<(), DataDirError> {
-        self.at(CONVERTING_NAME, |moved| match (moved.is_dir(), is_owned_by_etcd(&self.path)) {
+        self.at(CONVERTING_NAME, |moved| match (is_for_etcd(moved), is_owned_by_etcd(&self.path)) {
             (true, false) => self.replace_marker(CONVERTING_NAME),
             // The operator has provided other files.
             (true, true) => keep_files_of_etcd(&self.path).map(drop),
-            (false, _) => remove_durably(&self.path, CONVERTING_NAME),
+            (false, _) => remove_marker(moved),
         })
     }
 
     fn replace_marker(&self, name: &str) -> io::Result<()> {
-        let (member, directory) = (self.path.join(MEMBER_NAME), self.path.join(name));
+        let member = self.path.join(MEMBER_NAME);
+        let directory = self.path.join(name);
+        remove_durably(&self.path, SEALED_NAME)?;
         if member.exists() && exchange(&member, &directory)? {
-            return remove_durably(&self.path, name);
+            return remove_marker(&directory);
         }
-        remove_durably(&self.path, MEMBER_NAME)?;
+        remove_marker(&member)?;
         fs::rename(directory, member)?;
         disk::sync_dir(&self.path)
     }
@@ -233,7 +275,7 @@ impl DataDir {
     /// # Errors
     /// The files cannot be renamed or deleted.
     pub fn undo_revert(&self, reverted: &Reverted) -> Result<(), DataDirError> {
-        self.replace_with_marker(&self.path.join(REVERTING_NAME), &reverted.marker)?;
+        replace_with_marker(&self.path, &self.identity, &self.path.join(REVERTING_NAME), &reverted.marker)?;
         self.clear_revert()
     }
 
@@ -243,11 +285,93 @@ impl DataDir {
     /// The files cannot be deleted.
     pub fn clear_revert(&self) -> Result<(), DataDirError> {
         self.at(REVERTED_NAME, |_| remove_durably(&self.path, REVERTED_NAME))?;
-        self.at(REVERTING_NAME, |path| match path.is_dir() {
+        self.at(REVERTING_NAME, |path| match is_for_etcd(path) {
             true => remove_tree(path),
-            false => remove_durably(&self.path, REVERTING_NAME),
+            false => remove_marker(path),
         })
     }
+}
+
+fn layout(data_dir: &Path, identity: &Identity, marker: &Marker) -> Layout {
+    // 0.3.0 would take a directory for the data of etcd.
+    let can_roll_back = identity.format < FIFTH && (!marker.allows_directory || data_dir.join(MEMBER_NAME).is_file());
+    if can_roll_back {
+        return Layout::File;
+    }
+    Layout::Directory(Owner {
+        incarnation: identity.incarnation,
+    })
+}
+
+fn seal(data_dir: &Path, identity: &Identity, marker: &Marker) -> Result<(), DataDirError> {
+    let io_error = |source| DataDirError::io(data_dir, source);
+    let member = data_dir.join(MEMBER_NAME);
+    let layout = layout(data_dir, identity, marker);
+    let is_marker = marker::exists(&member);
+    if !is_marker || member.is_file() != (layout == Layout::File) {
+        let kept = unused_name(data_dir, KEPT_PREFIX).map_err(io_error)?;
+        replace_with_marker(data_dir, identity, &kept, marker)?;
+        if is_marker {
+            remove_marker(&kept).map_err(io_error)?;
+        }
+    } else if marker::layout(&member) != Some(layout) || Marker::read(data_dir).as_ref() != Some(marker) {
+        marker::write(&member, marker, layout)?;
+    }
+    if !data_dir.join(SEALED_NAME).exists() {
+        let text = b"If `member` is deleted, the next start under the name etcd is that of an empty member.\n";
+        disk::write_atomically(&data_dir.join(SEALED_NAME), text).map_err(io_error)?;
+    }
+    Ok(())
+}
+
+/// Puts a new marker in the place of `member`, whose content gets the path `moved`.
+fn replace_with_marker(data_dir: &Path, identity: &Identity, moved: &Path, marker: &Marker) -> Result<(), DataDirError> {
+    let member = data_dir.join(MEMBER_NAME);
+    let scratch = data_dir.join(SCRATCH_NAME);
+    let io_error = |source| DataDirError::io(&member, source);
+    // Without an atomic exchange, a crash can leave no `member`. That must not empty the member.
+    detach_marker(data_dir)?;
+    if marker::exists(moved) {
+        remove_marker(moved).map_err(io_error)?;
+    }
+    clear_scratch(data_dir).map_err(io_error)?;
+    // Under another name, an incomplete marker would count as the files of etcd.
+    marker::write(&scratch, marker, layout(data_dir, identity, marker))?;
+    let install = || {
+        if member.symlink_metadata().is_ok() {
+            fs::rename(&scratch, moved)?;
+            disk::sync_dir(data_dir)?;
+            if exchange(&member, moved)? {
+                return Ok(());
+            }
+            fs::rename(moved, &scratch)?;
+            fs::rename(&member, moved)?;
+        }
+        fs::rename(&scratch, &member)?;
+        disk::sync_dir(data_dir)
+    };
+    install().map_err(io_error)
+}
+
+/// Deletes a marker atomically and durably, if it exists.
+fn remove_marker(path: &Path) -> io::Result<()> {
+    let data_dir = disk::parent_of(path);
+    clear_scratch(data_dir)?;
+    if !path.try_exists()? {
+        return Ok(());
+    }
+    fs::rename(path, data_dir.join(SCRATCH_NAME))?;
+    disk::sync_dir(data_dir)?;
+    clear_scratch(data_dir)
+}
+
+fn clear_scratch(data_dir: &Path) -> io::Result<()> {
+    let scratch = data_dir.join(SCRATCH_NAME);
+    // Scripts save snapshots below `member`.
+    if !marker::remove(&scratch)? {
+        fs::rename(scratch, unused_name(data_dir, "member.other-files-")?)?;
+    }
+    Ok(())
 }
 
 /// Exchanges two names in one directory atomically and durably. Returns false if the file system cannot do that.

@@ -102,10 +102,13 @@ pub(super) fn read_toml<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, D
     value.map(Some).map_err(|error| DataDirError::damaged(path, error.message()))
 }
 
+/// The first line of each file of [`write_toml`].
+pub(super) const HEADER: &str = "# Written by metcd; do not edit.\n";
+
 /// Writes a file with a checksum durably.
 pub(super) fn write_toml(path: &Path, value: &impl Serialize) -> Result<(), DataDirError> {
     let body = toml::to_string(value).map_err(|error| DataDirError::io(path, io::Error::other(error)))?;
-    write_verified(path, &format!("# Written by metcd; do not edit.\n{body}"))
+    write_verified(path, &format!("{HEADER}{body}"))
 }
 
 fn read_text(path: &Path) -> Result<Option<String>, DataDirError> {

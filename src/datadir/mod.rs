@@ -6,7 +6,8 @@
 //! ├─ identity.toml       cluster, member and engines
 //! ├─ origin.toml         creation of the cluster, confirmed join URLs and the cluster before a recovery
 //! ├─ first-start.toml    until the first start ends: restored members, votes on the cluster ID
-//! ├─ listed-by.toml      marker: an older cluster lists the address of this member
+//! ├─ listed-by.toml      marker: another cluster lists this member and a majority of the voters
+//! ├─ joined-from.toml    the peers that the first start has found
 //! ├─ discarded           marker: the next start deletes this unused cluster
 //! ├─ boot                boot count
 //! ├─ advertised.toml     last published name and URLs
@@ -16,7 +17,7 @@
 //! ├─ restored-open       marker: restored from a backup with authentication disabled
 //! ├─ wal/  store/  snapshots/
 //! ├─ before-recovery-1/  content before `metcd recover` (`replace.rs`)
-//! ├─ member              under the name `etcd`: the marker that stops etcd (`etcd.rs`)
+//! ├─ member/             under the name `etcd`: the marker that stops etcd (`etcd.rs`)
 //! ```
 //!
 //! *Invariants*
@@ -32,6 +33,7 @@ mod boot;
 pub mod etcd;
 pub mod file_system;
 mod identity;
+mod marker;
 pub mod names;
 pub mod nearby;
 pub mod origin;
@@ -183,6 +185,12 @@ impl DataDir {
         let lock = lock(path)?;
         replace::complete_or_discard(path)?;
         unbound::complete_discard(path)?;
+        if config.as_etcd.is_some() {
+            etcd::check_marker(path)?;
+        } else if etcd::is_erased(path) {
+            // `metcd serve` needs no marker. A later start under the name `etcd` must keep its writes.
+            etcd::detach_marker(path)?;
+        }
         let found = Identity::read(path)?;
         if let Some(identity) = &found {
             check(path, identity, config)?;
@@ -341,7 +349,11 @@ impl DataDir {
     /// The identity cannot be read or written.
     pub fn note_feature_level(path: &Path, level: u32) -> Result<(), DataDirError> {
         match Identity::read(path)? {
-            Some(identity) if identity.format < level => Identity { format: level, ..identity }.write(path),
+            Some(identity) if identity.format < level => {
+                let identity = Identity { format: level, ..identity };
+                identity.write(path)?;
+                etcd::upgrade_marker(path, &identity)
+            }
             Some(_) | None => Ok(()),
         }
     }

@@ -13,11 +13,12 @@ use crate::storage::disk;
 pub const BACKUP_SCRATCH: &str = "backup-scratch";
 pub(super) const PARTS: [&str; 3] = [WAL_NAME, STORE_NAME, SNAPSHOTS_NAME];
 const PREFIX: &str = "metcd-";
-const OTHERS: [&str; 15] = [
+const OTHERS: [&str; 17] = [
     identity::IDENTITY_NAME,
     identity::BOOT_NAME,
     origin::ORIGIN_NAME,
     origin::CLAIM_NAME,
+    origin::SOURCE_NAME,
     origin::RESTORED_OPEN_NAME,
     unbound::UNBOUND_NAME,
     unbound::DISCARDED_NAME,
@@ -25,6 +26,7 @@ const OTHERS: [&str; 15] = [
     reserve::NAME,
     replace::RESTORING_NAME,
     etcd::REVERTED_NAME,
+    etcd::SEALED_NAME,
     DEPARTED_NAME,
     OUTDATED_NAME,
     ADMIN_TOKEN,

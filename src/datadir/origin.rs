@@ -13,6 +13,7 @@ use crate::storage::disk;
 pub(super) const ORIGIN_NAME: &str = "origin.toml";
 /// The file of a [`Claim`].
 pub const CLAIM_NAME: &str = "listed-by.toml";
+pub(super) const SOURCE_NAME: &str = "joined-from.toml";
 pub(super) const RESTORED_OPEN_NAME: &str = "restored-open";
 
 /// The content of `origin.toml`.
@@ -28,14 +29,14 @@ pub struct Origin {
 }
 
 /// The facts about the creation of a cluster, which are equal on all members.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Founding {
     /// A hash of the initial members and of the cluster name or the backup. Separate clusters can have the same fingerprint.
     #[serde(with = "hex_always")]
     pub fingerprint: u64,
     /// The feature level of the first state. A restored cluster has the level of its backup, and this selects the rules for its counters.
     pub level: u32,
-    /// Wall-clock time. It selects the first revision after a restore, and the cluster that stops serving if two clusters list one address.
+    /// Wall-clock time. It selects the first revision after a restore. Release 0.3.0 also compares it between clusters.
     pub created_ms: u64,
     /// Whether a restore or a recovery provided the first state.
     pub is_restored: bool,
@@ -47,7 +48,7 @@ pub struct Founding {
 /// The cluster that a new cluster continues for the clients of etcd.
 ///
 /// Raft uses another cluster ID, because etcd gives each restore with one member list the same ID.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct EtcdPast {
     /// The cluster ID in the responses of the etcd API.
     #[serde(with = "hex_always")]
@@ -61,10 +62,10 @@ pub struct EtcdPast {
     pub digest: u64,
 }
 
-/// An older cluster lists the address of this member. The member rejects requests while the file exists.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// Another cluster lists this member and a majority of the voters. The member rejects requests while the file exists.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Claim {
-    /// The older cluster.
+    /// The other cluster.
     #[serde(with = "hex_always")]
     pub cluster_id: u64,
     /// The peer URLs of its other members.
@@ -85,6 +86,25 @@ impl Claim {
     /// Deletes the file durably.
     pub fn remove(data_dir: &Path) -> Result<(), DataDirError> {
         super::unbound::remove_durably(data_dir, CLAIM_NAME).map_err(|source| DataDirError::io(data_dir, source))
+    }
+}
+
+/// The members from which a joining member expects its first state. Its configuration need not list them.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Source {
+    /// Describes the member that had the newest state.
+    pub member: String,
+    pub peer_urls: Vec<String>,
+}
+
+impl Source {
+    /// Returns `None` if the file is missing or corrupted.
+    pub(crate) fn read(data_dir: &Path) -> Option<Source> {
+        read_toml(&data_dir.join(SOURCE_NAME)).ok().flatten()
+    }
+
+    pub(crate) fn write(&self, data_dir: &Path) -> Result<(), DataDirError> {
+        write_toml(&data_dir.join(SOURCE_NAME), self)
     }
 }
 

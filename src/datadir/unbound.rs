@@ -6,7 +6,7 @@ use std::{fs, io};
 use serde::{Deserialize, Serialize};
 
 use super::identity::{hex_always, read_toml, write_toml};
-use super::origin::{CLAIM_NAME, EtcdPast, Founding, ORIGIN_NAME};
+use super::origin::{CLAIM_NAME, EtcdPast, Founding, ORIGIN_NAME, SOURCE_NAME};
 use super::{DataDir, DataDirError, advertised, names};
 use crate::config::InitialMember;
 use crate::storage::disk;
@@ -39,7 +39,7 @@ pub struct RestoredState {
 }
 
 /// The durable state of one member in the agreement on a new cluster.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Votes {
     /// The votes apply only to members with this fingerprint.
     #[serde(with = "hex_always")]
@@ -51,7 +51,7 @@ pub struct Votes {
 }
 
 /// Orders proposals. Each member has its own ballots.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Ballot {
     /// Increases with each attempt.
     pub round: u32,
@@ -60,7 +60,7 @@ pub struct Ballot {
 }
 
 /// The proposed identity of a new cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Proposal {
     pub ballot: Ballot,
     /// A random number.
@@ -138,7 +138,14 @@ pub(super) fn complete_discard(path: &Path) -> Result<(), DataDirError> {
         let cluster_id = None;
         super::Identity { cluster_id, ..identity }.write(path)?;
     }
-    for name in [ORIGIN_NAME, CLAIM_NAME, advertised::ADVERTISED_NAME, DISCARDED_NAME] {
+    for name in [
+        ORIGIN_NAME,
+        CLAIM_NAME,
+        SOURCE_NAME,
+        super::etcd::SEALED_NAME,
+        advertised::ADVERTISED_NAME,
+        DISCARDED_NAME,
+    ] {
         remove_durably(path, name).map_err(io_error)?;
     }
     Ok(())

@@ -55,11 +55,17 @@ pub fn find_data_of_etcd(config: &Config) -> Result<Option<Directory>, RecoveryE
         return open_files(path, wal_dir);
     }
     let data_dir = DataDir::open_offline(path)?;
+    let is_erased = etcd::is_erased(path);
+    // These files were a part of `member`.
+    if is_erased && etcd::is_converting(path) {
+        etcd::keep_files_of_etcd(path)?;
+    }
     let found = match etcd::is_owned_by_etcd(path) {
         true => open_files(path, wal_dir)?,
         false => None,
     };
     match (data_dir.reverted()?, &found) {
+        (None, None) if is_erased => tracing::warn!("`member` was deleted from the data directory; as in etcd, this member starts empty"),
         (None, None) => {
             data_dir.clear_revert()?;
             return Ok(None);
@@ -70,6 +76,8 @@ pub fn find_data_of_etcd(config: &Config) -> Result<Option<Directory>, RecoveryE
             return Ok(None);
         }
         (None, Some(directory)) if !is_restored_snapshot(directory, path)? => {
+            // The first remedy must not empty the member.
+            etcd::detach_marker(path)?;
             let path = path.display();
             return Err(RecoveryError::Refused(format!(
                 "{path} contains a member of metcd, and data that etcd has written without `metcd etcd revert`. To keep the data of metcd, \
@@ -130,17 +138,36 @@ pub fn peer_url_of(member: &EtcdMember) -> Option<String> {
     member.peer_urls.iter().filter_map(|url| parse_etcd_peer_url(url).ok()).min()
 }
 
+/// Returns the URL at which the peers expect this member, if it advertises another one.
+pub(crate) fn other_registered_url(config: &Config, directory: &Directory) -> Option<String> {
+    let members = directory.members(directory.last.index);
+    let own = members.iter().find(|member| member.id == directory.member_id)?;
+    let is_advertised = |url: &String| parse_etcd_peer_url(url).is_ok_and(|url| url == config.advertise.peer_url);
+    if members.len() == 1 || own.peer_urls.iter().any(is_advertised) {
+        return None;
+    }
+    peer_url_of(own)
+}
+
 /// Returns the members at the end of the log. With `--force-new-cluster`, only this member remains.
 fn members(config: &Config, directory: &Directory, level: u32) -> Result<(Vec<MemberRecord>, Vec<u64>), RecoveryError> {
     let (mut members, mut removed) = (directory.members(directory.last.index), directory.removed(directory.last.index));
     if config.forces_new_cluster() {
-        let own = members.iter().find(|member| member.id == directory.member_id).cloned();
+        let mut own = members
+            .iter()
+            .find(|member| member.id == directory.member_id)
+            .cloned()
+            .unwrap_or_default();
+        // Members that join a copy must not contact its original.
+        if other_registered_url(config, directory).is_some() {
+            own.peer_urls.clear();
+        }
         removed.extend(members.iter().map(|member| member.id));
         removed.retain(|id| *id != directory.member_id);
         members = vec![EtcdMember {
             id: directory.member_id,
             is_learner: false,
-            ..own.unwrap_or_default()
+            ..own
         }];
     }
     let is_alone = members.len() == 1;

@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::cluster_check::Signals;
 use crate::datadir::etcd;
+use crate::datadir::origin::Source;
 use crate::replication::raft_loop::NodeShared;
 
 const INTERVAL: Duration = Duration::from_millis(50);
@@ -25,10 +26,20 @@ pub fn is_unused(shared: &NodeShared) -> bool {
 /// Runs until the cluster has committed an entry, or until it requests a new start.
 pub async fn follow(data_dir: PathBuf, election_timeout: Duration, shared: Arc<NodeShared>, signals: Arc<Signals>) {
     let deadline = Instant::now() + MIN_PATIENCE.max(ELECTION_TIMEOUTS * election_timeout);
+    let mut has_warned = false;
     while shared.applied_index() <= 1 {
         if Instant::now() > deadline && is_unused(&shared) {
             tracing::warn!("the conversion of etcd's data has got no majority; starting again");
             return signals.start_again.notify_one();
+        }
+        // A member that has voted must not start again, because it could then vote twice in one term.
+        if Instant::now() > deadline && shared.applied_index() == 0 && !shared.is_led() && !has_warned {
+            let member = Source::read(&data_dir).map_or_else(|| "the converting member".to_owned(), |source| source.member);
+            tracing::warn!(
+                "{member} has not finished sending the converted data: start that member again. If it is permanently lost, stop the \
+                 remaining members, run `metcd etcd revert` for each of them, and start them again"
+            );
+            has_warned = true;
         }
         sleep(INTERVAL).await;
     }

@@ -41,7 +41,7 @@ pub enum ServerError {
     #[error("{0}")]
     Config(String),
     /// The member has discarded a cluster without data. The caller starts the process again, because the engines can still be open.
-    #[error("an older cluster lists this member, whose own cluster had no data and was discarded: start this member again")]
+    #[error("another cluster lists this member, whose own cluster had no data and was discarded: start this member again")]
     StartAgain,
     /// Like `StartAgain`, for a cluster from the data of etcd that has never had a leader.
     #[error("the conversion of etcd's data has got no majority and was discarded: start this member again")]

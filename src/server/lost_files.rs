@@ -16,10 +16,11 @@ use crate::replication::replica::Fatal;
 const INTERVAL: Duration = Duration::from_millis(250);
 
 /// The paths that a restart needs, for all engines. A parent precedes its content, so that the error names the cause.
-const NEEDED: [(&str, Rule); 16] = [
+const NEEDED: [(&str, Rule); 17] = [
     ("", Rule::Exists),
     ("identity.toml", Rule::Exists),
     ("boot", Rule::Exists),
+    ("member", Rule::Exists),
     ("snapshots", Rule::Exists),
     ("store", Rule::Exists),
     ("store/STORE", Rule::Exists),

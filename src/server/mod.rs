@@ -42,6 +42,7 @@ use tokio::sync::mpsc::{Sender, channel, unbounded_channel};
 use addresses::keep_addresses;
 use clients::Clients;
 use descriptors::Descriptors;
+pub(crate) use first_start::dry_run::obstacles_at_peers;
 use first_start::{Listening, Settled, join};
 use peer_port::PeerPort;
 use peer_thread::PeerThread;

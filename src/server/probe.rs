@@ -9,6 +9,7 @@ use crate::client::{Client, ClientError, Member};
 use crate::datadir::unbound::Votes;
 use crate::replication::raft_loop::{CheckReport, CheckState};
 use crate::replication::transport::{FetchError, NO_CLUSTER, Transport};
+use crate::snapshot::etcd::Digests;
 use crate::state::command::MemberRecord;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -34,6 +35,9 @@ pub enum Response {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     pub id: Option<u64>,
+    /// Identifies the data directory. Missing in 0.3.0.
+    #[serde(default)]
+    pub incarnation: u64,
     /// The cluster that it would create. `None` for a joining member.
     pub fingerprint: Option<u64>,
     pub is_restored: bool,
@@ -64,6 +68,16 @@ pub struct EtcdLog {
     /// The members with a CORRUPT alarm at the end of the log, or 0 for an unidentified member. Missing in 0.3.0.
     #[serde(default)]
     pub corrupted: Vec<u64>,
+    /// The member still computes `content`.
+    #[serde(default)]
+    pub is_reading: bool,
+    /// `None` for a learner, a single voter, an unreadable database, and in 0.3.0.
+    pub content: Option<Digests>,
+    /// The registered peer URL, if the member advertises another one and can be a copy.
+    pub unconfirmed_url: Option<String>,
+    /// A running cluster keeps the member from joining a conversion. A peer that counted on it would convert again and again.
+    #[serde(default)]
+    pub abstains: bool,
     /// The member has won the election, and writes the first state.
     pub is_converting: bool,
 }

@@ -190,9 +190,13 @@ async fn majority_of_empty_members_yields_to_the_member_with_the_data() {
     assert_ne!(cluster_id(&cluster, 1).await, old);
     cluster.node(3).start();
     for id in [1, 2] {
-        is_blocked(&mut cluster, id, &format!("the older cluster {old}")).await;
+        is_blocked(&mut cluster, id, &format!("cluster {old} lists")).await;
     }
     assert!(!cluster.node(3).log_text().contains("rejecting requests"));
+
+    // The claim of a cluster without a leader ends with its responses.
+    cluster.node(3).kill();
+    cluster.all_ready().await;
 
     // The operator gives up the old data.
     wipe(&mut cluster, 3);
@@ -201,16 +205,16 @@ async fn majority_of_empty_members_yields_to_the_member_with_the_data() {
 }
 
 #[tokio::test]
-async fn only_an_older_and_authenticated_cluster_stops_another_cluster() {
+async fn added_address_or_unauthenticated_cluster_stops_no_other_cluster() {
     let mut cluster = Cluster::prepare(Setup::of(3).set("log.level=info,metcd::server=debug")).await;
     require_own_secret(&mut cluster, 3);
-    for id in [2, 1, 3] {
+    for id in 1..=3 {
         standalone(&mut cluster, id, "v").await;
     }
-    // Cluster 1 is newer than cluster 2, and lacks the secret of cluster 3.
-    for id in [2, 3] {
-        add_member(&mut cluster, id).await;
-    }
+    // Cluster 1 adds the address of cluster 2 by mistake, and lacks the secret of cluster 3.
+    let typo = json!({"id": 9, "peer_url": cluster.node(2).peer_url});
+    assert_eq!(cluster.call(Method::POST, 1, "/members", Some(typo)).await.0, 201);
+    add_member(&mut cluster, 3).await;
     logs(&mut cluster, 2, "cluster_mismatch").await;
     logs(&mut cluster, 1, "peer is unreachable").await;
     for id in [2, 3] {
@@ -385,5 +389,34 @@ async fn restored_member_yields_to_its_old_cluster_only_if_that_can_write() {
     }
     for id in 1..=3 {
         has_value(&cluster, id, "v").await;
+    }
+}
+
+#[tokio::test]
+async fn claim_does_not_depend_on_the_age_and_ends_with_the_listing() {
+    let mut cluster = Cluster::prepare(Setup::of(2)).await;
+    for id in [2, 1] {
+        standalone(&mut cluster, id, "v").await;
+    }
+    add_member(&mut cluster, 2).await;
+    is_blocked(&mut cluster, 2, "lists the address of member 2").await;
+    metcd(&["member", "remove", "2", "--endpoints", &cluster.url(1), "--timeout", "60s"]);
+    has_value(&cluster, 2, "v").await;
+    assert!(!cluster.node(2).data_dir.join("listed-by.toml").exists());
+}
+
+#[tokio::test]
+async fn claim_on_a_minority_stops_no_member_even_if_an_earlier_release_has_stored_it() {
+    let mut cluster = Cluster::start(Setup::of(3)).await;
+    cluster.node(3).kill();
+    let claim = metcd::datadir::origin::Claim {
+        cluster_id: 7,
+        peer_urls: vec![nowhere(), nowhere()],
+    };
+    claim.write(&cluster.node(3).data_dir).unwrap();
+    cluster.node(3).start();
+    cluster.all_ready().await;
+    for id in [1, 2] {
+        assert!(!cluster.node(id).log_text().contains("rejecting requests"));
     }
 }

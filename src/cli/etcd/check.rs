@@ -12,7 +12,7 @@ use crate::cli::{CliError, print};
 use crate::config::{Config, StoreBackend};
 use crate::datadir::{DataDir, etcd};
 use crate::recovery;
-use crate::server::files;
+use crate::server::{files, obstacles_at_peers};
 use crate::snapshot::etcd::{Directory, Survey};
 use crate::storage::disk;
 
@@ -115,6 +115,10 @@ impl Report {
                 if let Some(config) = config {
                     self.problems.extend(recovery::conversion_obstacle(config, &directory));
                     self.addresses(config, &directory);
+                    match obstacles_at_peers(config, &directory) {
+                        Ok(obstacles) => self.problems.extend(obstacles),
+                        Err(error) => self.problems.push(format!("cannot probe the peers: {error}")),
+                    }
                 }
                 self.members(&survey);
                 self.estimate(&survey, path, config);
@@ -170,10 +174,8 @@ impl Report {
             return;
         }
         let id = directory.member_id;
-        let own = members.iter().find(|member| member.id == id);
         // etcd also sends over the connections that this member opens, so it works with a wrong URL. A proxy or another name is no fault.
-        if let Some(registered) = own.and_then(recovery::peer_url_of)
-            && registered != *advertised
+        if let Some(registered) = recovery::other_registered_url(config, directory)
             && !accepts_connections(&registered)
         {
             self.problems.push(format!(

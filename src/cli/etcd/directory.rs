@@ -24,6 +24,9 @@ pub(super) struct Directory {
 impl Directory {
     /// Changes nothing. The start reports unreadable files.
     pub(super) fn find(path: &Path, wal_dir: Option<&Path>, input: &Input) -> Option<Directory> {
+        if etcd::is_erased(path) {
+            return None;
+        }
         let identity = Identity::read(path).ok().flatten().filter(|_| DataDir::is_bound(path));
         let of_metcd = identity.map(|identity| Directory {
             peer_url: Advertised::read(path).peer_url().map(str::to_owned),

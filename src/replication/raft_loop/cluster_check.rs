@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::datadir::origin::{EtcdPast, Founding};
 
 /// Whether the check allows a member to serve keys.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum CheckState {
     /// The member has not had a leader since it started.
@@ -23,7 +23,7 @@ pub(crate) enum CheckState {
 }
 
 /// The part of the result that peers receive with the member table.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct CheckReport {
     pub state: CheckState,
@@ -33,8 +33,10 @@ pub(crate) struct CheckReport {
     pub is_unused: bool,
     /// See [`Origin::founding`](crate::datadir::origin::Origin::founding).
     pub founding: Option<Founding>,
-    /// The older cluster that lists the address of this member.
+    /// Another cluster that lists the address of this member.
     pub listed_by: Option<u64>,
+    /// That cluster lists a majority of the voters. Missing in 0.3.0.
+    pub is_majority_listed: bool,
 }
 
 /// The latest result.

@@ -392,6 +392,11 @@ impl Transport {
         self.fetch(&self.0.identity, 0, url_of(url, "version")?, timeout).await
     }
 
+    /// Fetches the member list from the peer port of etcd.
+    pub(crate) async fn fetch_etcd_members(&self, url: &str, timeout: Duration) -> Result<serde_json::Value, FetchError> {
+        self.fetch(&self.0.identity, 0, url_of(url, "members")?, timeout).await
+    }
+
     /// Fetches the member table from `member` at `url`. ID 0 matches any member.
     async fn fetch_table(&self, sender: &Identity, member: u64, url: &str, timeout: Duration) -> Result<serde_json::Value, FetchError> {
         self.fetch(sender, member, url_of(url, "raft/members")?, timeout).await

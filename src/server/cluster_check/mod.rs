@@ -5,8 +5,8 @@
 //!
 //! *Invariants*
 //! - Only responses to probes count. An incoming request only names an address to probe.
-//! - An unrelated cluster at a reused address only causes a warning.
-//! - Once a member of a cluster of several members has served, only the claim of an older cluster blocks it (`claims.rs`).
+//! - An unrelated cluster at a reused address only causes a warning, unless it lists a majority of the voters.
+//! - Once a member of a cluster of several members has served, only such a claim blocks it (`claims.rs`).
 //! - A blocked member runs Raft and accepts backups and membership changes, which can resolve the conflict.
 
 mod claims;
@@ -30,6 +30,7 @@ use crate::replication::raft_loop::{CheckReport, CheckState, Event, NodeShared};
 use crate::replication::replica::{self, Fatal};
 use crate::replication::transport::Transport;
 use crate::state::StateReader;
+use claims::Listing;
 use rules::{Action, Local, Observations};
 
 /// Probe interval until the member serves.
@@ -46,26 +47,30 @@ const FIRST_ELECTION_TIMEOUTS: u32 = 4;
 pub struct Signals {
     /// Filled by the peer listener.
     pub contacts: Contacts,
-    /// This member has created a cluster that [is unused](is_unused_cluster), and an older cluster lists it. Or its conversion has got
+    /// This member has created a cluster that [is unused](is_unused_cluster), and another cluster lists it. Or its conversion has got
     /// no majority.
     pub start_again: Notify,
 }
 
 /// Whether this member created an empty cluster alone, and no client has changed it. The administrator from the configuration does not count.
 pub fn is_unused_cluster(config: &Config, reader: &StateReader) -> bool {
+    if reader.revision() != 1 {
+        return false;
+    }
     let configured = usize::from(config.auth.root_token_file.is_some());
     let has_accounts = reader.users().len() > configured || reader.tokens(None).len() > configured;
     let has_roles = reader.roles().iter().any(|role| role.revision != 0);
     let has_peers = reader.members().len() != 1 || !reader.removed().is_empty();
-    reader.revision() == 1 && reader.lease_count() == 0 && !has_accounts && !has_roles && !has_peers
+    reader.lease_count() == 0 && !has_accounts && !has_roles && !has_peers
 }
 
 /// The periodic check.
 pub struct Checker {
     config: Arc<Config>,
     origin: Origin,
-    claim: Option<Claim>,
-    is_claim_stored: bool,
+    listing: Option<Listing>,
+    /// The claim in the data directory.
+    stored: Option<Claim>,
     signals: Arc<Signals>,
     cluster_id: u64,
     shared: Arc<NodeShared>,
@@ -83,9 +88,10 @@ pub struct Checker {
 impl Checker {
     /// Publishes the first report.
     pub fn new(config: Arc<Config>, cluster_id: u64, shared: Arc<NodeShared>, transport: Transport, signals: Arc<Signals>) -> Checker {
+        let stored = Claim::read(&config.node.data_dir);
         let checker = Checker {
-            claim: Claim::read(&config.node.data_dir),
-            is_claim_stored: true,
+            listing: stored.clone().map(Listing::stored),
+            stored,
             signals,
             origin: Origin::read(&config.node.data_dir),
             // The credentials may have been deleted after the member joined.
@@ -118,7 +124,7 @@ impl Checker {
         self.has_api = true;
         loop {
             self.check().await;
-            let is_calm = self.has_served && self.claim.is_none();
+            let is_calm = self.has_served && self.listing.is_none();
             let interval = if is_calm { SERVING_INTERVAL } else { STARTING_INTERVAL };
             if timeout(interval, self.signals.contacts.arrived.notified()).await.is_ok() {
                 // Limits the probes that requests can cause.
@@ -128,14 +134,18 @@ impl Checker {
     }
 
     fn local(&self) -> Local<'_> {
+        let has_state = self.shared.has_state().is_ok();
         Local {
             config: &self.config,
             origin: &self.origin,
-            claim: self.claim.as_ref(),
+            listing: self.listing.as_ref(),
             id: self.shared.id,
             cluster_id: self.cluster_id,
             members: self.shared.reader.members(),
+            voters: self.shared.reader.applied().conf_state.voters,
             removed: self.shared.reader.removed(),
+            is_led: has_state && self.shared.is_led(),
+            is_untouched: has_state && is_unused_cluster(&self.config, &self.shared.reader),
             has_served: self.has_served,
             is_stuck: self.is_unused() && self.started.elapsed() > FIRST_ELECTION_TIMEOUTS * election_timeout(&self.config),
         }
@@ -147,6 +157,12 @@ impl Checker {
     }
 
     async fn check(&mut self) {
+        // The operator has deleted the file.
+        if self.stored.is_some() && Claim::read(&self.config.node.data_dir).is_none() {
+            self.stored = None;
+            self.listing = None;
+            self.seen.peers.clear();
+        }
         self.probe_peers().await;
         self.learn_founding().await;
         self.follow_claim().await;
@@ -168,9 +184,7 @@ impl Checker {
         }
         self.publish(state, conflict);
         self.record_join().await;
-        let is_empty_start = self.origin.founding.is_some_and(|founding| !founding.is_restored);
-        if self.claim.is_some() && is_empty_start && self.shared.has_state().is_ok() && is_unused_cluster(&self.config, &self.shared.reader)
-        {
+        if self.local().starts_again() {
             self.signals.start_again.notify_one();
         }
     }
@@ -185,40 +199,47 @@ impl Checker {
     }
 
     async fn follow_claim(&mut self) {
-        let data_dir = self.config.node.data_dir.clone();
-        let local = self.local();
-        let claim = match &self.claim {
-            None => local.find_claim(&self.seen),
-            Some(claim) if local.has_absorbed(claim) || (self.is_claim_stored && Claim::read(&data_dir).is_none()) => {
+        let listing = self.local().next_listing(&self.seen);
+        if listing != self.listing {
+            self.listing = listing;
+            if self.listing.is_some() {
+                // Requests must not wait for the disk or for further probes.
+                self.publish(CheckState::Blocked, self.local().claim_remedy(&self.seen));
+                self.announce(self.shared.cluster_check.conflict().as_deref().map(|text| (Action::Block, text)));
+            } else {
                 // The responses that caused the claim are outdated.
                 self.seen.peers.retain(|_, remote| remote.cluster_id == self.cluster_id);
-                None
             }
-            Some(claim) => Some(claim.clone()),
+        }
+        let durable = match &self.listing {
+            Some(listing) if listing.is_durable => Some(listing.claim.clone()),
+            Some(_) | None => None,
         };
-        if claim == self.claim && (self.is_claim_stored || claim.is_none()) {
+        if durable == self.stored {
             return;
         }
-        self.claim.clone_from(&claim);
-        if claim.is_some() {
-            self.publish(CheckState::Blocked, self.local().claim_remedy(&self.seen));
-            self.announce(self.shared.cluster_check.conflict().as_deref().map(|text| (Action::Block, text)));
-        }
-        let store = move || claim.map_or_else(|| Claim::remove(&data_dir), |claim| claim.write(&data_dir));
-        if let Ok(stored) = tokio::task::spawn_blocking(store).await {
-            self.is_claim_stored = stored
-                .inspect_err(|error| tracing::warn!(%error, "cannot record the conflict"))
-                .is_ok();
+        let data_dir = self.config.node.data_dir.clone();
+        let store = move || match durable {
+            Some(claim) => claim.write(&data_dir).map(|()| Some(claim)),
+            None => Claim::remove(&data_dir).map(|()| None),
+        };
+        match tokio::task::spawn_blocking(store).await {
+            Ok(Ok(stored)) => self.stored = stored,
+            Ok(Err(error)) => tracing::warn!(%error, "cannot record the conflict"),
+            // The process is exiting.
+            Err(_) => {}
         }
     }
 
     fn publish(&self, state: CheckState, conflict: Option<String>) {
+        let local = self.local();
         let report = CheckReport {
             state,
             recovered_from: self.origin.recovered_from,
             is_unused: self.is_unused(),
             founding: self.origin.founding,
-            listed_by: self.claim.as_ref().map(|claim| claim.cluster_id),
+            listed_by: local.listed_by(),
+            is_majority_listed: local.is_majority_listed(),
         };
         self.shared.cluster_check.publish(report, conflict);
     }
@@ -251,24 +272,16 @@ impl Checker {
         let targets = self.local().peer_urls();
         let mut contacts = self.signals.contacts.recent();
         // A probe of a probing member would keep both busy permanently.
-        contacts.retain(|_, addressed| *addressed != 0 && self.origin.founding.is_some());
-        let urls = targets.iter().map(|(_, url)| url).chain(contacts.keys());
-        let mut results = join_all(urls.map(|url| probe::peer(&self.transport, self.cluster_id, url))).await;
-        let contacts = contacts.into_iter().zip(results.split_off(targets.len()));
-        self.seen.contacts = contacts
-            .filter_map(|((url, addressed), remote)| Some((url, (addressed, remote?))))
-            .collect();
-        // A restart of the other cluster, or a partition, must not unblock this member.
+        contacts.retain(|_, addressed| *addressed != 0);
+        let urls = self.local().urls_to_probe(&contacts);
+        let results = join_all(urls.iter().map(|url| probe::peer(&self.transport, self.cluster_id, url))).await;
+        let latest = urls.into_iter().zip(results).filter_map(|(url, remote)| Some((url, remote?)));
+        // A restart of the other cluster, or a partition, must not unblock a member with a wrong directory.
         let is_blocked = self.shared.cluster_check.report().state == CheckState::Blocked;
-        let peers = &mut self.seen.peers;
-        peers.retain(|target, remote| is_blocked && remote.cluster_id != self.cluster_id && targets.contains(target));
-        for (target, remote) in targets.into_iter().zip(results) {
-            let Some(remote) = remote else { continue };
-            let was_seen = peers.get(&target).is_some_and(|before| before.cluster_id == remote.cluster_id);
-            if !was_seen || remote.report.state != CheckState::Starting {
-                peers.insert(target, remote);
-            }
-        }
+        self.seen
+            .peers
+            .retain(|_, remote| is_blocked && remote.cluster_id != self.cluster_id);
+        self.seen.record(targets, contacts, latest.collect());
     }
 
     /// Finds out whether this member was removed while it was down. If its peers were also replaced, their successors reject its messages as

@@ -1,10 +1,11 @@
-//! Decides what a member does if its data directory, its configuration and its peers disagree.
+//! PURE: decides what a member does if its data directory, its configuration and its peers disagree.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::claims::Listing;
 use crate::config::{Config, InitialMember};
 use crate::datadir::initial_cluster_id;
-use crate::datadir::origin::{Claim, Origin};
+use crate::datadir::origin::Origin;
 use crate::replication::raft_loop::CheckState;
 use crate::server::addresses::is_same_url;
 use crate::server::probe::Remote;
@@ -31,9 +32,40 @@ pub struct Observations {
     pub has_own_endpoint: bool,
     /// The members of other clusters that have sent requests, by peer URL, with the member that they addressed.
     pub contacts: BTreeMap<String, (u64, Remote)>,
+    /// The responses of the last round, by peer URL. `peers` also has earlier ones.
+    pub latest: BTreeMap<String, Remote>,
 }
 
 impl Observations {
+    /// Records a round of probes. `targets` is [`Local::peer_urls`], and `contacts` has the member that each sender addressed.
+    pub fn record(&mut self, targets: BTreeSet<(u64, String)>, contacts: BTreeMap<String, u64>, latest: BTreeMap<String, Remote>) {
+        self.contacts.clear();
+        for (url, addressed) in contacts {
+            if let Some(remote) = latest.get(&url) {
+                self.contacts.insert(url, (addressed, remote.clone()));
+            }
+        }
+        self.peers.retain(|target, _| targets.contains(target));
+        for target in targets {
+            let Some(remote) = latest.get(&target.1) else { continue };
+            let was_seen = self.peers.get(&target).is_some_and(|before| before.cluster_id == remote.cluster_id);
+            if !was_seen || remote.report.state != CheckState::Starting {
+                self.peers.insert(target, remote.clone());
+            }
+        }
+        self.latest = latest;
+    }
+
+    /// Returns the responses of one cluster in the last round.
+    pub fn latest_of(&self, cluster_id: u64) -> impl Iterator<Item = &Remote> {
+        self.latest.values().filter(move |remote| remote.cluster_id == cluster_id)
+    }
+
+    /// Returns the one of them with the newest member table.
+    pub fn newest_of(&self, cluster_id: u64) -> Option<&Remote> {
+        self.latest_of(cluster_id).max_by_key(|remote| remote.applied_index)
+    }
+
     /// Returns all responses by peer URL.
     pub fn remotes(&self) -> impl Iterator<Item = (&str, &Remote)> {
         let peers = self.peers.iter().map(|((_, url), remote)| (url.as_str(), remote));
@@ -45,11 +77,16 @@ impl Observations {
 pub struct Local<'a> {
     pub config: &'a Config,
     pub origin: &'a Origin,
-    pub claim: Option<&'a Claim>,
+    pub listing: Option<&'a Listing>,
     pub id: u64,
     pub cluster_id: u64,
     pub members: Vec<MemberRecord>,
+    pub voters: Vec<u64>,
     pub removed: Vec<u64>,
+    /// This member has a leader, and has applied the log from before its start.
+    pub is_led: bool,
+    /// The cluster has only this member, and no client has changed it.
+    pub is_untouched: bool,
     /// This process has had a leader without a blocking conflict.
     pub has_served: bool,
     /// The log has never contained an entry, although there was time for an election.
@@ -84,7 +121,8 @@ impl Local<'_> {
                         the data, remove --join (cluster.join)";
             return Some((Action::Exit, text.to_owned()));
         }
-        if let Some(text) = self.claim_remedy(seen).or_else(|| self.blocking_remedy(seen)) {
+        let blocking = self.claim_remedy(seen).or_else(|| self.configuration_remedy(seen));
+        if let Some(text) = blocking.or_else(|| self.directory_remedy(seen)) {
             return Some((Action::Block, text));
         }
         let text = if self.has_changed_first_list() {
@@ -102,7 +140,8 @@ impl Local<'_> {
         Some((Action::Warn, text.to_owned()))
     }
 
-    fn blocking_remedy(&self, seen: &Observations) -> Option<String> {
+    /// Returns the reason to reject requests if a single member has the configuration of a larger cluster.
+    pub(super) fn configuration_remedy(&self, seen: &Observations) -> Option<String> {
         if self.is_standalone() && self.listed_peers().next().is_some() {
             return Some(
                 "cluster.members lists other members, but the data directory contains a single-member cluster. To keep this data, start the \
@@ -132,7 +171,12 @@ impl Local<'_> {
                 "cluster.join is set, but the data directory contains a single-member cluster. To keep the data, remove --join. To join, {REJOIN}"
             ));
         }
-        // A running cluster of several members never yields to another cluster.
+        None
+    }
+
+    /// Returns the reason to reject requests if the peers show that the directory is outdated or misplaced.
+    fn directory_remedy(&self, seen: &Observations) -> Option<String> {
+        // Only a claim stops a running cluster of several members.
         if self.members.is_empty() || (self.has_served && self.members.len() > 1) {
             return None;
         }
@@ -154,7 +198,7 @@ impl Local<'_> {
     pub fn is_suspect(&self) -> bool {
         let expects_peers = self.is_standalone() && !self.config.cluster.join_peers.is_empty();
         let has_new_urls = self.new_join_urls().next().is_some();
-        self.claim.is_some() || expects_peers || (!self.members.is_empty() && (self.lacks_listed_majority() || has_new_urls))
+        self.listing.is_some() || expects_peers || (!self.members.is_empty() && (self.lacks_listed_majority() || has_new_urls))
     }
 
     /// Returns the listed and the registered URLs of all peers.
@@ -164,6 +208,17 @@ impl Local<'_> {
         listed
             .chain(registered.map(|member| (member.id, member.peer_url.clone())))
             .collect()
+    }
+
+    /// Returns the URLs for a round of probes.
+    pub fn urls_to_probe(&self, contacts: &BTreeMap<String, u64>) -> BTreeSet<String> {
+        let mut urls: BTreeSet<String> = self.peer_urls().into_iter().map(|(_, url)| url).collect();
+        urls.extend(contacts.keys().cloned());
+        // A cluster that has removed this address no longer makes contact.
+        if let Some(listing) = self.listing {
+            urls.extend(listing.claim.peer_urls.iter().cloned());
+        }
+        urls
     }
 
     /// Returns whether `cluster.join` leads to this cluster and to no other.
@@ -253,7 +308,7 @@ impl Local<'_> {
                 && remote.cluster_id != self.cluster_id
                 && remote.report.state == CheckState::Serving
                 && let Some(record) = remote.members.iter().find(|member| is_same_url(&member.peer_url, own_url))
-                && (record.incarnation != 0 || !self.predates_empty_start_of(remote))
+                && (record.incarnation != 0 || !self.outranks(remote))
             {
                 *counts.entry(remote.cluster_id).or_default() += 1;
             }
@@ -261,10 +316,9 @@ impl Local<'_> {
         counts.values().any(|count| 2 * count > self.config.cluster.members.len())
     }
 
-    /// The other cluster was created later and without data, so it yields to this cluster (`claims.rs`).
-    fn predates_empty_start_of(&self, remote: &Remote) -> bool {
-        let own_ms = self.origin.founding.map_or(0, |own| own.created_ms);
-        self.members.len() > 1 && (remote.report.founding).is_some_and(|other| !other.is_restored && other.created_ms > own_ms)
+    /// The other cluster was created without data, so it yields to this cluster (`claims.rs`).
+    fn outranks(&self, remote: &Remote) -> bool {
+        self.members.len() > 1 && remote.report.founding.is_some_and(|other| !other.is_restored)
     }
 
     /// This cluster was created from a part of the list, and another part has formed a second cluster.

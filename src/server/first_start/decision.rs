@@ -38,8 +38,10 @@ pub struct Own<'a> {
     pub id: Option<u64>,
     pub incarnation: u64,
     pub directory: &'a Unbound,
-    /// The log of etcd in the directory, and the URLs of its peers.
-    pub etcd: Option<(&'a EtcdLog, &'a [String])>,
+    /// The log of etcd in the directory.
+    pub etcd: Option<&'a EtcdLog>,
+    /// The URLs of the peers in that log.
+    pub etcd_peers: &'a [String],
 }
 
 /// Everything that comes from outside.
@@ -99,18 +101,21 @@ pub struct Wait {
     pub reason: Option<String>,
     /// Set while this member takes part in the agreement on a new cluster.
     pub votes: Option<Votes>,
+    /// See [`EtcdLog::abstains`].
+    pub abstains: bool,
 }
 
 fn wait(reason: impl Into<Option<String>>) -> Decision {
     Decision::Wait(Wait {
         reason: reason.into(),
         votes: None,
+        abstains: false,
     })
 }
 
 /// Decides among create, convert, join, replace, wait and refuse.
 pub fn decide(own: &Own<'_>, survey: &Survey) -> Decision {
-    if let Some((log, _)) = own.etcd {
+    if let Some(log) = own.etcd {
         return etcd::decide(own, log, survey);
     }
     let cluster = &own.config.cluster;
@@ -118,14 +123,37 @@ pub fn decide(own: &Own<'_>, survey: &Survey) -> Decision {
         return Decision::Join(Join::Register(cluster.join.clone()));
     }
     let clusters = Cluster::all(own, survey);
-    let decision = match own.is_restored() {
-        true => clusters.iter().find_map(|cluster| cluster.meet_restored(own, survey)),
-        false => choose(own, &clusters).map(|chosen| chosen.map_or_else(|decision| decision, |cluster| cluster.meet_empty(own, survey))),
-    };
-    decision.unwrap_or_else(|| match own.fingerprint() {
+    if own.is_restored() {
+        if let Some(decision) = clusters.iter().find_map(|cluster| cluster.meet_restored(own, survey)) {
+            return decision;
+        }
+    } else if let Some(best) = clusters.iter().max_by_key(|cluster| cluster.rank()) {
+        // An outdated address can lead to a second cluster. The order of the URLs must not select one.
+        if let Some(rival) = clusters.iter().find(|other| other.id != best.id && other.rank() == best.rank()) {
+            return undecided(own, rival, best);
+        }
+        return best.meet_empty(own, survey);
+    }
+    match own.fingerprint() {
         Some(fingerprint) => create(own, fingerprint, survey),
         None => wait(objection(own, survey).unwrap_or_else(|| "no peer responds as a member: check cluster.join_peers".to_owned())),
-    })
+    }
+}
+
+/// Returns the peers that a member without a state asks for the member table, in order. `found` comes from its first start.
+pub fn peers_to_ask(config: &Config, found: Vec<String>) -> Vec<String> {
+    let mut urls = found;
+    urls.extend_from_slice(&config.cluster.join_peers);
+    if config.cluster.replace_lost_members {
+        let listed = config.cluster.members.iter().map(|member| member.peer_url.clone());
+        urls.extend(listed.filter(|url| *url != config.advertise.peer_url));
+    }
+    urls
+}
+
+/// Whether a response ends that search. A peer that is also joining has no member table yet.
+pub fn has_member_table(remote: &Remote, cluster_id: u64) -> bool {
+    remote.cluster_id == cluster_id && !remote.members.is_empty()
 }
 
 impl Own<'_> {
@@ -136,7 +164,8 @@ impl Own<'_> {
     /// Returns [`Report::forces`].
     pub fn forces(&self) -> Option<u64> {
         match self.etcd {
-            Some((log, _)) => self.config.forces_new_cluster().then_some(log.cluster_id),
+            Some(log) if self.config.forces_new_cluster() => Some(log.cluster_id),
+            Some(_) => None,
             None => Some(self.directory.restored.as_ref()?.etcd?.cluster_id),
         }
     }
@@ -149,11 +178,16 @@ impl Own<'_> {
     /// Returns the fingerprint of the cluster that this member would create.
     pub fn fingerprint(&self) -> Option<u64> {
         let cluster = &self.config.cluster;
-        match &self.directory.restored {
-            Some(restored) => Some(restored.fingerprint),
-            None if self.etcd.is_some() => self.etcd.map(|(log, _)| log.cluster_id),
-            None => (!cluster.joins()).then(|| initial_cluster_id(&cluster.name, &cluster.members)),
+        if let Some(restored) = &self.directory.restored {
+            return Some(restored.fingerprint);
         }
+        if let Some(log) = self.etcd {
+            return Some(log.cluster_id);
+        }
+        if cluster.joins() {
+            return None;
+        }
+        Some(initial_cluster_id(&cluster.name, &cluster.members))
     }
 
     fn initial_members(&self) -> &[InitialMember] {
@@ -179,12 +213,19 @@ impl Own<'_> {
 
     /// Returns the peer URLs in the directory and the configuration.
     pub fn expected_urls(&self) -> Vec<String> {
-        let cluster = &self.config.cluster;
-        let listed = self.initial_peers().map(|member| &member.peer_url);
-        let follows_flags = self.directory.restored.as_ref().is_none_or(|restored| restored.etcd.is_some());
-        let of_etcd = self.etcd.iter().flat_map(|(_, urls)| *urls);
-        let joined = (cluster.join_peers.iter().filter(|_| follows_flags).chain(of_etcd)).filter(|url| !self.has_url(url));
-        let mut urls: Vec<String> = listed.chain(joined).chain(self.future_peers()).cloned().collect();
+        let mut urls: Vec<String> = self.initial_peers().map(|member| member.peer_url.clone()).collect();
+        urls.extend(self.future_peers().cloned());
+        // A restore has its own member list. etcd's `--force-new-cluster` has only the flags.
+        if self.directory.restored.as_ref().is_none_or(|restored| restored.etcd.is_some()) {
+            urls.extend_from_slice(&self.config.cluster.join_peers);
+        }
+        if let Some(log) = self.etcd
+            && !self.is_forced_copy()
+        {
+            urls.extend_from_slice(self.etcd_peers);
+            urls.extend(log.unconfirmed_url.clone());
+        }
+        urls.retain(|url| !self.has_url(url));
         urls.sort();
         urls.dedup();
         urls
@@ -210,13 +251,14 @@ impl Own<'_> {
     pub fn report(&self, is_voting: bool) -> Report {
         Report {
             id: self.id,
+            incarnation: self.incarnation,
             fingerprint: self.fingerprint(),
             is_restored: self.is_restored(),
             level: level::advertised(&self.config.cluster),
             expects: self.expected_urls(),
             is_voting,
             votes: self.fingerprint().map(|fingerprint| self.votes(fingerprint)).unwrap_or_default(),
-            etcd: self.etcd.map(|(log, _)| log.clone()),
+            etcd: self.etcd.cloned(),
             forces: self.forces(),
         }
     }
@@ -231,50 +273,70 @@ impl Own<'_> {
     }
 }
 
+/// The response of a member of an existing cluster.
+#[derive(Clone, Copy)]
+struct Responder<'a> {
+    url: &'a str,
+    peer: &'a Peer,
+    remote: &'a Remote,
+}
+
 /// An existing cluster that concerns this member.
 struct Cluster<'a> {
     id: u64,
     /// The member with the highest applied index. A lagging member can list a removed member, or lack an incarnation.
-    newest: (&'a str, &'a Peer, &'a Remote),
+    newest: Responder<'a>,
     founding: Option<Founding>,
     /// It was created from the settings or the backup of this member.
     has_fingerprint: bool,
     /// It has a member at the peer URL of this member, or sends requests here.
     lists_own_address: bool,
     can_write: bool,
+    /// It responds at a URL in the directory or the configuration.
+    is_expected: bool,
     addressed: Option<u64>,
 }
 
 impl<'a> Cluster<'a> {
     fn all(own: &Own<'_>, survey: &'a Survey) -> Vec<Cluster<'a>> {
-        let mut by_id = BTreeMap::<u64, Vec<(&str, &Peer, &Remote)>>::new();
+        let mut by_id = BTreeMap::<u64, Vec<Responder<'a>>>::new();
         for (url, peer) in &survey.peers {
             if let Response::Member(remote) = &peer.response {
-                by_id.entry(remote.cluster_id).or_default().push((url, peer, remote));
+                by_id.entry(remote.cluster_id).or_default().push(Responder { url, peer, remote });
             }
         }
-        let expected = own.expected_urls();
-        let of = |(id, members): (u64, Vec<(&'a str, &'a Peer, &'a Remote)>)| {
-            let newest = *members.iter().max_by_key(|(_, _, remote)| remote.applied_index)?;
-            let founding = members.iter().find_map(|(_, _, remote)| remote.report.founding);
-            let addressed = members.iter().find_map(|(_, peer, _)| peer.addressed.filter(|id| *id != 0));
-            let lists_own_address = addressed.is_some() || newest.2.members.iter().any(|record| own.has_url(&record.peer_url));
-            let is_expected = members.iter().any(|(url, _, _)| expected.iter().any(|expected| expected == url));
-            (lists_own_address || is_expected).then(|| Cluster {
-                id,
-                newest,
-                founding,
-                has_fingerprint: own.fingerprint() == Some(founding.map_or(id, |founding| founding.fingerprint)),
-                lists_own_address,
-                can_write: can_write(id, members.iter().map(|(url, _, remote)| (*url, *remote))),
-                addressed,
-            })
-        };
-        by_id.into_iter().filter_map(of).collect()
+        by_id.iter().filter_map(|(id, members)| Cluster::of(own, *id, members)).collect()
+    }
+
+    fn of(own: &Own<'_>, id: u64, members: &[Responder<'a>]) -> Option<Cluster<'a>> {
+        let newest = *members.iter().max_by_key(|member| member.remote.applied_index)?;
+        let addressed = members.iter().filter_map(|member| member.peer.addressed).find(|id| *id != 0);
+        let lists_own_address = addressed.is_some() || newest.remote.members.iter().any(|record| own.has_url(&record.peer_url));
+        let is_expected = own.expected_urls().iter().any(|url| members.iter().any(|member| member.url == url));
+        // A cluster that only probes this address has an outdated list.
+        if !lists_own_address && !is_expected {
+            return None;
+        }
+        let founding = members.iter().find_map(|member| member.remote.report.founding);
+        Some(Cluster {
+            id,
+            newest,
+            founding,
+            has_fingerprint: own.fingerprint() == Some(founding.map_or(id, |founding| founding.fingerprint)),
+            lists_own_address,
+            can_write: can_write(id, members.iter().map(|member| (member.url, member.remote))),
+            is_expected,
+            addressed,
+        })
+    }
+
+    /// An empty member prefers a cluster that lists it, then one that can write, and then one that its configuration names.
+    fn rank(&self) -> impl Ord + use<> {
+        (self.lists_own_address, self.can_write, self.is_expected)
     }
 
     fn table(&self) -> &'a Remote {
-        self.newest.2
+        self.newest.remote
     }
 
     /// Returns the record of this member, if it is an initial member of this cluster.
@@ -285,16 +347,18 @@ impl<'a> Cluster<'a> {
 
     /// After a restart, the member table can lack an incarnation until the peer has applied its log.
     fn when_current(&self, survey: &Survey, decision: Decision) -> Decision {
-        let (_, peer, remote) = self.newest;
-        match remote.is_current() || survey.elapsed.saturating_sub(peer.since) >= WAIT_FOR_START {
-            true => decision,
-            false => wait(None),
+        if !self.table().is_current() && survey.elapsed.saturating_sub(self.newest.peer.since) < WAIT_FOR_START {
+            return wait(None);
         }
+        decision
     }
 
     fn follow_creation(&self, survey: &Survey) -> Decision {
-        let (cluster_id, founding) = (self.id, self.founding);
-        self.when_current(survey, Decision::Create { cluster_id, founding })
+        let create = Decision::Create {
+            cluster_id: self.id,
+            founding: self.founding,
+        };
+        self.when_current(survey, create)
     }
 
     /// Returns `None` for the remains of an old cluster, which a restore replaces.
@@ -302,14 +366,16 @@ impl<'a> Cluster<'a> {
         if self.initial_record(own).is_some_and(|record| own.can_use(record)) {
             return Some(self.follow_creation(survey));
         }
-        (self.lists_own_address && self.can_write).then(|| {
-            wait(format!(
+        // The restored data would form a second cluster that accepts writes.
+        if self.lists_own_address && self.can_write {
+            return Some(wait(format!(
                 "the restored data directory does not belong to the cluster {:016x}, which is running and lists this address. To use the \
                  restored data, stop that cluster and restore all members from one backup with one --member list. To use the running \
                  cluster, start this member with an empty data directory and --join",
                 self.id
-            ))
-        })
+            )));
+        }
+        None
     }
 
     fn meet_empty(&self, own: &Own<'_>, survey: &Survey) -> Decision {
@@ -333,27 +399,38 @@ impl<'a> Cluster<'a> {
         // A successor has the URL of its predecessor until their swap.
         let at_own_url = table.members.iter().filter(|record| own.has_url(&record.peer_url));
         let record = at_own_url.max_by_key(|record| (record.incarnation == own.incarnation, record.incarnation == 0));
-        let removed = own.id.filter(|id| self.has_fingerprint && table.removed.contains(id));
-        match (record.or(initial), removed) {
-            (Some(record), _) if own.can_use(record) => self.take(own, record, survey),
-            (Some(MemberRecord { id, .. }), _) => self.succeed(
-                own,
-                format!(
-                    "knows member {id} with another data directory: a member that lost its data must not vote again. Run `metcd member \
-                     remove {id}`, then start this member with a new ID and --join"
-                ),
-            ),
-            (None, Some(id)) => self.succeed(
+        if let Some(record) = record.or(initial) {
+            if own.can_use(record) {
+                return self.take(own, record, survey);
+            }
+            let id = record.id;
+            let mut problem = format!(
+                "knows member {id} with another data directory: a member that lost its data must not vote again. Run `metcd member \
+                 remove {id}`, then start this member with a new ID and --join"
+            );
+            if !self.can_write {
+                problem += ". That cluster needs a quorum first: start its other members, or run `metcd recover` on one of them. If it is \
+                            obsolete, stop that cluster";
+            }
+            return self.succeed(own, problem);
+        }
+        // The configured ID has a meaning only in the cluster of these settings.
+        if let Some(id) = own.id
+            && self.has_fingerprint
+            && table.removed.contains(&id)
+        {
+            return self.succeed(
                 own,
                 format!("knows member {id} as removed: start this member with a new ID and --join"),
-            ),
-            (None, None) => self.meet_unlisted(own),
+            );
         }
+        self.meet_unlisted(own)
     }
 
     /// Joins as a listed member that no other directory has used.
     fn take(&self, own: &Own<'_>, record: &MemberRecord, survey: &Survey) -> Decision {
-        let (config, id) = (own.config, record.id);
+        let config = own.config;
+        let id = record.id;
         // The flags of etcd contain no ID, and cannot predict the IDs of a converted cluster.
         let is_from_etcd = config.as_etcd.is_some() && self.founding.is_some_and(|founding| founding.etcd.is_some());
         if config.id_is_given && own.id != Some(id) && !config.cluster.replace_lost_members && !is_from_etcd {
@@ -366,6 +443,7 @@ impl<'a> Cluster<'a> {
             );
         }
         let is_added = record.bound_by_url || record.incarnation != 0;
+        // An initial member with another list is a typo in one of the two lists.
         if own.initial_members().len() > 1 && !is_added && !self.founding.is_some_and(|founding| founding.is_restored) {
             return self.refuse_other_settings(own);
         }
@@ -378,7 +456,7 @@ impl<'a> Cluster<'a> {
 
     fn join_as(&self, id: u64, survey: &Survey) -> Decision {
         // The source of the table comes first. It can be the only member with a state, and its registered URL can be outdated.
-        let source = self.newest.0;
+        let source = self.newest.url;
         let mut peer_urls = vec![source.to_owned()];
         let others = self.table().members.iter().filter(|peer| peer.id != id && peer.peer_url != source);
         peer_urls.extend(others.map(|peer| peer.peer_url.clone()));
@@ -408,7 +486,7 @@ impl<'a> Cluster<'a> {
                 "cluster {cluster:016x} has no new member with this peer URL: run `metcd member add` or `etcdctl member add`"
             ));
         }
-        match own.future_peers().any(|url| url == self.newest.0) {
+        match own.future_peers().any(|url| url == self.newest.url) {
             true => self.register(own, |urls| Decision::Join(Join::Register(urls))),
             false => self.refuse_other_settings(own),
         }
@@ -446,23 +524,19 @@ impl<'a> Cluster<'a> {
     }
 
     fn refuse(&self, own: &Own<'_>, problem: &str) -> Decision {
-        let (path, url) = (own.config.node.data_dir.display(), self.newest.0);
+        let path = own.config.node.data_dir.display();
+        let url = self.newest.url;
         Decision::Refuse(format!("{path} is empty, and cluster {:016x} at {url} {problem}", self.id))
     }
 }
 
-/// Selects the cluster of an empty member. An outdated address can lead to a second cluster.
-fn choose<'c, 'a>(own: &Own<'_>, clusters: &'c [Cluster<'a>]) -> Option<Result<&'c Cluster<'a>, Decision>> {
-    let rank = |cluster: &Cluster<'_>| (cluster.lists_own_address, cluster.can_write);
-    let best = clusters.iter().max_by_key(|cluster| rank(cluster))?;
-    let Some(rival) = clusters.iter().find(|cluster| cluster.id != best.id && rank(cluster) == rank(best)) else {
-        return Some(Ok(best));
-    };
-    let found = format!("the peers belong to the clusters {:016x} and {:016x}", rival.id, best.id);
-    Some(Err(match own.config.cluster.join_peers.is_empty() {
-        true => wait(format!("{found}: stop the members of one cluster, or select a cluster with --join")),
-        false => Decision::Refuse(format!("{found}: keep only the URLs of one cluster in cluster.join_peers")),
-    }))
+/// Two clusters have the same rank.
+fn undecided(own: &Own<'_>, one: &Cluster<'_>, other: &Cluster<'_>) -> Decision {
+    let found = format!("the peers belong to the clusters {:016x} and {:016x}", one.id, other.id);
+    if own.config.cluster.join_peers.is_empty() {
+        return wait(format!("{found}: stop the members of one cluster, or select a cluster with --join"));
+    }
+    Decision::Refuse(format!("{found}: keep only the URLs of one cluster in cluster.join_peers"))
 }
 
 /// Returns a reason to suspect that another cluster exists or is about to be created.
@@ -470,57 +544,74 @@ fn objection(own: &Own<'_>, survey: &Survey) -> Option<String> {
     let mut expected = own.expected_urls();
     // etcd ignores `--initial-cluster` after its first start, so that list can have the reused address of a removed member.
     // After a restore, only that list names the old cluster.
-    if let Some((log, registered)) = own.etcd
-        && log.digest == 0
-    {
-        expected.retain(|url| registered.contains(url));
+    if own.etcd.is_some_and(|log| log.digest == 0) {
+        expected.retain(|url| own.etcd_peers.contains(url));
     }
-    let objection = survey.peers.iter().find_map(|(url, peer)| {
-        let (place, is_expected) = (own.name_of(url), expected.contains(url));
-        let is_future = own.future_peers().any(|future| future == url);
-        match (&peer.response, peer.addressed) {
-            (Response::Silent | Response::Foreign(_), Some(id @ 1..)) if !own.is_restored() => Some(format!(
-                "a cluster expects its member {id} at this address, but does not respond to this member: check the network and tls.peer, \
-                 or use --join"
-            )),
-            (Response::Etcd(_), _) if is_expected => Some(format!(
-                "etcd is running at {place}, and metcd and etcd cannot form one cluster. To convert the cluster, stop etcd on all members, \
-                 and start metcd on their data directories. To keep etcd, start it here again: this member has changed none of its files"
-            )),
-            (Response::Foreign(_), _) if is_expected => Some(format!(
-                "{place} has a server that can belong to another cluster: etcd, a member with other tls.peer settings, or another \
-                 program. Stop it, or correct the TLS settings or the --member list"
-            )),
-            (Response::Silent, _) if is_future => Some("the cluster is created after all of cluster.future_peers have started".to_owned()),
-            (Response::Starting(report), _) if !own.is_restored() => {
-                let expects_own = report.expects.iter().any(|url| own.has_url(url));
-                let creates_other = report.fingerprint.is_some() && report.fingerprint != own.fingerprint();
-                if report.etcd.is_some() && (is_expected || expects_own) {
-                    Some(format!(
-                        "{place} has a member with the data of etcd, and this member is empty: start a majority of members with that data"
-                    ))
-                } else if report.is_restored && (is_expected || expects_own) {
-                    Some(format!(
-                        "{place} has a restored member, and this member is empty: run the same `metcd snapshot restore` with the same \
-                         --member list here, or start a majority of restored members"
-                    ))
-                } else if creates_other && (is_future || expects_own && own.initial_members().len() == 1) {
-                    Some(format!(
-                        "{place} has a member that is creating another cluster: use one --member list on all members, or --join on all \
-                         but one"
-                    ))
-                } else {
-                    None
-                }
-            }
-            (Response::Pending | Response::Silent | Response::Foreign(_) | Response::Etcd(_), _)
-            | (Response::Starting(_) | Response::Member(_), _) => None,
+    for (url, peer) in &survey.peers {
+        if let Some(reason) = objection_of_peer(own, url, peer, expected.contains(url)) {
+            return Some(reason);
         }
-    });
-    let has_mismatch = !own.is_restored() && survey.tls_mismatch_at.is_some_and(|at| survey.elapsed < at + WAIT_FOR_ALL);
-    let mismatch = "a server with other TLS settings connects to the peer port, so a cluster can expect a member here. Use the tls.peer \
-                    settings of that cluster and --join, or choose another --listen-peer address";
-    objection.or_else(|| has_mismatch.then(|| mismatch.to_owned()))
+    }
+    if !own.is_restored() && survey.tls_mismatch_at.is_some_and(|at| survey.elapsed < at + WAIT_FOR_ALL) {
+        let reason = "a server with other TLS settings connects to the peer port, so a cluster can expect a member here. Use the tls.peer \
+                      settings of that cluster and --join, or choose another --listen-peer address";
+        return Some(reason.to_owned());
+    }
+    None
+}
+
+fn objection_of_peer(own: &Own<'_>, url: &str, peer: &Peer, is_expected: bool) -> Option<String> {
+    let place = own.name_of(url);
+    let is_future = own.future_peers().any(|future| future == url);
+    if let Some(id @ 1..) = peer.addressed
+        && matches!(peer.response, Response::Silent | Response::Foreign(_))
+        && !own.is_restored()
+    {
+        return Some(format!(
+            "a cluster expects its member {id} at this address, but does not respond to this member: check the network and tls.peer, or \
+             use --join"
+        ));
+    }
+    if is_expected && matches!(peer.response, Response::Etcd(_)) {
+        return Some(format!(
+            "etcd is running at {place}, and metcd and etcd cannot form one cluster. To convert the cluster, stop etcd on all members, and \
+             start metcd on their data directories. To keep etcd, start it here again: this member has changed none of its files"
+        ));
+    }
+    if is_expected && matches!(peer.response, Response::Foreign(_)) {
+        return Some(format!(
+            "{place} has a server that can belong to another cluster: etcd, a member with other tls.peer settings, or another program. \
+             Stop it, or correct the TLS settings or the --member list"
+        ));
+    }
+    if is_future && matches!(peer.response, Response::Silent) {
+        return Some("the cluster is created after all of cluster.future_peers have started".to_owned());
+    }
+    let Response::Starting(report) = &peer.response else { return None };
+    // The remaining rules keep empty members from outvoting a member with data.
+    if own.is_restored() {
+        return None;
+    }
+    let expects_own = report.expects.iter().any(|url| own.has_url(url));
+    if report.etcd.is_some() && (is_expected || expects_own) {
+        return Some(format!(
+            "{place} has a member with the data of etcd, and this member is empty: start a majority of members with that data"
+        ));
+    }
+    if report.is_restored && (is_expected || expects_own) {
+        return Some(format!(
+            "{place} has a restored member, and this member is empty: run the same `metcd snapshot restore` with the same --member list \
+             here, or start a majority of restored members"
+        ));
+    }
+    // A member without peers in its list needs no majority, so nothing else would stop it.
+    let creates_other = report.fingerprint.is_some() && report.fingerprint != own.fingerprint();
+    if creates_other && (is_future || (expects_own && own.initial_members().len() == 1)) {
+        return Some(format!(
+            "{place} has a member that is creating another cluster: use one --member list on all members, or --join on all but one"
+        ));
+    }
+    None
 }
 
 /// No cluster concerns this member.
@@ -534,12 +625,19 @@ fn create(own: &Own<'_>, fingerprint: u64, survey: &Survey) -> Decision {
     if own.has_pending_probes(survey) {
         return wait(None);
     }
-    let report_of = |member: &InitialMember| match &survey.peers.get(&member.peer_url)?.response {
-        Response::Starting(report) => Some((member.id, report)),
-        Response::Pending | Response::Silent | Response::Foreign(_) | Response::Etcd(_) | Response::Member(_) => None,
-    };
-    let (peers, others): (BTreeMap<u64, &Report>, BTreeMap<u64, &Report>) = (own.initial_peers().filter_map(report_of))
-        .partition(|(id, report)| report.fingerprint == Some(fingerprint) && report.id == Some(*id));
+    let mut peers = BTreeMap::new();
+    let mut others = BTreeMap::new();
+    for member in own.initial_peers() {
+        let Some(Response::Starting(report)) = survey.peers.get(&member.peer_url).map(|peer| &peer.response) else {
+            continue;
+        };
+        // Only members with the same settings and the same content write the same first state.
+        if report.fingerprint == Some(fingerprint) && report.id == Some(member.id) {
+            peers.insert(member.id, report);
+        } else {
+            others.insert(member.id, report);
+        }
+    }
     let total = own.initial_members().len();
     if 2 * (peers.len() + 1) <= total {
         return wait(missing_majority(own, &peers, &others));
@@ -578,18 +676,24 @@ fn create(own: &Own<'_>, fingerprint: u64, survey: &Survey) -> Decision {
         id,
         votes: own.votes(fingerprint),
         total,
-        offer: is_proposer.then_some((survey.random_id, founding)),
+        offer: if is_proposer { Some((survey.random_id, founding)) } else { None },
     };
     match voter.step(&peers.values().map(|report| report.votes).collect::<Vec<_>>()) {
         Step::Chosen(chosen) => Decision::Create {
             cluster_id: chosen.cluster_id,
             founding: Some(chosen.founding),
         },
-        Step::Vote(votes) => Decision::Wait(Wait {
-            reason: (!peers.values().any(|report| report.is_voting) && survey.elapsed > WAIT_FOR_START)
-                .then(|| "the other initial members are waiting: see their logs, and check that they reach this member".to_owned()),
-            votes: Some(votes),
-        }),
+        Step::Vote(votes) => {
+            let mut reason = None;
+            if survey.elapsed > WAIT_FOR_START && !peers.values().any(|report| report.is_voting) {
+                reason = Some("the other initial members are waiting: see their logs, and check that they reach this member".to_owned());
+            }
+            Decision::Wait(Wait {
+                reason,
+                votes: Some(votes),
+                abstains: false,
+            })
+        }
     }
 }
 
@@ -607,6 +711,9 @@ fn missing_majority(own: &Own<'_>, peers: &BTreeMap<u64, &Report>, others: &BTre
             true => format!(". Member {id} has other data or another list: restore all members from one backup with one --member list"),
             false => format!(". Member {id} has another ID, cluster.name or cluster.members: use the same --member list on all members"),
         };
+    } else if own.is_restored() {
+        reason += ". Start them. If they are running with other data, stop them, and restore all members from one backup with one \
+                   --member list";
     }
     reason
 }

@@ -1,7 +1,11 @@
 //! The steps of the first start on a data directory of etcd. `decision/etcd.rs` selects them.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
+use tokio::sync::oneshot;
+
+use super::decision::Survey;
 use super::{FirstStart, Settled};
 use crate::config::Config;
 use crate::datadir::DataDir;
@@ -10,8 +14,8 @@ use crate::datadir::etcd::Marker;
 use crate::datadir::origin::{Founding, Origin};
 use crate::recovery;
 use crate::server::ServerError;
-use crate::server::probe::EtcdLog;
-use crate::snapshot::etcd::Directory;
+use crate::server::probe::{EtcdLog, Response};
+use crate::snapshot::etcd::{Comparison, Digests, Directory};
 
 /// The files of a stopped etcd.
 pub struct EtcdData {
@@ -19,6 +23,8 @@ pub struct EtcdData {
     pub(super) log: EtcdLog,
     /// The URLs of its peers.
     pub(super) peer_urls: Vec<String>,
+    /// Delivers [`EtcdLog::content`].
+    reading: Option<oneshot::Receiver<Option<Digests>>>,
 }
 
 /// Runs a long step without delaying a shutdown.
@@ -27,22 +33,43 @@ async fn blocking<T: Send + 'static>(step: impl FnOnce() -> Result<T, recovery::
     Ok(result.map_err(|error| ServerError::Failed(format!("the conversion failed: {error}")))??)
 }
 
+/// Reads the database while the member responds to its peers. Empty peers would otherwise create a cluster in the meantime.
+fn read_content(directory: Arc<Directory>, scratch: PathBuf) -> oneshot::Receiver<Option<Digests>> {
+    let (sender, receiver) = oneshot::channel();
+    tokio::task::spawn_blocking(move || {
+        let digests = Digests::of(&directory, &scratch);
+        // The member can still receive the data of a peer. Its own conversion would fail with this error.
+        if let Err(error) = &digests {
+            tracing::warn!(%error, "cannot compare the data of etcd with the peers");
+        }
+        let _ = sender.send(digests.ok());
+    });
+    receiver
+}
+
 impl EtcdData {
     /// Checks that this member can take over the files, and leaves etcd as their owner.
     pub(super) async fn new(config: &Config, data_dir: &DataDir, directory: Directory) -> Result<EtcdData, ServerError> {
         data_dir.unseal()?;
-        let (path, id, last) = (data_dir.path().to_owned(), directory.member_id, directory.last);
+        let path = data_dir.path().to_owned();
+        let id = directory.member_id;
+        let last = directory.last;
         if let Some(problem) = recovery::conversion_obstacle(config, &directory) {
             return Err(match config.node.witness {
                 true => ServerError::Config(problem),
                 false => ServerError::Refused(problem),
             });
         }
-        let (members, directory) = (directory.members(last.index), Arc::new(directory));
+        let members = directory.members(last.index);
+        let directory = Arc::new(directory);
         let voters = match config.forces_new_cluster() {
             true => vec![id],
             false => members.iter().filter(|member| !member.is_learner).map(|member| member.id).collect(),
         };
+        let mut reading = None;
+        if voters.len() > 1 && voters.contains(&id) {
+            reading = Some(read_content(directory.clone(), path.clone()));
+        }
         let files = directory.clone();
         let log = EtcdLog {
             cluster_id: directory.cluster_id,
@@ -52,6 +79,10 @@ impl EtcdData {
             digest: blocking(move || recovery::digest_of_restored(&files, &path)).await?,
             voters,
             corrupted: directory.corrupted_members(),
+            is_reading: reading.is_some(),
+            content: None,
+            unconfirmed_url: recovery::other_registered_url(config, &directory),
+            abstains: false,
             is_converting: false,
         };
         tracing::info!(
@@ -62,22 +93,58 @@ impl EtcdData {
         );
         let peers = members.iter().filter(|member| member.id != id);
         let peer_urls = peers.filter_map(recovery::peer_url_of).collect();
-        Ok(EtcdData { directory, log, peer_urls })
+        Ok(EtcdData {
+            directory,
+            log,
+            peer_urls,
+            reading,
+        })
     }
 }
 
 impl FirstStart<'_> {
+    /// Adds the facts that have become known since the start.
+    pub(super) fn update_log(&mut self, survey: &Survey) {
+        let is_confirmed = self.own().is_address_confirmed(survey);
+        let Some(etcd) = &mut self.etcd else { return };
+        if is_confirmed {
+            etcd.log.unconfirmed_url = None;
+        }
+        if let Some(reading) = &mut etcd.reading
+            && let Ok(content) = reading.try_recv()
+        {
+            etcd.log.content = content;
+            etcd.log.is_reading = false;
+        }
+    }
+
     /// Creates the cluster from the log of this member.
-    pub(super) async fn convert(&mut self, founding: Founding) -> Result<Settled, ServerError> {
+    pub(super) async fn convert(&mut self, founding: Founding, survey: &Survey) -> Result<Settled, ServerError> {
         let Some(etcd) = &mut self.etcd else {
             return Err(ServerError::Failed("the data directory has no data of etcd".into()));
         };
+        for peer in survey.peers.values() {
+            if let Response::Starting(report) = &peer.response
+                && let Some(other) = &report.etcd
+                && other.cluster_id == etcd.log.cluster_id
+                && other.compare(&etcd.log) == Comparison::Different
+            {
+                tracing::warn!(
+                    "member {:x} of etcd has other content than a majority of the voters; its data is replaced",
+                    other.member_id
+                );
+            }
+        }
+        etcd.log.abstains = false;
         etcd.log.is_converting = true;
-        let (directory, id, cluster_id) = (etcd.directory.clone(), etcd.log.member_id, recovery::random_cluster_id());
+        let directory = etcd.directory.clone();
+        let id = etcd.log.member_id;
+        let cluster_id = recovery::random_cluster_id();
         *self.listener.report.lock() = self.own().report(false);
         self.clients.set_waiting(None);
         tracing::info!("this member has the newest log of a majority; converting the data of etcd");
-        let (config, snapshot_dir) = (self.config.clone(), self.data_dir.snapshot_dir());
+        let config = self.config.clone();
+        let snapshot_dir = self.data_dir.snapshot_dir();
         let convert = move || recovery::convert(&config, &directory, &snapshot_dir, (cluster_id, founding.level));
         let (revision, warnings) = blocking(convert).await?;
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));

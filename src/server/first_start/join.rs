@@ -10,6 +10,7 @@ use futures_util::future::join_all;
 use raft::eraftpb::Message;
 use tokio::runtime::Handle;
 
+use super::decision::{has_member_table, peers_to_ask};
 use crate::client::{Client, ClientError, NO_PROBLEM};
 use crate::config::Config;
 use crate::datadir::DataDir;
@@ -88,6 +89,11 @@ pub fn probing_transport(config: &Config, data_dir: &DataDir, cluster_id: u64, s
         boot: data_dir.boot(),
         peer_url: config.advertise.peer_url.as_str().into(),
     };
+    transport_as(identity, security)
+}
+
+/// Returns a transport that is only used for probes.
+pub(super) fn transport_as(identity: Identity, security: Security) -> Result<Transport, ServerError> {
     Transport::start(
         identity,
         TransportLimits::default(),
@@ -195,15 +201,11 @@ fn rejection<T>(url: &str, error: ClientError) -> Result<Result<T, String>, Serv
 }
 
 /// Polls the cluster for peer URLs until the first snapshot arrives. A joining member needs them to respond to the leader.
-pub async fn find_peers(config: Arc<Config>, cluster_id: u64, mut peer_urls: Vec<String>, shared: Arc<NodeShared>, transport: Transport) {
+pub async fn find_peers(config: Arc<Config>, cluster_id: u64, peer_urls: Vec<String>, shared: Arc<NodeShared>, transport: Transport) {
     let mut phases = shared.phases();
     let client = client(&config);
     let peer = |id, url| Peer { id, url, boot: 0 };
-    peer_urls.extend_from_slice(&config.cluster.join_peers);
-    if config.cluster.replace_lost_members {
-        let listed = config.cluster.members.iter().map(|member| member.peer_url.clone());
-        peer_urls.extend(listed.filter(|url| *url != config.advertise.peer_url));
-    }
+    let peer_urls = peers_to_ask(&config, peer_urls);
     let (begun, mut is_said) = (Instant::now(), false);
     while shared.applied_index() == 0 && *phases.borrow_and_update() == Phase::Running {
         if !is_said && begun.elapsed() > SILENCE && shared.view().leader.is_none() {
@@ -226,8 +228,9 @@ pub async fn find_peers(config: Arc<Config>, cluster_id: u64, mut peer_urls: Vec
         }
         for url in &peer_urls {
             let remote = probe::peer(&transport, cluster_id, url).await;
-            // A peer that is also joining has no member table yet.
-            if let Some(remote) = remote.filter(|remote| remote.cluster_id == cluster_id && !remote.members.is_empty()) {
+            if let Some(remote) = remote
+                && has_member_table(&remote, cluster_id)
+            {
                 let peers = remote.members.into_iter().map(|member| peer(member.id, member.peer_url));
                 shared.send(Event::PeersFound(peers.collect()));
                 break;

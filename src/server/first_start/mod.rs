@@ -5,6 +5,7 @@
 
 mod agreement;
 mod decision;
+pub(super) mod dry_run;
 mod from_etcd;
 pub(super) mod join;
 
@@ -27,7 +28,7 @@ use super::{ServerError, advertised_info};
 use crate::api::router::Waiting;
 use crate::config::{Config, default_name};
 use crate::datadir::DataDir;
-use crate::datadir::origin::{Founding, Origin, is_restored_open};
+use crate::datadir::origin::{Founding, Origin, Source, is_restored_open};
 use crate::datadir::unbound::Unbound;
 use crate::recovery;
 use crate::replication::raft_loop::now_ms;
@@ -97,7 +98,8 @@ pub async fn find_identity(
         let bound = data_dir.node_id().zip(data_dir.identity().cluster_id);
         let (id, cluster_id) =
             bound.ok_or_else(|| ServerError::Refused("identity.toml has no member ID: use an empty --data-dir".into()))?;
-        let peer_urls = Vec::new();
+        // The member can have stopped before it received its first state.
+        let peer_urls = Source::read(data_dir.path()).unwrap_or_default().peer_urls;
         return Ok((Settled { id, cluster_id, peer_urls }, None));
     };
     let etcd = match etcd {
@@ -125,7 +127,7 @@ pub async fn find_identity(
     let settled = start.run(&transport, probing_as).await;
     let mut listening = Some(Listening { is_open, serving });
     let has_converted = start.etcd.is_some_and(|etcd| etcd.log.is_converting);
-    if let Some(listening) = listening.take_if(|_| !has_converted) {
+    if !has_converted && let Some(listening) = listening.take() {
         // A peer must not find an empty member on an open connection after the directory is bound.
         listening.close().await;
     }
@@ -139,7 +141,8 @@ fn own<'a>(config: &'a Config, data_dir: &DataDir, directory: &'a Unbound, etcd:
         id: etcd.map(|etcd| etcd.log.member_id).or(data_dir.node_id()),
         incarnation: data_dir.identity().incarnation,
         directory,
-        etcd: etcd.map(|etcd| (&etcd.log, etcd.peer_urls.as_slice())),
+        etcd: etcd.map(|etcd| &etcd.log),
+        etcd_peers: etcd.map_or(&[], |etcd| &etcd.peer_urls),
     }
 }
 
@@ -159,13 +162,20 @@ impl FirstStart<'_> {
     }
 
     async fn run(&mut self, transport: &Transport, probing_as: u64) -> Result<Settled, ServerError> {
-        let (begun, expected) = (Instant::now(), self.own().expected_urls());
-        let (mut survey, mut probes) = (Survey::default(), FuturesUnordered::new());
-        let (mut in_flight, mut logged) = (BTreeSet::new(), None);
+        let begun = Instant::now();
+        let expected = self.own().expected_urls();
+        let mut survey = Survey::default();
+        let mut probes = FuturesUnordered::new();
+        let mut in_flight = BTreeSet::new();
+        let mut logged = None;
         let mut mismatches = 0;
         let expects_users = self.config.auth.root_token_file.is_some() || self.config.cluster.join_token_file.is_some();
         let has_users = self.etcd.is_some() || (self.directory.restored.is_some() && !is_restored_open(self.data_dir.path()));
-        let public = (!expects_users && !has_users).then(|| Arc::new(self.config.clone()));
+        let public = if expects_users || has_users {
+            None
+        } else {
+            Some(Arc::new(self.config.clone()))
+        };
         loop {
             let contacts = self.listener.contacts.recent();
             survey.peers.retain(|url, _| expected.contains(url) || contacts.contains_key(url));
@@ -188,19 +198,23 @@ impl FirstStart<'_> {
                     });
                 }
             }
-            (survey.elapsed, survey.random_id, survey.now_ms) = (begun.elapsed(), recovery::random_cluster_id(), now_ms());
+            survey.elapsed = begun.elapsed();
+            survey.random_id = recovery::random_cluster_id();
+            survey.now_ms = now_ms();
             if std::mem::replace(&mut mismatches, self.port.stats.tls_mismatches()) != mismatches {
                 survey.tls_mismatch_at = Some(survey.elapsed);
             }
+            self.update_log(&survey);
             let wait = match decide(&self.own(), &survey) {
                 Decision::Create { cluster_id, founding } => return self.create(cluster_id, founding),
-                Decision::Convert(founding) => return self.convert(founding).await,
+                Decision::Convert(founding) => return self.convert(founding, &survey).await,
                 Decision::Join(Join::Listed { cluster_id, id, peer_urls }) => {
                     tracing::info!(
                         id,
                         cluster = format!("{cluster_id:016x}"),
                         "joining the cluster that lists this peer URL"
                     );
+                    source(&survey, &peer_urls).write(self.data_dir.path())?;
                     let settled = Settled { id, cluster_id, peer_urls };
                     return match founding_after_etcd(&survey, cluster_id) {
                         Some(founding) => self.continue_etcd(settled, founding),
@@ -218,6 +232,9 @@ impl FirstStart<'_> {
             if wait.votes.is_some() && wait.votes != self.directory.votes {
                 self.directory.votes = wait.votes;
                 self.data_dir.write_unbound(&self.directory)?;
+            }
+            if let Some(etcd) = &mut self.etcd {
+                etcd.log.abstains = wait.abstains;
             }
             *self.listener.report.lock() = self.own().report(wait.votes.is_some());
             if survey.elapsed > QUIET_FOR && wait.reason != logged {
@@ -282,6 +299,19 @@ impl FirstStart<'_> {
         self.data_dir.bind(settled.cluster_id, settled.id)?;
         Ok(settled)
     }
+}
+
+/// `peer_urls` starts with the member that has the newest state.
+fn source(survey: &Survey, peer_urls: &[String]) -> Source {
+    let url = peer_urls.first().cloned().unwrap_or_default();
+    let mut member = format!("the member at {url}");
+    if let Some(Response::Member(remote)) = survey.peers.get(&url).map(|peer| &peer.response)
+        && let Some(record) = remote.members.iter().find(|record| record.peer_url == url)
+    {
+        member = format!("member {:x} ({}) at {url}", record.id, record.name.escape_debug());
+    }
+    let peer_urls = peer_urls.to_vec();
+    Source { member, peer_urls }
 }
 
 /// Returns the founding of a cluster that continues one of etcd. Its members need it for their first response.

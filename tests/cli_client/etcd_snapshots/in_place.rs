@@ -167,7 +167,7 @@ impl Member {
     }
 
     fn is_owned_by_etcd(&self) -> bool {
-        self.dir.join("member").is_dir()
+        metcd::datadir::etcd::is_owned_by_etcd(&self.dir)
     }
 }
 
@@ -336,7 +336,7 @@ fn single_member_with_users_other_files_and_a_wal_directory() {
         "--data-dir",
         restored.to_str().unwrap(),
     ]);
-    std::fs::remove_file(a.dir.join("member")).unwrap();
+    std::fs::remove_dir_all(a.dir.join("member")).unwrap();
     std::fs::rename(restored.join("member"), a.dir.join("member")).unwrap();
     a.flags.pop();
     a.token.clear();
@@ -456,7 +456,7 @@ fn force_new_cluster_keeps_revisions_and_creates_one_cluster() {
         assert!(a.log().contains("finds no other member") && a.members().len() == 1);
         let old = a.call("kv/range", json!({"key": encoded("first"), "revision": 1}));
         assert_eq!(old["kvs"], Value::Null, "the history is kept");
-        assert!(a.dir.join("member").is_file());
+        assert!(!a.is_owned_by_etcd());
     }
 }
 
@@ -561,11 +561,12 @@ fn another_etcd_can_have_the_address_of_a_removed_member() {
     let id = c.id();
     c.kill();
     a.put("second");
-    a.call("cluster/member/remove", json!({"ID": id}));
-    b.put("third");
     std::fs::remove_dir_all(&c.dir).unwrap();
     let all = c.flags.pop().unwrap();
     c.start(Etcd).put("unrelated");
+    a.check(1, "an etcd of another cluster");
+    a.call("cluster/member/remove", json!({"ID": id}));
+    b.put("third");
     a.check(0, "ok: ");
     kill([&mut a, &mut b]);
     convert(&mut [a, b]);
@@ -671,27 +672,191 @@ fn a_reverted_database_fits_the_quota_or_causes_a_warning() {
     assert!(done.code == 0 && done.stderr.contains("quota of 900000 bytes"), "{}", done.stderr);
 }
 
+/// Returns when b has voted for a, and has failed to store the converted data. c is stopped.
+fn interrupted_transfer(root: &Path) -> [Member; 3] {
+    let [mut a, mut b, mut c] = three(root, Etcd);
+    let id = a.id();
+    b.kill();
+    a.put("second");
+    kill([&mut a, &mut c]);
+    // As the first member under kubeadm, b lists only itself.
+    b.flags.pop();
+    b.start(Metcd).reports("waits for a majority");
+    // The names of the files for the snapshot are in use.
+    for attempt in 0..1000 {
+        std::fs::create_dir_all(b.dir.join(format!("snapshots/incoming-{id}-1-{attempt}.tmp"))).unwrap();
+    }
+    a.start(Metcd).reports("Is a directory");
+    [a, b, c]
+}
+
 #[test]
 fn a_revert_during_the_transfer_returns_the_original_files() {
     if !has_etcd("an interrupted transfer") {
         return;
     }
     let root = tempfile::tempdir().unwrap();
-    let [mut a, mut b, mut c] = three(root.path(), Etcd);
-    let id = a.id();
-    b.kill();
-    a.put("second");
-    kill([&mut a, &mut c]);
-    // b can vote, but cannot store the snapshot: the names of its files are in use.
-    b.start(Metcd).reports("waits for a majority");
-    for attempt in 0..1000 {
-        std::fs::create_dir_all(b.dir.join(format!("snapshots/incoming-{id}-1-{attempt}.tmp"))).unwrap();
-    }
-    a.start(Metcd).reports("Is a directory");
+    let [mut a, mut b, mut c] = interrupted_transfer(root.path());
     for member in [&mut a, &mut b, &mut c] {
         let done = member.try_revert(&[]);
         assert!(done.text().contains("has its original files"), "{}{}", done.text(), done.stderr);
     }
     a.start(Etcd);
     assert_eq!(b.start(Etcd).keys(), "first second");
+}
+
+#[test]
+fn a_crash_during_the_transfer_names_the_member_and_both_remedies_work() {
+    if !has_etcd("a crash of the converting member") {
+        return;
+    }
+    for returns in [true, false] {
+        let root = tempfile::tempdir().unwrap();
+        let [mut a, mut b, mut c] = interrupted_transfer(root.path());
+        kill([&mut a, &mut b]);
+        metcd::datadir::unbound::empty(&b.dir.join("snapshots")).unwrap();
+        b.start(Metcd).reports(&format!("(a) at {} has not finished", a.peer_url));
+        if returns {
+            a.start(Metcd);
+        } else {
+            b.revert(&[]).start(Metcd);
+            c.revert(&[]).start(Metcd);
+        }
+        assert_eq!(b.keys(), "first second");
+    }
+}
+
+#[test]
+fn a_majority_outvotes_a_corrupted_member_that_no_alarm_names() {
+    if !has_etcd("a corrupted member") {
+        return;
+    }
+    let root = tempfile::tempdir().unwrap();
+    let mut members = three_by_id(root.path());
+    members[0].put("intact");
+    for member in &mut members {
+        member.range();
+        // Saves the database.
+        member.call("maintenance/defragment", json!({}));
+    }
+    kill_with_a_write_in_flight(&mut members, 0);
+    let [mut corrupted, mut b, mut c] = members;
+    let path = corrupted.dir.join("member/snap/db");
+    let mut bytes = std::fs::read(&path).unwrap();
+    while let Some(at) = bytes.windows(6).position(|window| window == b"intact") {
+        bytes[at..at + 6].copy_from_slice(b"broken");
+    }
+    std::fs::write(path, bytes).unwrap();
+    corrupted.start(Metcd);
+    b.start(Metcd).reports("have different content");
+    c.start(Metcd);
+    assert_eq!([corrupted.keys(), b.keys(), c.keys()], ["first intact"; 3]);
+}
+
+#[test]
+fn a_copy_at_another_address_does_not_take_the_place_of_its_original() {
+    if !has_etcd("a rehearsal on a copy") {
+        return;
+    }
+    let root = tempfile::tempdir().unwrap();
+    let [mut a, mut b, mut c] = three(root.path(), Etcd);
+    // Another name of the original is no copy.
+    let update = json!({"ID": c.id(), "peerURLs": [c.peer_url.replace("127.0.0.1", "localhost")]});
+    c.call("cluster/member/update", update);
+    c.put("first");
+    c.kill();
+    let [mut plain, mut forced] = ["plain", "forced"].map(|name| Member::new(root.path(), name));
+    copy(&c.dir, &plain.dir);
+    copy(&c.dir, &forced.dir);
+    plain.start(Metcd).reports("can be a copy");
+    forced.flags.push("--force-new-cluster".to_owned());
+    forced.start(Metcd).put("rehearsal");
+    assert_eq!(forced.members()[0]["peerURLs"], json!([forced.peer_url]));
+
+    kill([&mut a, &mut b]);
+    a.start(Metcd).reports("waits for a majority");
+    b.start(Metcd).put("second");
+    assert_eq!(c.start(Metcd).keys(), "first second");
+    assert!(plain.is_owned_by_etcd());
+}
+
+#[test]
+fn scripts_can_test_and_delete_the_directory_member() {
+    let root = tempfile::tempdir().unwrap();
+    let mut a = Member::new(root.path(), "a");
+    let shell = |member: &mut Member, script: &str| {
+        member.kill();
+        assert_eq!(
+            run(program("sh").args(["-ec", script]).current_dir(&member.dir), b"").code,
+            0,
+            "{script}"
+        );
+    };
+    // Release 0.3.0 needs the regular file.
+    a.spawn(program("env").args(["METCD__CLUSTER__FEATURE_LEVEL=4", METCD, "etcd"]))
+        .put("first");
+    shell(&mut a, "test -f member");
+    a.start(Metcd);
+    until("the marker is a directory", || a.dir.join("member").is_dir());
+    for (script, keys) in [
+        ("rm member/snap/db", "first"),
+        ("rm -r member/wal", "first"),
+        ("rm -r member", ""),
+        ("rm -r member/*", ""),
+        ("mv member saved", ""),
+    ] {
+        shell(&mut a, &format!("test -f member/snap/db; ls member/wal/*.wal; {script}"));
+        assert_eq!(a.start(Metcd).keys(), keys, "{script}");
+        a.put("first");
+    }
+    a.put("second");
+    shell(&mut a, "rm -r member; mv saved member");
+    a.start(Metcd).exits("keeps its data next to `member`");
+    shell(
+        &mut a,
+        "rm -rf wal store snapshots; mv before-recovery-3/* .; touch member/snap/monday.db",
+    );
+    assert_eq!(a.start(Metcd).keys(), "first");
+    assert!(a.revert(&[]).dir.join("member.other-files-1/snap/monday.db").exists());
+}
+
+#[test]
+fn uncommitted_writes_pass_the_initial_corruption_check_of_etcd() {
+    if !has_etcd("the corruption check after a revert") {
+        return;
+    }
+    let check = if minor_release() < 6 {
+        "--experimental-initial-corrupt-check"
+    } else {
+        "--feature-gates=InitialCorruptCheck=true"
+    };
+    let root = tempfile::tempdir().unwrap();
+    let mut members = three(root.path(), Metcd);
+    kill_with_a_write_in_flight(&mut members, 0);
+    let [mut a, mut b, mut c] = members;
+    b.start(Metcd);
+    let lease = c.start(Metcd).call("lease/grant", json!({"TTL": 600}))["ID"].clone();
+    c.put("second");
+    for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        ok(&c.url, line);
+    }
+    // No later entry records that this write is committed.
+    let put = json!({"request_put": {"key": encoded("last"), "value": encoded("v"), "lease": lease}});
+    c.log_in().call(
+        "kv/txn",
+        json!({"success": [put, {"request_delete_range": {"key": encoded("first")}}]}),
+    );
+    let before = c.range()["kvs"].clone();
+    kill([&mut b, &mut c]);
+    for member in [&mut b, &mut c, &mut a] {
+        member.flags.push(check.to_owned());
+        member.revert(&[]).start(Etcd);
+        until("etcd has passed its check", || {
+            assert!(!member.has_exited(), "{}", member.log());
+            run(program("curl").args(["-sfm3", &format!("{}/version", member.peer_url)]), b"").code == 0
+        });
+    }
+    for member in [&mut a, &mut b, &mut c] {
+        assert_eq!(member.log_in().range()["kvs"], before);
+    }
 }

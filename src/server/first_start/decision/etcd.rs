@@ -7,15 +7,19 @@
 //! - A member with a newer log joins only after the cluster has committed an entry. If two members create a cluster, or if a member returns
 //!   to etcd in between, a cluster that lacks an acknowledged write therefore gets no quorum.
 //! - A member never joins if etcd has committed an entry that the cluster lacks.
-//! - A member with a CORRUPT alarm supports a candidate with its log, but its database never replaces that of another voter.
+//! - A database replaces the different content of a responding voter only if a majority of the voters confirms it. A corrupted member
+//!   still supports a candidate with its log.
+//! - A copy of a directory at another address neither votes nor joins.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::{Cluster, Decision, LISTEN_FOR, Own, Survey, WAIT_FOR_ALL, WAIT_FOR_START, objection, wait};
+use super::{Cluster, Decision, LISTEN_FOR, Own, Survey, WAIT_FOR_ALL, WAIT_FOR_START, Wait, objection, wait};
 use crate::datadir::origin::{EtcdPast, Founding};
+use crate::server::addresses::is_same_url;
 use crate::server::level;
-use crate::server::probe::{EtcdLog, Report, Response};
+use crate::server::probe::{EtcdLog, Response};
+use crate::snapshot::etcd::Comparison;
 
 const REJOIN: &str = "To use that cluster, move this data directory away, run `etcdctl member remove` if this member is listed, and add it \
                       again";
@@ -23,10 +27,76 @@ const ONLY_SUSPECTS: &str = "etcd has a CORRUPT alarm, and no member with the ne
                              If none is missing, start etcd again, replace the corrupted member and run `etcdctl alarm disarm`, or start \
                              one intact member with --force-new-cluster";
 
+const DIFFERENT_CONTENT: &str = "the members of etcd have different content, and no majority confirms a member with the newest log. Start the \
+                                 missing members. If none is missing, start etcd again and compare `etcdctl endpoint hashkv --cluster`, or \
+                                 start one intact member with --force-new-cluster";
+const OTHER_ADDRESS: &str = "etcd has registered this member with a peer URL that does not lead to this process, so the directory can be a \
+                             copy. If this is the original member, correct --initial-advertise-peer-urls or run `etcdctl member update`. To \
+                             use a copy as a separate cluster, list only this member in --initial-cluster and set --force-new-cluster";
+
+/// The logs of one cluster of etcd, by member ID.
+type Logs<'a> = BTreeMap<u64, &'a EtcdLog>;
+
 impl EtcdLog {
     /// Whether a log that ends at `last` has all entries of this log that can be committed.
     fn is_covered_by(&self, last: (u64, u64), digest: u64) -> bool {
         self.last < last || (self.last, self.digest) == (last, digest)
+    }
+
+    /// Compares the content of two members of one cluster.
+    pub fn compare(&self, other: &EtcdLog) -> Comparison {
+        match (&self.content, &other.content) {
+            (Some(own), Some(other)) => own.compare(other),
+            (None, _) | (_, None) => Comparison::Unknown,
+        }
+    }
+
+    fn voters_in<'a>(&self, logs: &Logs<'a>) -> impl Iterator<Item = &'a EtcdLog> {
+        self.voters.iter().filter_map(|id| logs.get(id).copied())
+    }
+
+    fn is_majority(&self, logs: &Logs<'_>, counts: impl Fn(&EtcdLog) -> bool) -> bool {
+        2 * self.voters_in(logs).filter(|voter| counts(voter)).count() > self.voters.len()
+    }
+
+    /// Whether Raft would elect this member.
+    fn is_electable(&self, logs: &Logs<'_>) -> bool {
+        self.voters.contains(&self.member_id) && self.is_majority(logs, |voter| voter.is_covered_by(self.last, self.digest))
+    }
+
+    fn dissenters<'a>(&self, logs: &Logs<'a>) -> impl Iterator<Item = &'a EtcdLog> {
+        self.voters_in(logs).filter(|voter| self.compare(voter) == Comparison::Different)
+    }
+
+    /// A voter that has stopped before the difference agrees with both sides, and does not count.
+    fn outvotes(&self, other: &EtcdLog, logs: &Logs<'_>) -> bool {
+        self.is_majority(logs, |voter| {
+            voter.compare(self) == Comparison::Equal && voter.compare(other) == Comparison::Different
+        })
+    }
+}
+
+impl Own<'_> {
+    /// Whether the directory is to become a separate cluster at another address. It leaves the registered members alone.
+    pub(super) fn is_forced_copy(&self) -> bool {
+        self.config.forces_new_cluster() && self.etcd.is_some_and(|log| log.unconfirmed_url.is_some())
+    }
+
+    /// Whether the responses show that this process is the registered member, despite [`EtcdLog::unconfirmed_url`].
+    pub fn is_address_confirmed(&self, survey: &Survey) -> bool {
+        let Some(log) = self.etcd else { return false };
+        if self.is_forced_copy() {
+            return false;
+        }
+        survey.peers.iter().any(|(url, peer)| match &peer.response {
+            // The registered URL is another name or a proxy.
+            Response::Starting(report) if log.unconfirmed_url.as_ref() == Some(url) => report.incarnation == self.incarnation,
+            // The registered URL is outdated, and the flags of a registered peer have the current one.
+            Response::Starting(report) => self.etcd_peers.contains(url) && report.expects.iter().any(|url| self.has_url(url)),
+            // The operator has updated the URL after the conversion.
+            Response::Member(remote) => (remote.members.iter()).any(|record| record.id == log.member_id && self.has_url(&record.peer_url)),
+            Response::Pending | Response::Silent | Response::Foreign(_) | Response::Etcd(_) => false,
+        })
     }
 }
 
@@ -42,15 +112,23 @@ impl Cluster<'_> {
 
     /// Returns `None` for the remains of an old cluster, and for a conversion that can fail.
     fn meet_log(&self, own: &Own<'_>, log: &EtcdLog, survey: &Survey) -> Option<Decision> {
-        let (cluster_id, id, members) = (self.id, log.member_id, &self.table().members);
-        if let Some(past) = self.past(log.cluster_id).filter(|_| !members.is_empty() && own.forces().is_none()) {
-            let (path, last) = (own.config.node.data_dir.display(), (past.term, past.index));
+        let cluster_id = self.id;
+        let id = log.member_id;
+        let members = &self.table().members;
+        // A joining peer has no table, and a forced member does not join.
+        if let Some(past) = self.past(log.cluster_id)
+            && !members.is_empty()
+            && own.forces().is_none()
+        {
+            let path = own.config.node.data_dir.display();
+            let last = (past.term, past.index);
             let Some(record) = members.iter().find(|record| record.id == id) else {
                 return Some(Decision::Refuse(format!(
                     "{path} belongs to member {id:x} of etcd, which was removed from the converted cluster at {}. {REJOIN}",
-                    self.newest.0
+                    self.newest.url
                 )));
             };
+            // Before the first commit, joining is a vote for the converted log. Afterwards, a majority has cast that vote.
             let is_safe = match self.is_converting() {
                 true => log.is_covered_by(last, past.digest) && objection(own, survey).is_none(),
                 false => log.committed <= last,
@@ -65,13 +143,26 @@ impl Cluster<'_> {
                 )));
             }
         }
-        let is_related = self.lists_own_address || self.past(log.cluster_id).is_some();
-        (is_related && self.can_write && !self.is_converting()).then(|| {
-            wait(format!(
+        // As between running clusters, a claim on a minority has no effect.
+        let listed_peers = own
+            .etcd_peers
+            .iter()
+            .filter(|url| members.iter().any(|record| is_same_url(&record.peer_url, url)));
+        let lists_majority = self.lists_own_address && 2 * (listed_peers.count() + 1) > log.voters.len();
+        let is_related = lists_majority || self.past(log.cluster_id).is_some();
+        // A conversion would form a second cluster that accepts writes.
+        if is_related && self.can_write && !self.is_converting() {
+            let reason = Some(format!(
                 "the data of etcd in this directory does not belong to the running cluster {cluster_id:016x}. To use this data, stop all \
                  members of that cluster, and give them directories from the same etcd or snapshot. {REJOIN}"
-            ))
-        })
+            ));
+            return Some(Decision::Wait(Wait {
+                reason,
+                votes: None,
+                abstains: true,
+            }));
+        }
+        None
     }
 }
 
@@ -79,23 +170,35 @@ impl Cluster<'_> {
 /// several such members, the first one creates the cluster, or that with the lowest ID.
 pub(super) fn forced_elsewhere(own: &Own<'_>, etcd_cluster: u64, survey: &Survey) -> Option<String> {
     let is_rival = |response: &Response| match response {
-        Response::Starting(report) => report.forces == Some(etcd_cluster) && (own.forces().is_none() || report.id < own.id),
+        // A rehearsal must not delay the original members.
+        Response::Starting(report) if own.forces().is_none() && report.etcd.as_ref().is_some_and(|log| log.unconfirmed_url.is_some()) => {
+            false
+        }
+        Response::Starting(report) => {
+            let has_begun = report.etcd.as_ref().is_some_and(|log| log.is_converting);
+            report.forces == Some(etcd_cluster) && (own.forces().is_none() || has_begun || report.id < own.id)
+        }
         Response::Member(remote) => {
             let past = remote.report.founding.and_then(|founding| founding.etcd);
             past.is_some_and(|past| past.cluster_id == etcd_cluster) && own.id.is_some_and(|id| remote.removed.contains(&id))
         }
         Response::Pending | Response::Silent | Response::Foreign(_) | Response::Etcd(_) => false,
     };
-    survey
-        .peers
-        .values()
-        .any(|peer| is_rival(&peer.response))
-        .then(|| format!("a peer continues the cluster without this member. Set --force-new-cluster on only one member. {REJOIN}"))
+    if survey.peers.values().any(|peer| is_rival(&peer.response)) {
+        return Some(format!(
+            "a peer continues the cluster without this member. Set --force-new-cluster on only one member. {REJOIN}"
+        ));
+    }
+    None
 }
 
 pub(super) fn decide(own: &Own<'_>, log: &EtcdLog, survey: &Survey) -> Decision {
     if let Some(reason) = own.forces().and_then(|etcd_cluster| forced_elsewhere(own, etcd_cluster, survey)) {
         return wait(reason);
+    }
+    // A copy would take the vote and the ID of its original.
+    if log.unconfirmed_url.is_some() && own.forces().is_none() {
+        return wait(OTHER_ADDRESS.to_owned());
     }
     let clusters = Cluster::all(own, survey);
     if let Some(decision) = clusters.iter().find_map(|cluster| cluster.meet_log(own, log, survey)) {
@@ -107,25 +210,43 @@ pub(super) fn decide(own: &Own<'_>, log: &EtcdLog, survey: &Survey) -> Decision 
     if own.has_pending_probes(survey) {
         return wait(None);
     }
-    let own_report = own.report(false);
-    let reports = survey.peers.values().filter_map(|peer| {
-        let Response::Starting(report) = &peer.response else { return None };
-        (report.forces.is_none() && own.forces().is_none()).then_some(report)
-    });
-    let logs: BTreeMap<u64, (&EtcdLog, &Report)> = (reports.chain([&own_report]))
-        .filter_map(|report| Some((report.etcd.as_ref().filter(|other| other.cluster_id == log.cluster_id)?, report)))
-        .map(|(log, report)| (log.member_id, (log, report)))
-        .collect();
-    let supporters = |candidate: &EtcdLog| {
-        let present = candidate.voters.iter().filter_map(|id| logs.get(id));
-        present
-            .filter(|(log, _)| log.is_covered_by(candidate.last, candidate.digest))
-            .count()
-    };
-    let wins = |candidate: &&EtcdLog| candidate.voters.contains(&candidate.member_id) && 2 * supporters(candidate) > candidate.voters.len();
-    let mut candidates: Vec<&EtcdLog> = logs.values().map(|(log, _)| *log).filter(wins).collect();
+    elect(own, log, survey)
+}
+
+/// No cluster concerns this member, and etcd has stopped.
+fn elect(own: &Own<'_>, log: &EtcdLog, survey: &Survey) -> Decision {
+    let mut logs = Logs::new();
+    let mut level = level::advertised(&own.config.cluster);
+    for peer in survey.peers.values() {
+        let Response::Starting(report) = &peer.response else { continue };
+        let Some(other) = &report.etcd else { continue };
+        if other.cluster_id != log.cluster_id || other.unconfirmed_url.is_some() || other.abstains {
+            continue;
+        }
+        // A forced member continues alone.
+        if report.forces.is_none() && own.forces().is_none() {
+            logs.insert(other.member_id, other);
+            level = level.min(report.level);
+        }
+    }
+    logs.insert(log.member_id, log);
+    let mut candidates: Vec<&EtcdLog> = logs.values().copied().filter(|log| log.is_electable(&logs)).collect();
     if candidates.is_empty() {
         return wait(missing_majority(log, &logs));
+    }
+    // The member with the slowest disk can be the one that reveals a corruption.
+    if let Some(slow) = logs.values().find(|log| log.is_reading) {
+        if survey.elapsed <= WAIT_FOR_START {
+            return wait(None);
+        }
+        return wait(format!(
+            "member {:x} reads its data of etcd for the comparison: see its log",
+            slow.member_id
+        ));
+    }
+    candidates.retain(|candidate| candidate.dissenters(&logs).all(|other| candidate.outvotes(other, &logs)));
+    if candidates.is_empty() {
+        return wait(DIFFERENT_CONTENT.to_owned());
     }
     candidates.retain(|candidate| !is_suspect(candidate, &logs));
     let Some(winner) = candidates
@@ -135,20 +256,21 @@ pub(super) fn decide(own: &Own<'_>, log: &EtcdLog, survey: &Survey) -> Decision 
         return wait(ONLY_SUSPECTS.to_owned());
     };
     if winner.member_id != log.member_id {
-        let reason = format!(
+        if !winner.is_converting && survey.elapsed <= WAIT_FOR_START {
+            return wait(None);
+        }
+        return wait(format!(
             "member {:x} has the newest log of etcd and converts it: see its log",
             winner.member_id
-        );
-        return wait((winner.is_converting || survey.elapsed > WAIT_FOR_START).then_some(reason));
+        ));
     }
     let has_all = log.voters.iter().all(|id| logs.contains_key(id));
     if survey.elapsed < if has_all { LISTEN_FOR } else { WAIT_FOR_ALL } {
         return wait(None);
     }
-    let levels = logs.values().map(|(_, report)| report.level);
     Decision::Convert(Founding {
         fingerprint: log.cluster_id,
-        level: levels.fold(level::advertised(&own.config.cluster), u32::min),
+        level,
         created_ms: survey.now_ms,
         is_restored: true,
         etcd: Some(EtcdPast {
@@ -161,25 +283,30 @@ pub(super) fn decide(own: &Own<'_>, log: &EtcdLog, survey: &Survey) -> Decision 
 }
 
 /// Whether a CORRUPT alarm excludes a candidate that has a majority.
-fn is_suspect(candidate: &EtcdLog, logs: &BTreeMap<u64, (&EtcdLog, &Report)>) -> bool {
+fn is_suspect(candidate: &EtcdLog, logs: &Logs<'_>) -> bool {
     // A single voter is the only possible source. A digest shows that a majority has the same content.
     if candidate.voters.len() == 1 || candidate.digest != 0 {
         return false;
     }
+    // The candidate has outvoted the corrupted member. As a leader, that member can have named an intact one.
+    if candidate.dissenters(logs).next().is_some() {
+        return false;
+    }
     // An older log can have an alarm that was disarmed since.
-    let current = logs.values().filter(|(log, _)| log.last >= candidate.last);
-    let mut named = current.flat_map(|(log, _)| &log.corrupted);
+    let current = logs.values().filter(|log| log.last >= candidate.last);
+    let mut named = current.flat_map(|log| &log.corrupted);
     named.any(|id| *id == candidate.member_id || *id == 0)
 }
 
-fn missing_majority(own: &EtcdLog, logs: &BTreeMap<u64, (&EtcdLog, &Report)>) -> String {
-    if logs.values().any(|(log, _)| log.last == own.last && log.digest != own.digest) {
+fn missing_majority(own: &EtcdLog, logs: &Logs<'_>) -> String {
+    if logs.values().any(|log| log.last == own.last && log.digest != own.digest) {
         return "the members were restored from different snapshots of etcd: restore all members from one snapshot".to_owned();
     }
     let missing = own.voters.iter().filter(|id| !logs.contains_key(id));
     format!(
         "the conversion of etcd's data waits for a majority of its voting members. Missing members: [{}]. Start them with metcd and their \
-         data directories of etcd. If they are permanently lost, start one member with --force-new-cluster",
+         data directories of etcd. If they are permanently lost, stop all members, start one member with --force-new-cluster, and add \
+         the remaining members again",
         missing.map(|id| format!("{id:x}")).collect::<Vec<_>>().join(", ")
     )
 }

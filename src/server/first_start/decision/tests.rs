@@ -328,6 +328,7 @@ fn every_combination_of_directory_settings_and_responses_keeps_the_invariants() 
                 members: config.cluster.members.clone(),
             });
             let own = Own {
+                etcd_peers: &[],
                 config: &config,
                 id: Some(1),
                 incarnation: INCARNATION,
@@ -369,6 +370,7 @@ fn unused_id_is_taken_only_from_a_current_member_table() {
     let config = config(Setup::Listed, false);
     let own = Own {
         etcd: None,
+        etcd_peers: &[],
         config: &config,
         id: Some(1),
         incarnation: INCARNATION,

@@ -3,7 +3,7 @@ use crate::config::{AsEtcd, Config};
 use crate::datadir::unbound::Unbound;
 use crate::replication::raft_loop::{CheckReport, CheckState};
 use crate::server::first_start::decision::{Join, Peer, Wait};
-use crate::server::probe::Remote;
+use crate::server::probe::{Remote, Report};
 use crate::state::command::MemberRecord;
 
 const ETCD: u64 = 0xe7cd;
@@ -100,7 +100,8 @@ fn outcome(log: &EtcdLog, force_new_cluster: bool, responses: &[(u64, Response)]
         id: Some(log.member_id),
         incarnation: 5,
         directory: &Unbound::default(),
-        etcd: Some((log, &urls)),
+        etcd: Some(log),
+        etcd_peers: &urls,
     };
     match super::super::decide(&own, &survey) {
         Decision::Convert(_) => "convert".to_owned(),
@@ -181,6 +182,16 @@ fn only_one_forced_member_creates_a_cluster() {
     };
     assert_eq!(outcome(&alone(2), true, &[(3, forced(3)), starting(&log(1, (9, 99)))]), "convert");
     assert!(outcome(&alone(2), true, &[(1, forced(1))]).contains("only one member"));
+    let busy = Report {
+        id: Some(3),
+        forces: Some(ETCD),
+        etcd: Some(EtcdLog {
+            is_converting: true,
+            ..alone(3)
+        }),
+        ..Report::default()
+    };
+    assert!(outcome(&alone(2), true, &[(3, Response::Starting(busy))]).contains("only one member"));
     assert!(outcome(&alone(2), true, &[converted(true, |_| {})]).starts_with("wait"));
     assert!(outcome(&log(1, (2, 10)), false, &[starting(&log(2, (2, 9))), (3, forced(3))]).contains("only one member"));
 }

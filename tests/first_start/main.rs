@@ -1,0 +1,142 @@
+//! Explores each order of the first start, the conversion and the claims between clusters (docs/testing.md).
+//!
+//! The decisions are those of the server: this program compiles their source files, which are private in the library. `world.rs` and
+//! `steps.rs` replace the disks, the network and Raft. `FAULTS` and `SEEDS` set the bounds.
+
+mod inputs;
+mod properties;
+mod released;
+mod remedies;
+mod scenarios;
+mod search;
+mod steps;
+mod world;
+
+use metcd::{client, config, datadir, snapshot, state};
+
+#[allow(dead_code, reason = "the server uses the remaining items")]
+#[path = "../../src/replication"]
+mod replication {
+    pub use metcd::replication::transport;
+    #[path = "raft_loop/cluster_check.rs"]
+    pub mod raft_loop;
+}
+
+#[allow(dead_code, reason = "the server uses the remaining items")]
+#[path = "../../src/server"]
+mod server {
+    pub mod probe;
+    pub mod first_start {
+        mod agreement;
+        pub mod decision;
+    }
+    pub mod cluster_check {
+        pub mod claims;
+        pub mod rules;
+    }
+    /// Each machine has one spelling of its URL.
+    mod addresses {
+        pub fn is_same_url(one: &str, other: &str) -> bool {
+            one == other
+        }
+    }
+    /// No machine limits its feature level.
+    mod level {
+        pub fn advertised(_: &metcd::config::ClusterConfig) -> u32 {
+            metcd::state::command::FEATURE_LEVEL
+        }
+    }
+}
+
+use std::io::Write as _;
+
+use properties::Violation;
+use scenarios::{Directory, Foreign, Role, Scenario};
+
+fn bound<T: std::str::FromStr<Err: std::fmt::Debug>>(name: &str, default: T) -> T {
+    std::env::var(name).map_or(default, |text| text.parse().expect(name))
+}
+
+fn explore_all(name: &str, scenarios: &[Scenario], default_faults: usize) {
+    let faults = bound("FAULTS", default_faults);
+    let mut states = 0;
+    let mut failures = 0;
+    for scenario in scenarios {
+        match search::explore(scenario, faults) {
+            Ok(count) => states += count,
+            Err(failure) => {
+                eprintln!("{scenario:?}\n{failure}\n");
+                failures += 1;
+            }
+        }
+    }
+    let _ = writeln!(
+        std::io::stderr(),
+        "{name}: {} scenarios, {states} states, FAULTS={faults}",
+        scenarios.len()
+    );
+    assert_eq!(failures, 0, "failed scenarios");
+}
+
+#[test]
+fn three_members_with_one_list() {
+    explore_all("one list", &scenarios::of_three(false), 1);
+}
+
+#[test]
+fn three_members_with_growing_lists() {
+    explore_all("growing lists", &scenarios::of_three(true), 1);
+}
+
+#[test]
+fn three_members_and_a_foreign_cluster() {
+    use Directory::*;
+    let running = scenarios::with_foreign_cluster(&[[Existing; 3], [Existing, Existing, Learner]]);
+    explore_all("foreign and existing cluster", &running, 1);
+    // A fault would take several minutes here.
+    let starting = scenarios::with_foreign_cluster(&[[Empty; 3], [Restored; 3], [Etcd; 3]]);
+    explore_all("foreign and new cluster", &starting, 0);
+}
+
+#[test]
+fn five_members_by_seeds() {
+    for seed in 0..bound("SEEDS", 1000) {
+        let scenario = scenarios::of_five(seed);
+        if let Err(failure) = search::walk(&scenario, 4, seed) {
+            panic!("seed {seed}: {scenario:?}\n{failure}");
+        }
+    }
+}
+
+#[test]
+fn the_faults_of_0_3_0_are_found() {
+    use Directory::*;
+    let beside = |directories: &[Directory], listed: &[usize], role| Scenario {
+        foreign: Some(Foreign {
+            listed: listed.to_vec(),
+            role,
+        }),
+        ..Scenario::new(directories, false)
+    };
+    for (scenario, expected) in [
+        (Scenario::new(&[Empty, Etcd, Etcd], true), Violation::TwoClustersWrite),
+        (Scenario::new(&[Corrupted, Etcd, Etcd], false), Violation::IntactDataIsReplaced),
+        (Scenario::new(&[Etcd, Etcd, Ahead], false), Violation::StateIsNotFound),
+        (
+            beside(&[Existing, Existing, Learner], &[2], Role::Learner),
+            Violation::HealthyClusterStops,
+        ),
+        (beside(&[Existing; 3], &[0, 1], Role::Voter), Violation::BlockOutlastsItsCause),
+    ] {
+        assert!(search::explore(&scenario, 0).is_ok(), "{scenario:?}");
+        let failure = search::explore(
+            &Scenario {
+                is_released: true,
+                ..scenario
+            },
+            0,
+        )
+        .expect_err("a fault is not found");
+        assert_eq!(failure.violation, expected, "{failure}");
+    }
+}

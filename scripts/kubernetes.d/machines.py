@@ -69,7 +69,8 @@ class Connection:
 
     def request(self, method: str, path: str, body: object = None, timeout: float = 10, token: str | None = None) -> Response:
         token = self.token or self.site.token if token is None else token
-        headers = {"Authorization": f"Bearer {token}"} if token else {}
+        # etcd 3.4 accepts its tokens, which contain a dot, only without a scheme.
+        headers = {"Authorization": token if "." in token else f"Bearer {token}"} if token else {}
         try:
             self.http.timeout = timeout
             if self.http.sock:

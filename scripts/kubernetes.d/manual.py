@@ -203,7 +203,7 @@ class Manual(Operator):
     def wait_for_vote_or_rejoin(self, machine: Machine) -> None:
         def has_conflict() -> bool:
             status = machine.status()
-            is_foreign = str(int(status.get("cluster_id", "0"), 16)) not in ("0", self.ledger.cluster)
+            is_foreign = int(status.get("cluster_id", "0"), 16) != 0 and not self.ledger.is_current(status["cluster_id"])
             is_blocked = bool(status.get("cluster_conflict")) and not machine.is_ready()
             # A second record is an abandoned replacement, which the operator must remove.
             return not machine.process or is_foreign or is_blocked or len(self.records(machine)) > 1
@@ -501,13 +501,16 @@ class Manual(Operator):
         for machine in self.shuffled(self.cluster):
             self.start(machine, may_exit=is_wrong and machine is victim)
         self.wait_for_writes(*(machine for machine in self.cluster if not machine.may_exit))
+        self.replace_lost_tokens()
+        if is_wrong and self.watch(victim) is not Outcome.READY:
+            self.rejoin(victim)
+        self.correct_backup_url()
+
+    def replace_lost_tokens(self) -> None:
         if self.site.are_tokens_lost:
             self.site.token = self.wait("a new root token", self.endpoints()[0].connection.new_root_token)
             self.site.are_tokens_lost = False
             self.create_join_token()
-        if is_wrong and self.watch(victim) is not Outcome.READY:
-            self.rejoin(victim)
-        self.correct_backup_url()
 
     def restore_and_abandon(self, command: list[object]) -> None:
         self.use_new_backup_url()

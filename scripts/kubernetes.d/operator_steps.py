@@ -79,7 +79,8 @@ class Operator:
             site.settings["cluster.join_ca"] = f"{secure}/ca.pem"
             if self.plan.style == "etcd":
                 files = {"cert": f"{secure}/peer.pem", "key": f"{secure}/peer-key.pem", "ca": f"{secure}/ca.pem"}
-                extensions = [f"subjectAltName={','.join(f'IP:{ip}' for ip in addresses)}", "basicConstraints=CA:FALSE"]
+                # etcd verifies the source address of a peer.
+                extensions = [f"subjectAltName=IP:127.0.0.1,{','.join(f'IP:{ip}' for ip in addresses)}", "basicConstraints=CA:FALSE"]
                 request = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj", "/CN=peer"]
                 request += ["-CA", files["ca"], "-CAkey", f"{secure}/ca-key.pem", "-out", files["cert"], "-keyout", files["key"]]
                 run(*request, *(part for extension in extensions for part in ["-addext", extension]))
@@ -309,7 +310,7 @@ class Operator:
         def look() -> list[Any] | None:
             for machine in self.endpoints():
                 listed = machine.get("/members")
-                if listed and listed["leader"] and self.ledger.cluster in (None, str(int(listed["cluster_id"], 16))):
+                if listed and listed["leader"] and (self.ledger.cluster is None or self.ledger.is_current(listed["cluster_id"])):
                     return list(listed["members"])
             return None
 

@@ -69,6 +69,8 @@ class Ledger:
         # Increases with each restore and recovery.
         self.generation = 0
         self.cluster: str | None = None
+        # The ID that the API of etcd reports for each converted cluster.
+        self.converted: dict[str, str | None] = {}
         self.earlier_clusters: set[str] = set()
         self.revision = 0
         self.revisions: dict[str, int] = {}
@@ -97,6 +99,16 @@ class Ledger:
                 self.unverified, self.restored_generation = (moment, key(next(self.numbers)), self.revisions), self.generation
             self.earlier_clusters |= {self.cluster} if self.cluster else set()
             self.generation, self.cluster, self.revision, self.revisions = self.generation + 1, None, 0, {}
+
+    def expect_new_id(self) -> None:
+        """Call this while all members are stopped. The next cluster must have all writes."""
+        with self.lock:
+            self.generation += 1
+            self.cluster = None
+
+    def is_current(self, cluster_id: str) -> bool:
+        """Takes the hexadecimal ID of the HTTP API."""
+        return self.cluster == self.converted.get(cluster_id, str(int(cluster_id, 16)))
 
     def verify(self, machine: Machine) -> bool:
         """Compares the keys of a member with the acknowledged writes. Returns False if the member does not respond."""
@@ -164,7 +176,7 @@ class Writer:
             if response.status == 200:
                 header = response.json["header"]
                 self.record(ledger.acknowledge(generation, floor, name, header["cluster_id"], int(header["revision"])))
-            elif response.status == 401 and self.machine.site.are_tokens_lost:
+            elif response.status in (400, 401) and self.machine.site.are_tokens_lost:
                 connection.token = connection.new_root_token()
             if response.status == 200 or connection.request("GET", "/readyz").status != 200:
                 working_at, failures = time.monotonic(), 0

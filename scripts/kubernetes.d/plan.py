@@ -15,6 +15,8 @@ RESTORES = ["restore-snapshot", "restore-backup", "restore-etcd-snapshot"]
 RESTARTS = ["change-setting", "upgrade", "restart-all"]
 PROCEDURES = ["add", "replace", "remove", "erase-disk", "return-old-disk", *RESTARTS, *RESTORES, "restore-prefix", "recover"]
 PROCEDURES_PER_SEED = 3
+# Each seed with the flags of etcd also has this procedure.
+CONVERSION = "revert-and-convert"
 FLAG, ORDER, REPEAT = KINDS = ["forgotten-flag", "wrong-order", "repeated-step"]
 
 # The name of each mistake, its kind, and the procedures in which it can happen.
@@ -89,6 +91,8 @@ def plan_of(seed: int) -> Plan:
     elif mistake == "with-the-wrong-role":
         sizes = ["witness"]
     size, style, engine = dice.choice(sizes), dice.choice(styles), dice.choice(ENGINES)
+    if style == "etcd":
+        procedures.insert(dice.randrange(len(procedures) + 1), CONVERSION)
     return Plan(seed, size, style, engine, frozenset(options), tuple(procedures), mistake, mistaken_procedure)
 
 

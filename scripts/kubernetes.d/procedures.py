@@ -20,10 +20,10 @@ from functools import partial
 from pathlib import Path
 
 from api import run
-from manual import Manual
+from migration import Migration
 from operator_steps import Options
 from oracles import Fault
-from plan import all_pairs, missing_pairs, plan_of
+from plan import CONVERSION, all_pairs, missing_pairs, plan_of
 
 ALL_SEEDS = range(1, 151)
 LOG_LINES = 15
@@ -39,7 +39,7 @@ class Result:
 def perform(options: Options, is_verbose: bool, seed: int) -> Result:
     plan, work = plan_of(seed), Path(os.environ["WORK"]) / f"seed{seed}"
     work.mkdir()
-    manual = Manual(plan, options, work)
+    manual = Migration(plan, options, work)
     faults, states = [], []
     try:
         for procedure in ["create", *plan.procedures]:
@@ -109,6 +109,8 @@ def main() -> int:
     can_use_rocksdb = all(map(has_rocksdb, filter(None, [program, previous])))
     if not can_use_rocksdb and any(plan_of(seed).engine == "rocksdb" for seed in seeds):
         print("!!! NOT TESTED: procedures with RocksDB. A program lacks it, so these seeds use raft-engine and memory", file=sys.stderr)
+    if not shutil.which("etcd") and any(CONVERSION in plan_of(seed).procedures for seed in seeds):
+        print("!!! NOT TESTED: procedures with a conversion. etcd is not installed", file=sys.stderr)
     # The first process of a namespace ignores a signal without a handler. Its exit ends all members.
     signal.signal(signal.SIGTERM, lambda *_: os._exit(1))
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)

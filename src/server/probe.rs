@@ -16,6 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The result of a probe.
 #[derive(Debug, Clone, Default)]
+#[expect(clippy::large_enum_variant, reason = "a member keeps one response for each peer")]
 pub enum Response {
     /// The first probe is in flight.
     #[default]

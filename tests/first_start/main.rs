@@ -65,7 +65,7 @@ fn explore_all(name: &str, scenarios: &[Scenario], default_faults: usize) {
         match search::explore(scenario, faults) {
             Ok(count) => states += count,
             Err(failure) => {
-                eprintln!("{scenario:?}\n{failure}\n");
+                let _ = writeln!(std::io::stderr(), "{scenario:?}\n{failure}\n");
                 failures += 1;
             }
         }

@@ -133,6 +133,7 @@ fn check_replays_the_log_while_etcd_saves_its_database() {
     let mut page = pages.into_iter().max_by_key(number).unwrap();
     let done = std::thread::scope(|scope| {
         let command = scope.spawn(|| check(&data_dir, &[]));
+        let begun = std::time::Instant::now();
         while !command.is_finished() {
             let next = number(&page) + 1;
             page[64..72].copy_from_slice(&next.to_le_bytes());
@@ -140,17 +141,13 @@ fn check_replays_the_log_while_etcd_saves_its_database() {
             let checksum = page[16..72].iter().fold(0xcbf2_9ce4_8422_2325, fnv);
             page[72..].copy_from_slice(&checksum.to_le_bytes());
             file.write_all_at(&page, next % 2 * page_bytes).unwrap();
-            std::thread::park_timeout(std::time::Duration::from_millis(5));
+            // The interval grows until one step of the check fits into it, also on a slow machine.
+            std::thread::park_timeout(begun.elapsed() / 30);
         }
         command.join().unwrap()
     });
     assert_eq!(done.code, 1, "{}", done.text());
-    // A slow machine can fail to read one step between two transactions.
-    assert!(
-        ["has 5000 bytes", "too often"].iter().any(|text| done.text().contains(text)),
-        "{}",
-        done.text()
-    );
+    assert!(done.text().contains("has 5000 bytes"), "{}", done.text());
 }
 
 /// Sets records, each with its bucket, in the database of a stopped etcd without users or leases.

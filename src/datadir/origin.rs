@@ -70,6 +70,9 @@ pub struct Claim {
     pub cluster_id: u64,
     /// The peer URLs of its other members.
     pub peer_urls: Vec<String>,
+    /// The voters of this cluster, of which it listed a majority. Empty in the files of 0.3.0.
+    #[serde(default)]
+    pub voters: Vec<u64>,
 }
 
 impl Claim {

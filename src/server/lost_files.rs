@@ -68,9 +68,11 @@ impl Anchor {
 }
 
 /// Records the current files, and returns the task that stops the member after their loss.
-pub(super) fn watch(data_dir: &Path, shared: Arc<NodeShared>) -> impl Future<Output = ()> + use<> {
+pub(super) fn watch(data_dir: &Path, is_etcd: bool, shared: Arc<NodeShared>) -> impl Future<Output = ()> + use<> {
     let anchor = |(name, rule): &(&str, Rule)| Anchor::new(names::locate(data_dir, name), *rule);
-    let anchors: Arc<[Anchor]> = NEEDED.iter().filter_map(anchor).collect();
+    // Only a start under the name `etcd` needs the marker.
+    let needed = NEEDED.iter().filter(|(name, _)| is_etcd || *name != "member");
+    let anchors: Arc<[Anchor]> = needed.filter_map(anchor).collect();
     async move {
         loop {
             tokio::time::sleep(INTERVAL).await;

@@ -327,7 +327,7 @@ fn spawn_maintenance(config: &Arc<Config>, data_dir: &DataDir, shared: &Arc<Node
         shared,
         backup_peers::follow(config.backup.max_lag, shared.clone(), transport.clone()),
     );
-    tokio::spawn(lost_files::watch(data_dir.path(), shared.clone()));
+    tokio::spawn(lost_files::watch(data_dir.path(), config.as_etcd.is_some(), shared.clone()));
     tokio::spawn(free_space::watch(config.clone(), shared.clone()));
     spawn_while_running(shared, full_store::watch(shared.clone()));
     spawn_while_running(shared, raft_loop::count_quotas(shared.clone()));

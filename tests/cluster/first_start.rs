@@ -406,10 +406,26 @@ async fn claim_does_not_depend_on_the_age_and_ends_with_the_listing() {
 }
 
 #[tokio::test]
+async fn stored_claim_outlasts_the_growth_of_its_cluster() {
+    let mut cluster = Cluster::start(Setup::of(3)).await;
+    cluster.node(3).kill();
+    // Member 3 was the only voter when it was listed.
+    let claim = metcd::datadir::origin::Claim {
+        cluster_id: 7,
+        peer_urls: vec![nowhere(), nowhere()],
+        voters: vec![3],
+    };
+    claim.write(&cluster.node(3).data_dir).unwrap();
+    cluster.node(3).start();
+    is_blocked(&mut cluster, 1, "lists the address of member 3").await;
+}
+
+#[tokio::test]
 async fn claim_on_a_minority_stops_no_member_even_if_an_earlier_release_has_stored_it() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     cluster.node(3).kill();
     let claim = metcd::datadir::origin::Claim {
+        voters: Vec::new(),
         cluster_id: 7,
         peer_urls: vec![nowhere(), nowhere()],
     };

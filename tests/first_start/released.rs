@@ -23,6 +23,7 @@ fn claim_of(local: &Local<'_>, remote: &Remote, seen: &Observations) -> Option<C
     let record = remote.members.iter().find(is_own)?;
     let others = remote.members.iter().filter(|record| !is_own(record));
     let claim = Claim {
+        voters: Vec::new(),
         cluster_id: remote.cluster_id,
         peer_urls: others.map(|record| record.peer_url.clone()).collect(),
     };

@@ -64,10 +64,10 @@ impl Local<'_> {
         if table.report.is_unused || !self.is_majority_in(table, seen) {
             return None;
         }
-        // One stopped cluster is enough.
+        // One stopped cluster is enough. A member of 0.3.0 also reports a claim that does not stop its peers.
         let has_yielded = seen
             .latest_of(cluster_id)
-            .any(|remote| remote.report.listed_by == Some(self.cluster_id));
+            .any(|remote| remote.report.listed_by == Some(self.cluster_id) && remote.report.is_majority_listed);
         if has_yielded || seen.latest_of(cluster_id).all(|remote| remote.report.state == CheckState::Blocked) {
             return None;
         }
@@ -78,7 +78,11 @@ impl Local<'_> {
         }
         let others = table.members.iter().filter(|record| !self.has_url(&record.peer_url));
         let peer_urls = others.map(|record| record.peer_url.clone()).collect();
-        let claim = Claim { cluster_id, peer_urls };
+        let claim = Claim {
+            cluster_id,
+            peer_urls,
+            voters: self.voters.clone(),
+        };
         if self.has_absorbed(&claim) {
             return None;
         }
@@ -131,6 +135,11 @@ impl Local<'_> {
         let Some(table) = seen.newest_of(claim.cluster_id) else {
             return false;
         };
+        // New voters can turn the listed ones into a minority, but the histories have still diverged.
+        let has_other_voters = !claim.voters.is_empty() && claim.voters != self.voters;
+        if has_other_voters && table.members.iter().any(|record| self.has_url(&record.peer_url)) {
+            return false;
+        }
         // A member that joins, replays its log or has no leader can lack records.
         let is_complete = !table.members.is_empty() && table.is_current() && table.is_led == Some(true);
         is_complete && !self.is_majority_in(table, seen)
@@ -175,6 +184,9 @@ impl Local<'_> {
     /// Whether the claim of this member covers a majority. A stored claim of 0.3.0 need not.
     pub fn is_majority_listed(&self) -> bool {
         let Some(listing) = self.listing else { return false };
+        if listing.is_durable && !listing.claim.voters.is_empty() {
+            return true;
+        }
         let urls = &listing.claim.peer_urls;
         self.is_majority(|voter| voter.id == self.id || urls.iter().any(|url| is_same_url(url, &voter.peer_url)))
     }

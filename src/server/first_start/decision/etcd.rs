@@ -20,6 +20,7 @@ use crate::server::addresses::is_same_url;
 use crate::server::level;
 use crate::server::probe::{EtcdLog, Response};
 use crate::snapshot::etcd::Comparison;
+use crate::state::level::FIFTH;
 
 const REJOIN: &str = "To use that cluster, move this data directory away, run `etcdctl member remove` if this member is listed, and add it \
                       again";
@@ -249,6 +250,11 @@ fn elect(own: &Own<'_>, log: &EtcdLog, survey: &Survey) -> Decision {
         return wait(DIFFERENT_CONTENT.to_owned());
     }
     candidates.retain(|candidate| !is_suspect(candidate, &logs));
+    // A member that has failed to read its content has no dissenters, but must not replace members that were compared. A peer of 0.3.0
+    // compares nothing, and all members must select the same winner.
+    if level >= FIFTH && candidates.iter().any(|candidate| candidate.content.is_some()) {
+        candidates.retain(|candidate| candidate.content.is_some() || candidate.is_converting);
+    }
     let Some(winner) = candidates
         .into_iter()
         .max_by_key(|log| (log.is_converting, log.last, Reverse(log.member_id)))

@@ -10,11 +10,13 @@ from types import SimpleNamespace
 
 import pytest
 from aiohttp import web
+from aiohttp.test_utils import RawTestServer
 from clusters import Metcd
 from harness import BINARY, PATIENCE, Cluster, Proxy, eventually, problem
 
 import metcd
 from metcd._settings import read_settings
+from metcd._token import Token
 
 
 @pytest.mark.parametrize(
@@ -214,3 +216,35 @@ def test_unix_socket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         db.watch("a") as events,
     ):
         assert db.put("a", "") == events.next().revision
+
+
+@pytest.mark.parametrize("status", [302, 408, 499])
+async def test_status_of_a_gateway_leaves_the_outcome_unknown(status: int) -> None:
+    statuses = [status]
+
+    async def respond(_: web.BaseRequest) -> web.Response:
+        # 413 ends the retries.
+        return web.Response(status=statuses.pop() if statuses else 413)
+
+    async with RawTestServer(respond) as gateway, metcd.AsyncClient(str(gateway.make_url("")), token="", timeout=PATIENCE) as db:
+        with pytest.raises(metcd.OutcomeUnknown):
+            await db.put("key", "")
+
+
+async def test_token_function_outlives_a_cancelled_attempt() -> None:
+    started, proceed = asyncio.Event(), asyncio.Event()
+    tokens = ["second", "first"]
+
+    async def fetch() -> str:
+        result = tokens.pop()
+        started.set()
+        await proceed.wait()
+        return result
+
+    token = Token(fetch, asyncio.create_task)
+    attempt = asyncio.create_task(token.get())
+    await started.wait()
+    attempt.cancel()
+    await asyncio.wait([attempt])
+    proceed.set()
+    assert await token.get() == "first"

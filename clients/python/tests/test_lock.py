@@ -4,6 +4,7 @@ import asyncio
 import gc
 import os
 import signal
+import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -187,7 +188,7 @@ def test_each_thread_has_its_own_acquisition(db: metcd.Client, p: str) -> None:
 async def test_acquisition_outlives_its_task(adb: metcd.AsyncClient, p: str) -> None:
     lock = adb.lock(p + "job", ttl=PATIENCE)
     assert await asyncio.create_task(lock.acquire())
-    assert not await lock.acquire(blocking=False)
+    assert not await asyncio.create_task(lock.acquire(blocking=False))
     await adb.put(p, "", fence=lock)
     await lock.release()
     assert await adb.leader(lock.name) is None
@@ -224,3 +225,26 @@ async def test_waiter_works_with_a_member_without_keep_place(cluster: Cluster, a
             waiter = asyncio.create_task(acquire(db, p + "job"))
             await eventually(lambda: cluster.waiting(p + "job"))
         assert await waiter
+
+
+async def test_failed_contender_does_not_get_the_lock_of_another_task(adb: metcd.AsyncClient, p: str) -> None:
+    mutex = adb.lock(p + "lock")
+
+    async def contend() -> None:
+        assert not await mutex.acquire(blocking=False)
+        assert not mutex.held
+        with pytest.raises(metcd.LockLost):
+            await adb.put(p, "", fence=mutex)
+        with pytest.raises(metcd.LockLost):
+            await mutex.release()
+
+    assert await mutex.acquire()
+    await asyncio.create_task(contend())
+    await mutex.release()
+
+
+async def test_short_wait_leaves_a_hung_member(plain: str, p: str) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as hung:
+        endpoints = [f"http://127.0.0.1:{hung.getsockname()[1]}", plain]
+        async with metcd.AsyncClient(endpoints, token="", timeout=60) as db, db.lock(p + "lock", wait=1) as lock:
+            assert lock.held

@@ -84,7 +84,7 @@ impl Client {
     /// See [`ClientError`]. Fails with 409 `last_admin` if no user with the role `root` has credentials.
     pub async fn enable_auth(&self, enabled: bool) -> Result<Vec<String>, ClientError> {
         let body = json::to_bytes(&EnableAuth { enabled })?;
-        let call = ClientRequest::once(Method::PUT, Target::new("/v1/auth"), body).harmless();
+        let call = ClientRequest::once(Method::PUT, Target::new("/v1/auth"), body).harmless().slow();
         let AuthStatus { warnings, .. } = self.fetch(&call).await?;
         Ok(warnings)
     }

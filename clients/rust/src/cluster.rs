@@ -72,7 +72,9 @@ impl Client {
     /// See [`ClientError`].
     pub async fn update_member(&self, id: u64, fields: &Value) -> Result<Member, ClientError> {
         let target = Target::new(&format!("/members/{id}"));
-        let call = ClientRequest::once(Method::PATCH, target, json::to_bytes(fields)?).harmless();
+        let call = ClientRequest::once(Method::PATCH, target, json::to_bytes(fields)?)
+            .harmless()
+            .slow();
         self.fetch(&call).await
     }
 
@@ -101,7 +103,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn transfer_leader(&self, id: u64) -> Result<Leader, ClientError> {
         let body = json::to_bytes(&Transfer { id })?;
-        self.fetch(&ClientRequest::once(Method::POST, Target::new("/leader"), body).harmless())
+        self.fetch(&ClientRequest::once(Method::POST, Target::new("/leader"), body).harmless().slow())
             .await
     }
 

@@ -3,6 +3,7 @@
 //! The client uses hyper directly, because reqwest's URL type normalizes the path segments `.` and `..` even if they are percent-encoded.
 //! Both are valid keys.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use hyper::body::Incoming;
 use hyper_util::client::legacy;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
+use tokio::time::Instant;
 
 use super::socket::{self, WithSockets};
 use crate::text::root_cause;
@@ -31,6 +33,8 @@ type Pool = legacy::Client<WithSockets, Full<Bytes>>;
 #[derive(Debug, Clone)]
 pub(super) struct Connections {
     pool: Arc<Mutex<Arc<Pool>>>,
+    /// The time of the last response headers, by endpoint.
+    responded_at: Arc<Mutex<BTreeMap<usize, Instant>>>,
     pub(super) trust: Trust,
 }
 
@@ -49,7 +53,21 @@ impl Connections {
     /// Creates a pool that verifies `https` servers with `trust`.
     pub(super) fn new(trust: Trust) -> Connections {
         let pool = Arc::new(Mutex::new(new_pool(&trust)));
-        Connections { pool, trust }
+        Connections {
+            pool,
+            responded_at: Arc::default(),
+            trust,
+        }
+    }
+
+    pub(super) fn note_response(&self, endpoint: usize) {
+        let mut responded_at = self.responded_at.lock().unwrap_or_else(PoisonError::into_inner);
+        responded_at.insert(endpoint, Instant::now());
+    }
+
+    pub(super) fn has_responded(&self, endpoint: usize, since: Instant) -> bool {
+        let responded_at = self.responded_at.lock().unwrap_or_else(PoisonError::into_inner);
+        responded_at.get(&endpoint).is_some_and(|at| *at > since)
     }
 
     /// Makes later requests use new connections. Behind a TCP balancer, each open one can lead to the member that has failed.

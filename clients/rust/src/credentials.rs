@@ -2,12 +2,17 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use http::HeaderValue;
 use tokio::sync::Mutex;
+use tokio::time::timeout;
 
 use super::ClientError;
+
+/// A call of the function that hangs is abandoned after this time.
+const MAX_FETCH: Duration = Duration::from_secs(30);
 
 type TokenFunction = dyn Fn() -> BoxFuture<'static, Result<String, String>> + Send + Sync;
 
@@ -33,13 +38,18 @@ impl Credentials {
         match self {
             Self::Constant(header) => Ok(header.clone()),
             Self::Function { fetch, cached } => {
-                let mut cached = cached.lock().await;
+                let mut cached = cached.clone().lock_owned().await;
                 if let Some(header) = &*cached {
                     return Ok(header.clone());
                 }
-                let token = fetch().await.map_err(unavailable)?;
-                let header = bearer(&token).map_err(|error| unavailable(error.to_string()))?;
-                Ok(cached.insert(header).clone())
+                let fetching = timeout(MAX_FETCH, fetch());
+                // The task outlives the attempt, so that a later attempt gets the result of a slow function.
+                let task = tokio::spawn(async move {
+                    let token = fetching.await.map_err(|_elapsed| late())?.map_err(unavailable)?;
+                    let header = bearer(&token).map_err(|error| unavailable(error.to_string()))?;
+                    Ok(cached.insert(header).clone())
+                });
+                task.await.map_err(|error| unavailable(error.to_string()))?
             }
         }
     }
@@ -61,6 +71,33 @@ pub(super) fn bearer(token: &str) -> Result<HeaderValue, ClientError> {
     Ok(value)
 }
 
-pub(super) fn unavailable(why: String) -> ClientError {
+pub(super) fn late() -> ClientError {
+    unavailable("the token function did not return in time".to_owned())
+}
+
+fn unavailable(why: String) -> ClientError {
     ClientError::rejection(401, "unauthenticated", format!("no token is available: {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn token_function_outlives_a_cancelled_attempt() {
+        let calls = AtomicUsize::new(1);
+        let fetch = move || {
+            let call = calls.fetch_add(1, Ordering::Relaxed);
+            tokio::task::yield_now().map(move |()| Ok(call.to_string())).boxed()
+        };
+        let credentials = Credentials::Function {
+            fetch: Arc::new(fetch),
+            cached: Arc::default(),
+        };
+        assert!(credentials.header().now_or_never().is_none());
+        assert_eq!(credentials.header().await.unwrap(), "Bearer 1");
+    }
 }

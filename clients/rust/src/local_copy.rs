@@ -1,7 +1,6 @@
 //! A local copy of a key range that a task keeps current.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -134,7 +133,7 @@ async fn keep_current(client: Client, range: Range, state: watch::Sender<State>)
     loop {
         if must_read {
             match read(&client, &range).await {
-                Ok(new) => drop(state.send_if_modified(|state| std::mem::replace(state, new).kvs != state.kvs)),
+                Ok(new) => replace(&state, new),
                 Err(error) if needs_list(&error) || client.can_recover(&error) => {
                     sleep(RETRY).await;
                     continue;
@@ -142,7 +141,10 @@ async fn keep_current(client: Client, range: Range, state: watch::Sender<State>)
                 Err(error) => return state.send_modify(|state| state.error = Some(error)),
             }
         }
-        let Err(error) = follow(&client, &range, &state).await;
+        let Err(error) = follow(&client, &range, &state).await else {
+            must_read = false;
+            continue;
+        };
         update_silently(&state, |state| state.is_current = false);
         must_read = needs_list(&error);
         if !must_read && !client.can_recover(&error) {
@@ -157,6 +159,10 @@ fn needs_list(error: &ClientError) -> bool {
     matches!(error.code(), Some("compacted" | "future_revision"))
 }
 
+fn replace(state: &watch::Sender<State>, new: State) {
+    state.send_if_modified(|state| std::mem::replace(state, new).kvs != state.kvs);
+}
+
 /// Changes the state without waking [`LocalCopy::changed`].
 fn update_silently(state: &watch::Sender<State>, update: impl FnOnce(&mut State)) {
     state.send_if_modified(|state| {
@@ -165,8 +171,8 @@ fn update_silently(state: &watch::Sender<State>, update: impl FnOnce(&mut State)
     });
 }
 
-/// Applies changes until the first interruption.
-async fn follow(client: &Client, range: &Range, state: &watch::Sender<State>) -> Result<Infallible, ClientError> {
+/// Applies changes until the first interruption. Returns `Ok` if the keys were read again and need a new watch.
+async fn follow(client: &Client, range: &Range, state: &watch::Sender<State>) -> Result<(), ClientError> {
     let mut options = WatchOptions::range(range.clone());
     options.from_revision = Some(state.borrow().revision + 1);
     options.outage = Duration::ZERO;
@@ -180,10 +186,16 @@ async fn follow(client: &Client, range: &Range, state: &watch::Sender<State>) ->
             "the cluster may have been replaced".to_owned(),
         ));
     }
+    let is_old = watch.has_old_member();
     loop {
         match watch.next().await? {
             Message::Open { .. } => update_silently(state, |state| state.is_current = true),
             Message::Change { revision, events } => state.send_modify(|state| apply(state, revision, events)),
+            // The watch of an old member reconnects now, and could reach another cluster unnoticed.
+            Message::Progress { .. } if is_old => {
+                replace(state, read(client, range).await?);
+                return Ok(());
+            }
             Message::Progress { revision } => update_silently(state, |state| state.revision = revision),
             Message::Interrupted { .. } => {}
         }

@@ -1,6 +1,7 @@
 //! A request, and one attempt to send it.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout_at};
 
 use super::connection::{Failure, read_whole};
-use super::credentials::{Credentials, unavailable};
+use super::credentials::{Credentials, late};
 use super::encode::{Target, millis};
 use super::error::{ClientError, Outcome, Problem};
 use super::session::SessionWrite;
@@ -46,7 +47,7 @@ pub(super) struct ClientRequest {
     session: Option<Arc<SessionWrite>>,
     /// Whether the route accepts `?timeout=`.
     timed: bool,
-    /// A healthy member can take long, and a second attempt would add to its work.
+    /// A healthy member can take long, and a second attempt would add to its work or undo a later write.
     pub(super) is_slow: bool,
 }
 
@@ -217,7 +218,14 @@ pub(super) struct AttemptError {
 
 impl Client {
     /// Sends a request to one endpoint, and repeats it after a rejection that the client can correct.
-    pub(super) async fn attempt<T: Reply>(&self, call: &ClientRequest, endpoint: usize, until: Instant) -> Result<T, AttemptError> {
+    /// `receiving` counts the attempts of the request that are reading a response body.
+    pub(super) async fn attempt<T: Reply>(
+        &self,
+        call: &ClientRequest,
+        endpoint: usize,
+        until: Instant,
+        receiving: &AtomicUsize,
+    ) -> Result<T, AttemptError> {
         let mut has_timeout = call.timed && self.endpoints.takes_timeout(endpoint);
         let mut has_dropped_timeout = false;
         let mut has_replaced_token = false;
@@ -225,13 +233,17 @@ impl Client {
             let authorization = self.authorization_until(until).await?;
             let exchange = async {
                 let response = self.open(call, endpoint, until, has_timeout, authorization.clone()).await?;
+                self.connections.note_response(endpoint);
                 if response.status() == StatusCode::UNAUTHORIZED
                     && let Some(credentials) = &self.credentials
                     && let Some(rejected) = &authorization
                 {
                     credentials.discard(rejected).await;
                 }
-                T::receive(self, call, Streaming { response, endpoint }).await
+                receiving.fetch_add(1, Ordering::Relaxed);
+                let received = T::receive(self, call, Streaming { response, endpoint }).await;
+                receiving.fetch_sub(1, Ordering::Relaxed);
+                received
             };
             let result = timeout_at(until, exchange).await.map_err(|_elapsed| self.deadline_error(call))?;
             match &result {
@@ -271,8 +283,7 @@ impl Client {
     }
 
     async fn authorization_until(&self, until: Instant) -> Result<Option<HeaderValue>, AttemptError> {
-        let late = |_elapsed| Err(unavailable("the token function did not return in time".to_owned()));
-        let authorization = timeout_at(until, self.authorization()).await.unwrap_or_else(late);
+        let authorization = timeout_at(until, self.authorization()).await.unwrap_or_else(|_elapsed| Err(late()));
         authorization.map_err(|error| AttemptError {
             is_final: false,
             ..AttemptError::fatal(error)

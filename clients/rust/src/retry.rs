@@ -1,6 +1,7 @@
 //! The attempts of a request: deadlines, retries and failover.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -20,6 +21,8 @@ const FIRST_PAUSE: Duration = Duration::from_millis(25);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 /// With one endpoint, an unanswered request is sent up to this number of times.
 const OVERLAPPING: u32 = 4;
+/// Copies of a larger request body would compete for bandwidth.
+const MAX_OVERLAPPING_BODY: usize = 64 << 10;
 /// Enough for a TLS handshake and a commit.
 const MIN_ATTEMPT: Duration = Duration::from_millis(500);
 /// An attempt that is cancelled earlier says nothing about its member.
@@ -57,7 +60,9 @@ struct Unanswered<'a> {
 
 impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
-        if self.since.is_some_and(|since| since.elapsed() >= SUSPECT_AFTER) {
+        let Some(since) = self.since else { return };
+        // A member that has responded to any request in the meantime does not hang.
+        if since.elapsed() >= SUSPECT_AFTER && !self.client.connections.has_responded(self.endpoint, since) {
             self.client.leave(self.endpoint);
         }
     }
@@ -116,12 +121,13 @@ impl Client {
     /// the earlier attempts continue.
     async fn try_endpoint<T: Reply>(&self, call: &ClientRequest, endpoint: usize, until: Instant) -> Result<T, AttemptError> {
         let is_repeatable = call.repeat == Repeat::Harmless || (call.repeat == Repeat::Keyed && self.sends_idempotency_keys);
-        let can_overlap = is_repeatable && !call.is_slow && self.endpoints.len() == 1;
+        let can_overlap = is_repeatable && !call.is_slow && call.body.len() <= MAX_OVERLAPPING_BODY && self.endpoints.len() == 1;
         let interval = (self.timeout / OVERLAPPING).max(MIN_ATTEMPT);
         let mut next_at = Instant::now() + interval;
         let mut is_harmless = true;
+        let receiving = AtomicUsize::new(0);
         let mut running = FuturesUnordered::new();
-        running.push(self.attempt(call, endpoint, until));
+        running.push(self.attempt(call, endpoint, until, &receiving));
         loop {
             tokio::select! {
                 biased;
@@ -136,8 +142,11 @@ impl Client {
                     next_at = Instant::now() + MIN_ATTEMPT;
                 }
                 () = sleep_until(next_at), if can_overlap && next_at + MIN_ATTEMPT < until => {
-                    self.connections.retire();
-                    running.push(self.attempt(call, endpoint, until));
+                    // Another attempt would take bandwidth from a response that is arriving.
+                    if receiving.load(Ordering::Relaxed) == 0 {
+                        self.connections.retire();
+                        running.push(self.attempt(call, endpoint, until, &receiving));
+                    }
                     next_at = Instant::now() + interval;
                 }
             }

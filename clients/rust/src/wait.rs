@@ -35,7 +35,7 @@ impl Client {
             return Ok(changed(current));
         }
         let mut options = WatchOptions::key(check(key)?);
-        options.outage = self.timeout;
+        options.outage = wait.saturating_add(self.timeout);
         // The watch starts before the read, so that no change falls between them.
         let mut watch = self.watch(options).await?;
         let before = self.get(key).await?;

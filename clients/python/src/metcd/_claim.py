@@ -6,6 +6,7 @@ from contextlib import AbstractAsyncContextManager, AsyncContextDecorator
 from dataclasses import dataclass
 from types import TracebackType
 from typing import Generic, TypeVar
+from weakref import WeakSet
 
 from ._errors import LockBusy, LockLost
 from ._lease import AsyncHeld
@@ -31,8 +32,10 @@ class AsyncClaim(AsyncContextDecorator, Generic[H]):
         self._obtain = obtain
         # Tasks can share this object. A task that has lost the lock must not release that of its successor.
         self._holdings: list[_Holding[H]] = []
+        self._contenders: WeakSet[object] = WeakSet()
 
     async def __aenter__(self) -> H:
+        self._contenders.add(asyncio.current_task())
         held = await self._obtain()
         scope = held._keeper.cancelling()
         await scope.__aenter__()
@@ -40,7 +43,7 @@ class AsyncClaim(AsyncContextDecorator, Generic[H]):
         return held
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None) -> None:
-        holding = self._own()
+        holding = self._nearest()
         self._holdings.remove(holding)
         try:
             # The scope suppresses its own cancellation, so that the release raises the loss.
@@ -50,6 +53,13 @@ class AsyncClaim(AsyncContextDecorator, Generic[H]):
             await holding.held._release(error)
 
     def _own(self) -> _Holding[H]:
+        holding, task = self._nearest(), asyncio.current_task()
+        # The acquisition of this task has failed or ended, so the holding is that of a competitor.
+        if holding.task is not task and task in self._contenders:
+            raise LockLost("this task has not acquired the lock: call acquire(), or use `async with`")
+        return holding
+
+    def _nearest(self) -> _Holding[H]:
         if not self._holdings:
             raise LockLost("the lock is not acquired: call acquire(), or use `async with`")
         for holding in reversed(self._holdings):
@@ -69,6 +79,7 @@ class AsyncMutex(AsyncClaim[AsyncLock]):
 
     async def acquire(self, blocking: bool = True, blocking_timeout: float | None = None) -> bool:
         """Returns whether the lock was acquired within `blocking_timeout`, by default `wait`. It is renewed until `release`."""
+        self._contenders.add(asyncio.current_task())
         lock = await self._try(blocking, blocking_timeout)
         if lock:
             self._holdings.append(_Holding(lock, asyncio.current_task()))
@@ -83,7 +94,10 @@ class AsyncMutex(AsyncClaim[AsyncLock]):
     @property
     def held(self) -> bool:
         """True from the acquisition until the loss or the release. Sends no request."""
-        return bool(self._holdings) and self._own().held.held
+        try:
+            return self._own().held.held
+        except LockLost:
+            return False
 
     @property
     def name(self) -> str:

@@ -21,6 +21,8 @@ class Tally:
     # aiohttp repeats a request if a reused connection fails, so one attempt can have two.
     transmissions: int = 0
     rejections: int = 0
+    # The attempts that are reading a response body.
+    receiving: int = 0
 
 
 class _Resolver(AbstractResolver):

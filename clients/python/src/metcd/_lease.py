@@ -117,11 +117,11 @@ class Keeper:
         return self._renewed_at + self.ttl * _LOST_AFTER - time.monotonic()
 
 
-async def grant(transport: Transport, ttl: float) -> Keeper:
+async def grant(transport: Transport, ttl: float, timeout: float | None = None) -> Keeper:
     """Grants a lease, and renews it until its release."""
     duration(ttl, "ttl")
     # A lease that nobody knows has no keys and expires, so the grant needs no idempotency key.
-    response = await transport.send(Request("POST", "/v1/leases", body={"ttl": ttl}, urgent=True))
+    response = await transport.send(Request("POST", "/v1/leases", body={"ttl": ttl}, urgent=True), timeout)
     granted = response.json()
     keeper = Keeper(transport, int(granted["id"]), granted["ttl"], response.sent_at)
     # A grant that has waited for an election would leave little time for the first renewal.

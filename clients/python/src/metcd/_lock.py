@@ -106,7 +106,9 @@ async def _contend(transport: Transport, name: str, request: Request, ttl: float
     has_queued = False
     while True:
         try:
-            keeper = await grant(transport, ttl)
+            # The attempts divide this time, so that a hung member cannot use up the limit.
+            left = (limit.when() or math.inf) - asyncio.get_running_loop().time()
+            keeper = await grant(transport, ttl, min(left, transport.settings.timeout))
             has_queued = True
             try:
                 entry = await _wait_for_turn(transport, keeper, replace(request, params={"lease": keeper.id}), give_up_at)

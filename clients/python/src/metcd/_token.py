@@ -3,13 +3,17 @@
 import asyncio
 import inspect
 import re
-from collections.abc import Awaitable, Callable
-from typing import TypeAlias
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, TypeAlias
 
-from ._errors import Unavailable
+from ._errors import Closed, Unavailable
 from ._threads import run_in_daemon
 
 TokenFunction: TypeAlias = Callable[[], str | Awaitable[str]]
+_Spawn: TypeAlias = Callable[[Coroutine[Any, Any, str]], "asyncio.Task[str]"]
+
+# A call of the function that hangs is abandoned after this number of seconds.
+_MAX_FETCH = 30
 
 
 def checked(token: str) -> str:
@@ -20,20 +24,33 @@ def checked(token: str) -> str:
 
 
 class Token:
-    def __init__(self, source: str | TokenFunction | None) -> None:
+    def __init__(self, source: str | TokenFunction | None, spawn: _Spawn) -> None:
         self.is_replaceable = callable(source)
         self._source = source
+        self._spawn = spawn
         self._cached: str | None = None
         # Concurrent requests share one call of the function.
-        self._fetching = asyncio.Lock()
+        self._fetching: asyncio.Task[str] | None = None
 
     async def get(self) -> str | None:
         if not callable(self._source):
             return self._source
-        async with self._fetching:
-            if self._cached is None:
-                self._cached = await _fetch(self._source)
+        if self._cached is not None:
             return self._cached
+        if self._fetching is None:
+            self._fetching = self._spawn(_fetch(self._source))
+            self._fetching.add_done_callback(self._store)
+        fetching = self._fetching
+        # `wait` does not cancel the task, so a later attempt gets the result of a slow function.
+        await asyncio.wait([fetching])
+        if fetching.cancelled():
+            raise Closed("the client is closed")
+        return fetching.result()
+
+    def _store(self, fetched: "asyncio.Task[str]") -> None:
+        self._fetching = None
+        if not fetched.cancelled() and fetched.exception() is None:
+            self._cached = fetched.result()
 
     def discard(self, rejected: str | None) -> None:
         # Another request may already have replaced the token.
@@ -43,7 +60,8 @@ class Token:
 
 async def _fetch(function: TokenFunction) -> str:
     try:
-        token = await run_in_daemon(function)
-        return checked(await token if inspect.isawaitable(token) else token)
+        async with asyncio.timeout(_MAX_FETCH):
+            token = await run_in_daemon(function)
+            return checked(await token if inspect.isawaitable(token) else token)
     except Exception as error:
         raise Unavailable(f"the token function failed: {error!r}") from error

@@ -48,6 +48,8 @@ _MIN_ATTEMPT = 0.5
 _AVOID_FOR = 30
 # With one endpoint, an unanswered request is sent up to this number of times.
 _OVERLAPPING = 4
+# Copies of a larger request body would compete for bandwidth.
+_MAX_OVERLAPPING_BODY = 64 * 1024
 
 
 def escape(data: str | bytes) -> str:
@@ -128,6 +130,7 @@ class Member:
     failed_at: float = -math.inf
     # The last failure or cancellation of a request.
     left_at: float = -math.inf
+    responded_at: float = -math.inf
 
     def leave(self) -> None:
         self.left_at = time.monotonic()
@@ -159,7 +162,7 @@ class Transport:
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
         self._members = [Member(url) for url in settings.endpoints]
-        self._token = Token(settings.token)
+        self._token = Token(settings.token, self.spawn)
         self._loop: asyncio.AbstractEventLoop | None = None
         self._closed = False
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -245,16 +248,19 @@ class Transport:
                 break
             member = members[offset]
             attempt = partial(self._attempt, member, request, headers, tally)
+            started_at = time.monotonic()
             try:
                 if count == 1 and request.wait_until is None:
-                    response = await self._overlap(member, attempt, max(timeout / _OVERLAPPING, _MIN_ATTEMPT), deadline)
+                    response = await self._overlap(member, request, tally, attempt, max(timeout / _OVERLAPPING, _MIN_ATTEMPT), deadline)
                 else:
                     # Two members can hang without using up the timeout.
                     share = timeout / (2 if count == 2 else 3)
                     response = await attempt(min(max(share, _MIN_ATTEMPT), deadline - time.monotonic()))
             except asyncio.CancelledError:
-                # Otherwise, a caller with a short timeout would never leave a member that hangs.
-                member.leave()
+                is_waiting = time.monotonic() < (request.wait_until or 0)
+                # A caller with a short timeout must leave a member that hangs. A long poll is silent on a healthy member too.
+                if member.responded_at <= started_at and not is_waiting:
+                    member.leave()
                 raise
             except (Error, *NETWORK_ERRORS) as error:
                 in_doubt = request.once and tally.transmissions > tally.rejections
@@ -281,7 +287,13 @@ class Transport:
         raise Unavailable(f"no member completed the request: {reasons}", code, status)
 
     async def _overlap(
-        self, member: Member, attempt: Callable[[float], Coroutine[Any, Any, Response]], interval: float, deadline: float
+        self,
+        member: Member,
+        request: Request,
+        tally: Tally,
+        attempt: Callable[[float], Coroutine[Any, Any, Response]],
+        interval: float,
+        deadline: float,
     ) -> Response:
         """Adds an attempt after each `interval` without a response.
 
@@ -300,6 +312,9 @@ class Transport:
                     if error is None or not running or (isinstance(error, Error) and _is_final(error)):
                         return task.result()
                 pause = _MIN_ATTEMPT if done else interval
+                # Another attempt would take bandwidth from a slow transfer.
+                if tally.receiving or _size(request.body) > _MAX_OVERLAPPING_BODY:
+                    continue
                 if not done and deadline - time.monotonic() > _MIN_ATTEMPT:
                     member.leave()
                     running.add(self.spawn(attempt(deadline - time.monotonic())))
@@ -359,10 +374,15 @@ class Transport:
                     timeout=aiohttp.ClientTimeout(sock_read=_MAX_SILENCE if request.stream else None),
                     trace_request_ctx=tally,
                 )
+                member.responded_at = time.monotonic()
                 is_success = raw.status < 300 and ("Metcd-Member" in raw.headers or "Metcd-Revision" in raw.headers)
                 if request.stream and is_success:
                     return Response(raw, b"", member, sent_at)
-                body = await raw.read()
+                tally.receiving += 1
+                try:
+                    body = await raw.read()
+                finally:
+                    tally.receiving -= 1
             finally:
                 if guard:
                     guard.cancel()
@@ -370,7 +390,9 @@ class Transport:
             return Response(raw, body, member, sent_at)
         problem = _problem(body)
         if problem is None:
-            tally.rejections += 300 <= raw.status < 500
+            # A gateway can send other statuses, such as 408 or 499, after it has forwarded the request.
+            if raw.status in _TOO_LARGE:
+                tally.rejections += 1
             raise Unavailable(f"the response {raw.status} {raw.reason} is not from metcd: check the endpoints", status=raw.status)
         tally.rejections += problem.get("outcome") == "not_applied" or raw.status < 500
         raise from_problem(problem, raw.status)
@@ -394,6 +416,10 @@ class Transport:
 def _close_unused(attempt: "asyncio.Task[Response]") -> None:
     if not attempt.cancelled() and attempt.exception() is None:
         attempt.result().raw.close()
+
+
+def _size(body: bytes | Json | None) -> int:
+    return len(json.dumps(body) if isinstance(body, dict) else body or b"")
 
 
 def _payload(body: bytes | Json | None) -> aiohttp.Payload | None:

@@ -505,6 +505,8 @@ fn a_kill_at_each_change_of_the_owner_loses_no_write() {
             a.kill();
             copy(&killed, &a.dir);
             assert_eq!(a.start(Metcd).keys(), "first", "{call} {path}");
+            // Until then, a revert only returns the original files and skips the steps of `back`.
+            until("the conversion is complete", || !a.dir.join("member.converting").exists());
             a.kill();
         }
     }

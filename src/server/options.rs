@@ -58,7 +58,7 @@ pub(super) fn election_timeout(config: &Config) -> Duration {
 pub(super) fn transport_limits(config: &Config) -> TransportLimits {
     TransportLimits {
         control_timeout: election_timeout(config),
-        append_timeout: 4 * election_timeout(config),
+        append_timeout: 2 * election_timeout(config),
         ..TransportLimits::default()
     }
 }

@@ -212,8 +212,9 @@ impl PeerService for Service {
         self.node.shared().end_if_outdated(known)
     }
 
-    fn has_stopped(&self) -> bool {
-        self.node.shared().life.is_over()
+    fn stopped(&self) -> BoxFuture<'static, ()> {
+        let node = self.node.clone();
+        async move { node.shared().life.over().await }.boxed()
     }
 
     fn step(&self, _from: u64, messages: Vec<Message>) -> Result<(), Busy> {

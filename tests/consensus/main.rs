@@ -10,6 +10,7 @@ mod configuration_changes_at_apply;
 mod forwarded_reads;
 mod joint_consensus;
 mod leader_crash;
+mod lost_proposals;
 mod member_removal;
 mod one_change_at_a_time;
 mod pre_vote;

@@ -21,7 +21,6 @@ async fn peers_that_change_their_address_get_new_streams() {
     assert_eq!(first.recorder.indexes(), [1]);
 }
 
-/// A new stream must use an epoch above all earlier epochs, or the peer drops its appends as stale.
 #[tokio::test]
 async fn first_append_after_an_address_change_is_accepted() {
     let node = Node::start(2).await;

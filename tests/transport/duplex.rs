@@ -1,20 +1,16 @@
-//! A busy stream sends its batches in duplex requests, with the same order and checks as single requests.
-
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+//! A stream sends its batches in a duplex request, with the same order and checks as single requests.
 
 use metcd::replication::transport::{MEMBER_REMOVED, Peer, PeerRejection, Transport};
 use raft::eraftpb::MessageType;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 
 use crate::harness::*;
+use crate::proxy::Proxy;
 
 /// Sends numbered appends until the condition is true. Returns their number.
 pub async fn keep_busy(transport: &Transport, what: &str, mut holds: impl FnMut() -> bool) -> u64 {
     let mut sent = 0;
     eventually(what, || {
-        // A large batch has its own request.
         transport.send(vec![append(1, 2, sent, if sent % 7 == 0 { 100_000 } else { 10 })]);
         sent += 1;
         holds()
@@ -37,9 +33,18 @@ pub async fn check_arrival(node: &Node, transport: &Transport, sent: u64) {
 #[tokio::test]
 async fn order_holds_across_duplex_requests_and_single_requests() {
     let node = Node::start(2).await;
-    let (transport, _) = transport(1, long_timeouts(), vec![node.peer()]);
-    // More batches than one request can carry at this pace.
-    let sent = keep_busy(&transport, "several duplex requests", || duplex_batches(&transport) > 600).await;
+    let proxy = Proxy::start(&node).await;
+    let (transport, _) = transport(1, long_timeouts(), vec![proxy.peer.clone()]);
+    let sent = keep_busy(&transport, "several duplex requests", || {
+        // Another boot ID in the headers needs another request.
+        let boot = duplex_batches(&transport) / 20 % 2;
+        transport.set_peers(vec![Peer {
+            boot,
+            ..proxy.peer.clone()
+        }]);
+        proxy.faults.lock().duplex_requests > 5
+    })
+    .await;
     check_arrival(&node, &transport, sent).await;
 }
 
@@ -81,47 +86,19 @@ async fn rule_27_sender_is_admitted_again_for_each_batch() {
     assert_eq!(node.recorder.indexes().last(), Some(&(1 << 40)));
 }
 
-/// Forwards a connection until it has a duplex request. Then sends `response`, and discards the input.
-async fn intercept(client: TcpStream, node: TcpStream, response: &str, is_tried: &AtomicBool) -> std::io::Result<()> {
-    client.set_nodelay(true)?;
-    node.set_nodelay(true)?;
-    let ((mut requests, mut to_client), (mut responses, mut to_node)) = (client.into_split(), node.into_split());
-    let (mut request, mut reply) = (vec![0; 1 << 16], vec![0; 1 << 16]);
-    loop {
-        tokio::select! {
-            length = requests.read(&mut request) => match &request[..length?] {
-                [] => return Ok(()),
-                chunk if chunk.starts_with(b"POST /raft/duplex") => break,
-                chunk => to_node.write_all(chunk).await?,
-            },
-            length = responses.read(&mut reply) => to_client.write_all(&reply[..length?]).await?,
-        }
-    }
-    to_client.write_all(response.as_bytes()).await?;
-    is_tried.store(true, SeqCst);
-    tokio::io::copy(&mut requests, &mut tokio::io::sink()).await.map(drop)
-}
-
 #[tokio::test]
 async fn older_peers_and_proxies_without_duplex_requests_lose_no_batch() {
     let older_release = "HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n";
     let half_duplex = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n";
     let buffering = "";
     for response in [older_release, half_duplex, buffering] {
-        let (node, proxy) = (Node::start(2).await, TcpListener::bind("127.0.0.1:0").await.unwrap());
-        let (url, address) = (format!("http://{}", proxy.local_addr().unwrap()), node.address);
-        let is_tried = Arc::new(AtomicBool::new(false));
-        let tried = is_tried.clone();
-        tokio::spawn(async move {
-            while let (Ok((client, _)), Ok(node)) = (proxy.accept().await, TcpStream::connect(address).await) {
-                let tried = tried.clone();
-                tokio::spawn(async move { intercept(client, node, response, &tried).await });
-            }
-        });
-        let (transport, _) = transport(1, long_timeouts(), vec![Peer { id: 2, url, boot: 0 }]);
+        let node = Node::start(2).await;
+        let proxy = Proxy::start(&node).await;
+        proxy.faults.lock().duplex_response = Some(response);
+        let (transport, _) = transport(1, long_timeouts(), vec![proxy.peer.clone()]);
         let mut later = 0;
         let sent = keep_busy(&transport, "100 appends after the attempt", || {
-            later += u32::from(is_tried.load(SeqCst));
+            later += u32::from(proxy.faults.lock().duplex_requests > 0);
             later > 100
         })
         .await;

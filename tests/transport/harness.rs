@@ -34,7 +34,6 @@ pub fn long_timeouts() -> TransportLimits {
         connect_timeout: TIMEOUT,
         control_timeout: TIMEOUT,
         append_timeout: TIMEOUT,
-        gap_timeout: TIMEOUT,
         snapshot_idle_timeout: TIMEOUT,
         ..TransportLimits::default()
     }

@@ -3,9 +3,11 @@
 mod addresses;
 mod duplex;
 mod harness;
+mod impaired;
 mod piggyback;
 #[path = "../common/ports.rs"]
 mod ports;
+mod proxy;
 mod secured;
 mod snapshots;
 
@@ -154,19 +156,19 @@ async fn stopped_peer() -> (TcpListener, Peer) {
 }
 
 #[tokio::test]
-async fn a_full_stream_drops_and_reports() {
+async fn a_full_stream_drops_messages() {
     let (_listener, peer) = stopped_peer().await;
     let limits = TransportLimits {
         queue_messages: 10,
         ..long_timeouts()
     };
-    let (transport, events) = transport(1, limits, vec![peer]);
+    let (transport, _) = transport(1, limits, vec![peer]);
     for index in 0..100 {
         transport.send(vec![append(1, 2, index, 10)]);
         tokio::task::yield_now().await;
     }
     assert!(transport.metrics()[0].append.queued <= 10);
-    assert!(events.unreachable_count(2) >= 1);
+    assert!(transport.metrics()[0].append.dropped > 0);
 }
 
 #[tokio::test]
@@ -184,7 +186,7 @@ async fn requests_to_a_paused_peer_time_out() {
         streams.append.failures > 0 && streams.control.failures > 0
     })
     .await;
-    assert!(events.unreachable_count(2) >= 2);
+    assert!(events.unreachable_count(2) > 0);
 }
 
 #[tokio::test]

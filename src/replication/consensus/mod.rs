@@ -379,10 +379,8 @@ impl Consensus {
         let expired = self.proposals.expire(self.tick);
         self.effects.expired.extend(expired);
         self.act_on_suspicion();
-        let raft = &self.node.raft;
         if self.resubmission_is_safe() {
-            let timeout = self.options.election_ticks as u64;
-            self.proposals.requeue(raft.term, self.tick, timeout);
+            self.repeat_lost_proposals();
         }
         let heartbeat_ticks = self.options.heartbeat_ticks.max(2) as u64;
         let most = 2 * (self.options.election_ticks as u64).max(heartbeat_ticks);
@@ -426,6 +424,17 @@ impl Consensus {
     /// pending were lost and must be proposed again.
     fn resubmission_is_safe(&self) -> bool {
         self.node.raft.leader_id != raft::INVALID_ID && self.node.raft.apply_to_current_term()
+    }
+
+    fn repeat_lost_proposals(&mut self) {
+        let timeout = self.options.election_ticks as u64;
+        // A witness does not apply markers. Its only command is small.
+        let max_age = if self.options.witness { timeout } else { u64::MAX };
+        self.proposals.requeue(self.node.raft.term, self.tick, max_age);
+        // The commands of a leader are in its log.
+        if !self.is_leader() && !self.options.witness {
+            self.proposals.mark_overdue(self.tick, timeout);
+        }
     }
 
     fn handle_message(&mut self, message: Message) {

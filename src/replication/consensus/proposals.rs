@@ -1,4 +1,7 @@
-//! Pending proposals of this member. A command is proposed, and proposed again after a failover, until it is applied or times out.
+//! Pending proposals of this member. A command is proposed, and proposed again if it was lost, until it is applied or times out.
+//!
+//! The age of a command does not show its loss, because a link or a disk can be slow. Commands reach the log in order, so a command is lost
+//! if a later one is applied first. An overdue command is therefore followed by a *marker*, a small command without an effect.
 //!
 //! *Invariants*
 //! - A command gets its sequence number on arrival, so the low-water mark in each entry covers all pending commands (Raft thesis §6.3).
@@ -14,7 +17,7 @@ use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use bytes::Bytes;
 use prost::Message as _;
 
-use crate::state::command::Command;
+use crate::state::command::{Body, Command, Evict};
 use crate::state::level::{self, NotYet};
 use crate::state::{compression, facts};
 
@@ -122,8 +125,17 @@ struct Pending {
     level: u32,
     gate: Arc<Gate>,
     deadline_tick: u64,
-    /// (tick, term) of the last proposal. `None` if the command has not been proposed or Raft dropped it.
-    handed: Option<(u64, u64)>,
+    /// `None` if the command has not been proposed or Raft dropped it.
+    handed: Option<Attempt>,
+}
+
+/// The last proposal of a command.
+#[derive(Debug, Clone, Copy)]
+struct Attempt {
+    tick: u64,
+    term: u64,
+    /// The commands from this sequence number on were proposed later.
+    later_seq: u64,
 }
 
 impl Pending {
@@ -139,6 +151,10 @@ pub struct Proposals {
     member: u64,
     boot: u64,
     next_seq: u64,
+    /// Highest sequence number that was applied.
+    applied_seq: u64,
+    /// Tick of the last marker.
+    marked_tick: u64,
     /// The caller's clock, for [`Gate::handed_ms`] only.
     now_ms: u64,
     pending: BTreeMap<u64, Pending>,
@@ -157,6 +173,8 @@ impl Proposals {
             member,
             boot,
             next_seq: 1,
+            applied_seq: 0,
+            marked_tick: 0,
             now_ms: 0,
             pending: BTreeMap::new(),
             queue: BTreeSet::new(),
@@ -189,8 +207,13 @@ impl Proposals {
         seq
     }
 
-    /// Removes a proposal that was applied or has expired.
+    /// Removes a proposal that was applied.
     pub fn settle(&mut self, seq: u64) {
+        self.applied_seq = self.applied_seq.max(seq);
+        self.remove(seq);
+    }
+
+    fn remove(&mut self, seq: u64) {
         self.dequeue(seq);
         self.pending.remove(&seq);
         while self.entries.front().is_some_and(|(last, _)| !self.pending.contains_key(last)) {
@@ -256,12 +279,33 @@ impl Proposals {
             .map(|(&seq, _)| seq)
             .collect();
         for seq in &expired {
-            self.settle(*seq);
+            self.remove(*seq);
         }
         expired
     }
 
-    /// Requeues commands that were proposed in another term or at least `timeout` ticks ago (rule 18).
+    /// Queues a marker if a command has been in flight for `timeout` ticks. A marker can be lost too, so it is repeated.
+    pub(super) fn mark_overdue(&mut self, tick: u64, timeout: u64) {
+        let interval = timeout.div_ceil(2);
+        let is_overdue = |(seq, pending): (&u64, &Pending)| {
+            pending.handed.is_some_and(|attempt| tick - attempt.tick >= timeout) && !self.queue.contains(seq)
+        };
+        if tick - self.marked_tick < interval || !self.pending.iter().any(is_overdue) {
+            return;
+        }
+        self.marked_tick = tick;
+        // An eviction of term 0 is void in all releases.
+        let void = Command {
+            body: Some(Body::Evict(Evict::default())),
+            ..Command::default()
+        };
+        // The marker expires before it is overdue itself. It still counts if it is applied later.
+        if let Ok(marker) = Proposal::new(&void, level::FIRST, Arc::default(), interval) {
+            self.add(marker, tick);
+        }
+    }
+
+    /// Requeues commands that a later command has overtaken, or that were proposed in another term or `timeout` ticks ago (rule 18).
     pub fn requeue(&mut self, term: u64, tick: u64, timeout: u64) {
         if mutant!(NewSequence) {
             return self.requeue_as_new(term, tick, timeout);
@@ -277,9 +321,9 @@ impl Proposals {
 
     fn stale(&self, term: u64, tick: u64, timeout: u64) -> Vec<u64> {
         let is_stale = |pending: &Pending| {
-            pending
-                .handed
-                .is_some_and(|(at, handed_term)| handed_term != term || tick.saturating_sub(at) >= timeout)
+            pending.handed.is_some_and(|attempt| {
+                attempt.term != term || self.applied_seq >= attempt.later_seq || tick.saturating_sub(attempt.tick) >= timeout
+            })
         };
         self.pending
             .iter()
@@ -323,7 +367,11 @@ impl Proposals {
                 self.pending.remove(&seq);
                 continue;
             }
-            pending.handed = Some((tick, term));
+            pending.handed = Some(Attempt {
+                tick,
+                term,
+                later_seq: self.next_seq,
+            });
             level = level.max(pending.level);
             put_command(&mut data, seq, &pending.body);
             packed.push(seq);
@@ -365,7 +413,7 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::state::command::{Body, EntryPayload, MemberUpdate, Put};
+    use crate::state::command::{EntryPayload, MemberUpdate, Put};
 
     fn proposal(key: &str, ttl_ticks: u64) -> (Proposal, Arc<Gate>) {
         let put = Put {

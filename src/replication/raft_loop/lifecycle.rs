@@ -98,6 +98,15 @@ impl Lifecycle {
         let _ = self.follow().wait_for(is_over).await;
     }
 
+    /// Resolves when the member [has stopped](Self::is_over).
+    pub(crate) async fn over(&self) {
+        // An error means that the member has already stopped.
+        let _ = self
+            .follow()
+            .wait_for(|phase| matches!(phase, Phase::Closed | Phase::Failed(_)))
+            .await;
+    }
+
     fn advance(&self, next: Phase, from: impl FnOnce(&Phase) -> bool) -> bool {
         self.phase.send_if_modified(|phase| {
             let advances = from(phase);

@@ -70,10 +70,13 @@ impl PeerAddresses {
         })))
     }
 
-    /// Returns the current address.
-    pub(super) fn now(&self) -> (Turn, Url) {
-        let inner = self.0.lock();
-        (Turn(inner.turn), inner.now.url.clone())
+    pub(super) fn turn(&self) -> Turn {
+        Turn(self.0.lock().turn)
+    }
+
+    /// Returns the current URL of the `/raft` route.
+    pub(super) fn url(&self) -> Url {
+        self.0.lock().now.url.clone()
     }
 
     /// Returns the current base URL.
@@ -141,14 +144,14 @@ mod tests {
         let addresses = PeerAddresses::new("http://a:1", Some("http://c:1")).unwrap();
         addresses.note_named("no URL");
         addresses.note_named("http://b:1");
-        let (first, url) = addresses.now();
-        assert_eq!(url.as_str(), "http://a:1/raft");
+        let first = addresses.turn();
+        assert_eq!(addresses.url().as_str(), "http://a:1/raft");
         assert!(addresses.leave(first), "b is tried next");
         assert!(!addresses.leave(first), "the other stream's failure at a does not affect b");
         assert_eq!(addresses.base(), "http://b:1");
-        assert!(addresses.leave(addresses.now().0));
+        assert!(addresses.leave(addresses.turn()));
         assert_eq!(addresses.base(), "http://c:1");
-        assert!(!addresses.leave(addresses.now().0), "all were tried");
+        assert!(!addresses.leave(addresses.turn()), "all were tried");
         assert_eq!(addresses.base(), "http://a:1");
     }
 
@@ -156,7 +159,7 @@ mod tests {
     fn single_address_is_retried() {
         let addresses = PeerAddresses::new("http://a:1", Some("http://a:1")).unwrap();
         addresses.note_named("http://a:1");
-        assert!(addresses.is_single() && !addresses.leave(addresses.now().0));
+        assert!(addresses.is_single() && !addresses.leave(addresses.turn()));
         assert_eq!(addresses.base(), "http://a:1");
         assert!(PeerAddresses::new("no URL", None).is_none());
     }
@@ -165,7 +168,7 @@ mod tests {
     fn newly_registered_address_stays_in_use() {
         let addresses = PeerAddresses::new("http://a:1", None).unwrap();
         addresses.note_named("http://b:1");
-        addresses.leave(addresses.now().0);
+        addresses.leave(addresses.turn());
         assert!(!addresses.is_known_as("http://c:1") && addresses.is_known_as("http://a:1"));
         assert!(addresses.is_known_as("http://b:1"));
         assert_eq!((addresses.base(), addresses.is_single()), ("http://b:1".to_owned(), true));
@@ -175,12 +178,12 @@ mod tests {
     fn previously_advertised_address_is_used_until_it_fails() {
         let addresses = PeerAddresses::new("http://a:1", None).unwrap();
         addresses.note_named("http://b:1");
-        addresses.leave(addresses.now().0);
+        addresses.leave(addresses.turn());
         addresses.note_named("http://c:1");
         assert_eq!(addresses.base(), "http://b:1");
-        assert!(!addresses.leave(addresses.now().0));
+        assert!(!addresses.leave(addresses.turn()));
         assert_eq!(addresses.base(), "http://a:1");
-        assert!(addresses.leave(addresses.now().0));
+        assert!(addresses.leave(addresses.turn()));
         assert_eq!(addresses.base(), "http://c:1");
     }
 }

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use http::HeaderMap;
 use raft::eraftpb::Message;
 
-use super::duplex::Frames;
-use super::validate;
-use super::wire::{self, Addressing, StreamPosition};
+use super::duplex::{Frame, Frames};
+use super::wire::{self, Addressing};
+use super::{checksum, validate};
 use crate::replication::consensus::fuzzing::{OWN, PEERS};
 
 /// Returns the messages of a body that pass validation, after rewriting their sender and receiver to valid IDs.
@@ -37,16 +37,23 @@ pub(crate) fn received(body: &[u8]) -> Vec<Message> {
     admitted
 }
 
-/// Checks that the frames of a duplex request are a prefix of its body.
-fn frames(body: &[u8]) {
-    let (mut frames, mut again) = (Frames::new(1 << 16), Vec::new());
-    for chunk in body.chunks(1 + body.len() % 31) {
-        frames.push(chunk);
-        while let Ok(Some(frame)) = frames.pop() {
+/// Checks that the frames of a duplex request are a prefix of its body. A fuzzer cannot guess checksums, so the first frame is valid.
+fn frames(input: &[u8]) {
+    let valid = Frame {
+        body: Bytes::copy_from_slice(input),
+        ..Frame::default()
+    };
+    let body = [&valid.encode()[..], input].concat();
+    let mut frames = Frames::new(input.len());
+    let mut again = Vec::new();
+    'request: for chunk in body.chunks(1 + input.len() % 31) {
+        frames.push(Bytes::copy_from_slice(chunk));
+        while let Some(frame) = frames.pop().transpose() {
+            let Ok(frame) = frame else { break 'request };
             again.extend_from_slice(&frame.encode());
         }
     }
-    assert!(body.starts_with(&again));
+    assert!(again.len() > input.len() && body.starts_with(&again));
 }
 
 fn encode_again(messages: &[Message]) {
@@ -67,8 +74,9 @@ pub(crate) fn headers(headers: &HeaderMap) {
         let named = |it: &Addressing<'_>| (it.sender.cluster_id, it.sender.member, it.sender.incarnation, it.to);
         assert_eq!(Addressing::parse(&again).as_ref().map(named), Some(named(&addressing)));
     }
-    if let Ok(Some(position)) = StreamPosition::parse(headers) {
-        let again = HeaderMap::from_iter([(wire::STREAM, position.header())]);
-        assert_eq!(StreamPosition::parse(&again), Ok(Some(position)));
-    }
+    // Checks only for panics.
+    let _ = checksum::verify_body(headers, b"");
+    let mut sent = headers.clone();
+    checksum::add_for_headers(&mut sent);
+    assert_eq!(checksum::verify_headers(&sent), Ok(()));
 }

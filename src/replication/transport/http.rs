@@ -3,18 +3,19 @@
 use std::collections::HashMap;
 use std::error::Error as _;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use reqwest::{Method, Request, RequestBuilder, Response, Url};
 use tokio::time::sleep;
 
-use super::TransportLimits;
 use super::resolve::{self, Resolver};
+use super::{TransportLimits, checksum};
 use crate::tls::{Counted, Gauge, PeerKeys, Security, TrustError, no_server_config, verdict_of};
 
 /// Timeout for idle connections. It is shorter than the listener's idle timeout, so that the client closes first.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time after which TLS is retried with a peer that responded in plaintext.
 const PLAIN_FOR: Duration = Duration::from_secs(10);
 
@@ -55,6 +56,7 @@ struct Inner {
     connect_timeout: Duration,
     resolver: Resolver,
     security: Security,
+    discards: AtomicU64,
     plain: RwLock<reqwest::Client>,
     /// Set only if peer TLS is enabled.
     secure: RwLock<Option<Secure>>,
@@ -79,6 +81,7 @@ impl Client {
             connect_timeout,
             resolver,
             security,
+            discards: AtomicU64::new(0),
             plain: RwLock::new(plain),
             secure: RwLock::default(),
             plain_peers: Mutex::default(),
@@ -95,18 +98,60 @@ impl Client {
         self.plain().request(method, url)
     }
 
-    /// Sends a request with the configured peer security.
+    /// Sends a request with checksums and the configured peer security. A streaming body must contain its own checksums.
     pub(super) async fn send(&self, mut request: Request) -> Result<Response, Error> {
+        let mut headers = std::mem::take(request.headers_mut());
+        checksum::add_for_headers(&mut headers);
+        if let Some(body) = request.body().and_then(reqwest::Body::as_bytes) {
+            checksum::add_for_body(&mut headers, body);
+        }
+        *request.headers_mut() = headers;
+        let result = self.send_secured(request).await;
+        // The other connections of the pool are probably dead too.
+        if matches!(&result, Err(Error::Http(error)) if error.is_timeout()) {
+            self.discard_connections();
+        }
+        result
+    }
+
+    /// Makes all later requests use new connections. Requests in flight continue.
+    pub(super) fn discard_connections(&self) {
+        let inner = &self.0;
+        if let Ok(fresh) = build(inner.max_idle, inner.connect_timeout, &inner.resolver, &Security::None) {
+            *inner.plain.write() = fresh;
+        }
+        *inner.secure.write() = None;
+        inner.discards.fetch_add(1, Relaxed);
+    }
+
+    /// Returns a number that changes when the connections are discarded or their keys are outdated.
+    pub(super) fn generation(&self) -> u64 {
+        let discards = self.0.discards.load(Relaxed);
+        match &self.0.security {
+            Security::ByKeys { keys, .. } => discards + keys.version(),
+            Security::None => discards,
+        }
+    }
+
+    async fn execute(&self, mut pool: reqwest::Client, request: Request) -> reqwest::Result<Response> {
+        // A streaming request would keep a connection of the pool, and the next message would have to wait for a new one.
+        if request.body().is_some_and(|body| body.as_bytes().is_none()) {
+            pool = build(0, self.0.connect_timeout, &self.0.resolver, &self.0.security)?;
+        }
+        pool.execute(request).await
+    }
+
+    async fn send_secured(&self, mut request: Request) -> Result<Response, Error> {
         let Security::ByKeys { keys, plain, .. } = &self.0.security else {
-            return Ok(self.plain().execute(request).await?);
+            return Ok(self.execute(self.plain(), request).await?);
         };
         let peer = request.url().authority().to_owned();
         let in_plain = plain.as_ref().map(|gauge| (gauge, request.try_clone()));
         if in_plain.is_some() && self.0.plain_peers.lock().contains_key(&peer) {
-            return Ok(self.plain().execute(request).await?);
+            return Ok(self.execute(self.plain(), request).await?);
         }
         use_tls(request.url_mut());
-        let error = match self.secure(keys)?.execute(request).await {
+        let error = match self.execute(self.secure(keys)?, request).await {
             Ok(response) => return Ok(response),
             Err(error) => error,
         };
@@ -153,11 +198,7 @@ impl Client {
         tokio::spawn(async move {
             sleep(PLAIN_FOR).await;
             client.0.plain_peers.lock().remove(&peer);
-            let inner = &client.0;
-            // Replacing the client closes its idle connections. In-flight requests complete.
-            if let Ok(fresh) = build(inner.max_idle, inner.connect_timeout, &inner.resolver, &Security::None) {
-                *inner.plain.write() = fresh;
-            }
+            client.discard_connections();
         });
     }
 }

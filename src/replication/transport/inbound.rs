@@ -23,14 +23,14 @@ use serde_json::json;
 
 use super::{
     Busy, Identity, OUTDATED, PeerRejection, PeerService, SenderIdentity, Transport, TransportLimits,
-    duplex::{self, Frame},
+    checksum::{self, Corrupted},
+    duplex::{self, Frame, FrameError},
     queue::StreamKind,
     ride,
     snapshot_in::{ReceiveError, Receiver},
     stream::RejectionLog,
     validate,
-    window::{Delivered, Streams, WindowLimits},
-    wire::{self, Addressing, StreamPosition},
+    wire::{self, Addressing},
 };
 use crate::listener::{ReadBodyError, Remote, read_body};
 use crate::replication::replica::LeaderRequest;
@@ -64,7 +64,6 @@ struct Inner {
     service: Arc<dyn PeerService>,
     identity: Identity,
     limits: TransportLimits,
-    streams: Streams,
     snapshots: Receiver,
     rejections: RejectionLog,
     /// Source of piggybacked messages.
@@ -177,7 +176,6 @@ impl PeerServer {
             service,
             identity,
             limits,
-            streams: Streams::default(),
             snapshots: Receiver::new(),
             rejections: RejectionLog::default(),
             transport,
@@ -185,7 +183,7 @@ impl PeerServer {
         let only_get = async || Problem::only(Method::GET);
         let router = Router::new()
             .route("/raft", post(messages))
-            .route("/raft/duplex", post(message_stream))
+            .route("/raft/stream", post(message_stream))
             .route("/raft/call", post(call))
             .route("/raft/snapshot", post(snapshot))
             .method_not_allowed_fallback(async || Problem::only(Method::POST))
@@ -239,25 +237,21 @@ async fn messages(State(inner): State<Arc<Inner>>, Sender(from): Sender, request
     inner.take_messages(from, &head.headers, body).await
 }
 
-/// `POST /raft/duplex`
-async fn message_stream(State(inner): State<Arc<Inner>>, Sender(from): Sender, head: Parts, body: Body) -> Result<PeerResponse, Problem> {
+/// `POST /raft/stream`
+async fn message_stream(State(inner): State<Arc<Inner>>, Sender(from): Sender, head: Parts, body: Body) -> PeerResponse {
     inner.take_duplex(from, head, body)
 }
 
 /// `POST /raft/call`
-async fn call(State(inner): State<Arc<Inner>>, _: Sender, headers: HeaderMap, body: Body) -> Result<PeerResponse, Problem> {
-    inner.relay(&headers, body).await
+async fn call(State(inner): State<Arc<Inner>>, Sender(from): Sender, headers: HeaderMap, body: Body) -> Result<PeerResponse, Problem> {
+    inner.relay(from, &headers, body).await
 }
 
 /// `POST /raft/snapshot`
 async fn snapshot(State(inner): State<Arc<Inner>>, Sender(from): Sender, headers: HeaderMap, body: Body) -> Result<(), Problem> {
-    let estimate = wire::number(&headers, wire::SNAPSHOT_BYTES).unwrap_or(0);
     let ends = (from, inner.identity.member);
     let idle_timeout = inner.limits.snapshot_idle_timeout;
-    Ok(inner
-        .snapshots
-        .receive(&inner.service, ends, (body, estimate), idle_timeout)
-        .await?)
+    Ok(inner.snapshots.receive(&inner.service, ends, &headers, body, idle_timeout).await?)
 }
 
 /// `GET /raft/members`
@@ -278,7 +272,7 @@ impl Inner {
     /// Checks the certificate and the cluster of the sender.
     fn check_origin<'a>(&self, head: &'a Parts) -> Result<Addressing<'a>, Problem> {
         let addressing =
-            Addressing::parse(&head.headers).ok_or_else(|| Problem::invalid("the metcd-peer header is missing or malformed"))?;
+            Addressing::parse(&head.headers).ok_or_else(|| Problem::invalid("the metcd-peer header is missing, malformed or corrupted"))?;
         if let Some(certificate) = certificate_with_names(&head.extensions) {
             self.check_certificate(&addressing, certificate)?;
         }
@@ -390,71 +384,75 @@ impl Inner {
         Err(rejection)
     }
 
-    async fn take_messages(&self, from: u64, headers: &HeaderMap, body: Body) -> Result<PeerResponse, Problem> {
-        let position = StreamPosition::parse(headers).map_err(Problem::invalid)?;
-        // Use a dedicated buffer of the body's size, because the entries reference it for as long as Raft keeps them.
-        let body = read_body(body, self.limits.max_body_bytes).await.map_err(body_problem)?;
-        let Receipt { ride, unreached_ms } = self.take_batch(from, position, body).await?;
-        let mut answer = if ride.is_empty() {
-            empty_response()
-        } else {
-            self.messages_response(from, ride.into())
-        };
-        if unreached_ms > 0 {
-            answer.headers_mut().insert(wire::UNREACHED_MS, unreached_ms.into());
+    /// Reads a body into a dedicated buffer, because entries reference it for as long as Raft keeps them.
+    async fn read_verified(&self, from: u64, headers: &HeaderMap, body: Body, max_bytes: usize) -> Result<Bytes, Problem> {
+        let body = read_body(body, max_bytes).await.map_err(body_problem)?;
+        if checksum::verify_body(headers, &body).is_err() {
+            self.rejections.note(from, checksum::MISMATCH, &Corrupted.to_string());
+            return Err(Problem::new(StatusCode::BAD_REQUEST, checksum::MISMATCH, Corrupted));
         }
+        Ok(body)
+    }
+
+    async fn take_messages(&self, from: u64, headers: &HeaderMap, body: Body) -> Result<PeerResponse, Problem> {
+        let body = self.read_verified(from, headers, body, self.limits.max_body_bytes).await?;
+        let expects_response = self.take_batch(from, &body)?;
+        let Receipt { ride, unreached_ms } = self.receipt(from, stream_of(headers), expects_response).await;
+        let mut answer = self.messages_response(from, ride.clone().into(), unreached_ms);
+        checksum::add_for_body(answer.headers_mut(), &ride);
         Ok(answer)
     }
 
     /// Admits the sender again for each batch, because it can be removed during the request.
-    fn take_duplex(self: &Arc<Self>, from: u64, head: Parts, body: Body) -> Result<PeerResponse, Problem> {
-        let (inner, stream) = (self.clone(), StreamPosition::parse(&head.headers).map_err(Problem::invalid)?);
-        let take = move |Frame { number, body, .. }: Frame| {
-            if inner.service.has_stopped() {
-                return None;
-            }
-            let (inner, admitted) = (inner.clone(), inner.admit(&head));
-            let position = stream.map(|stream| StreamPosition { seq: number, ..stream });
+    fn take_duplex(self: &Arc<Self>, from: u64, head: Parts, body: Body) -> PeerResponse {
+        let inner = self.clone();
+        let kind = stream_of(&head.headers);
+        let take = move |frame: Result<Frame, FrameError>| {
+            let Frame { number, body, .. } = frame.inspect_err(|error| inner.note_invalid_frame(from, error)).ok()?;
+            let taken = inner.admit(&head).and_then(|from| inner.take_batch(from, &body));
+            let inner = inner.clone();
             Some(async move {
-                let (status, unreached_ms, body) = match async { inner.take_batch(admitted?, position, body).await }.await {
-                    Ok(receipt) => (StatusCode::OK, receipt.unreached_ms, receipt.ride),
-                    Err(problem) => (problem.status, 0, problem.document().to_string().into()),
-                };
-                Frame {
-                    number,
-                    status: status.as_u16(),
-                    unreached_ms,
-                    body,
+                match taken {
+                    Ok(expects_response) => {
+                        let receipt = inner.receipt(from, kind, expects_response).await;
+                        Frame {
+                            number,
+                            status: StatusCode::OK.as_u16(),
+                            unreached_ms: receipt.unreached_ms,
+                            body: receipt.ride,
+                        }
+                    }
+                    Err(problem) => Frame {
+                        number,
+                        status: problem.status.as_u16(),
+                        unreached_ms: 0,
+                        body: problem.document().to_string().into(),
+                    },
                 }
             })
         };
-        Ok(self.messages_response(from, duplex::answer(body, take)))
+        let results = duplex::answer(body, self.limits.max_body_bytes, self.service.stopped(), take);
+        self.messages_response(from, results, 0)
     }
 
-    async fn take_batch(&self, from: u64, position: Option<StreamPosition>, body: Bytes) -> Result<Receipt, Problem> {
+    fn note_invalid_frame(&self, from: u64, error: &FrameError) {
+        let code = match error {
+            FrameError::Corrupted(_) => checksum::MISMATCH,
+            FrameError::TooLarge(_) => "request_too_large",
+        };
+        self.rejections.note(from, code, &error.to_string());
+    }
+
+    /// Queues the messages of a batch, and returns whether Raft responds to them.
+    fn take_batch(&self, from: u64, body: &Bytes) -> Result<bool, Problem> {
         if let Some(link) = self.transport.as_ref().and_then(|transport| transport.link(from)) {
             link.note_received(body.len());
         }
-        let messages = wire::decode_batch(&body).map_err(Problem::invalid)?;
+        let messages = wire::decode_batch(body).map_err(Problem::invalid)?;
         let messages = validate::check_batch(messages, from, self.identity.member).map_err(Problem::invalid)?;
         let expects_response = ride::expects_response(&messages);
-        let step = |messages| self.service.step(from, messages);
-        let Some(position) = position else {
-            step(messages)?;
-            return Ok(self.receipt(from, StreamKind::Control, expects_response).await);
-        };
-        let limits = WindowLimits {
-            gap_timeout: self.limits.gap_timeout,
-            max_held_bytes: self.limits.max_body_bytes,
-        };
-        match self.streams.of(from).deliver(position, messages, body.len(), limits, step).await? {
-            Delivered::Stepped => Ok(self.receipt(from, StreamKind::Append, expects_response).await),
-            Delivered::Stale => Err(Problem::new(
-                StatusCode::CONFLICT,
-                "stale_stream",
-                format!("batch {position} is stale"),
-            )),
-        }
+        self.service.step(from, messages)?;
+        Ok(expects_response)
     }
 
     /// Waits briefly for messages to piggyback if Raft responds to the batch.
@@ -471,19 +469,22 @@ impl Inner {
     }
 
     /// Returns a response with the headers that identify this member as the sender of its messages.
-    fn messages_response(&self, from: u64, body: Body) -> PeerResponse {
+    fn messages_response(&self, from: u64, body: Body, unreached_ms: u32) -> PeerResponse {
         let mut answer = Response::new(body);
-        *answer.headers_mut() = wire::own_headers(&self.identity, from);
-        answer
-            .headers_mut()
-            .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
+        let headers = answer.headers_mut();
+        *headers = wire::own_headers(&self.identity, from);
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
+        if unreached_ms > 0 {
+            headers.insert(wire::UNREACHED_MS, unreached_ms.into());
+        }
+        checksum::add_for_headers(headers);
         answer
     }
 
-    async fn relay(&self, headers: &HeaderMap, body: Body) -> Result<PeerResponse, Problem> {
+    async fn relay(&self, from: u64, headers: &HeaderMap, body: Body) -> Result<PeerResponse, Problem> {
         let deadline_ms = wire::number(headers, wire::DEADLINE_MS);
         let deadline = Duration::from_millis(deadline_ms.ok_or_else(|| Problem::invalid("the metcd-deadline-ms header is missing"))?);
-        let body = read_body(body, MAX_CALL_BYTES).await.map_err(body_problem)?;
+        let body = self.read_verified(from, headers, body, MAX_CALL_BYTES).await?;
         let request: LeaderRequest = serde_json::from_slice(&body).map_err(Problem::invalid)?;
         let outcome = self.service.call(request, deadline.min(MAX_CALL_DEADLINE)).await;
         Ok(json_response(StatusCode::OK, &outcome))
@@ -521,20 +522,19 @@ fn body_problem<E: Display>(err: ReadBodyError<E>) -> Problem {
     }
 }
 
-fn empty_response() -> PeerResponse {
-    Response::new(Body::empty())
+fn stream_of(headers: &HeaderMap) -> StreamKind {
+    if headers.contains_key(wire::STREAM) {
+        StreamKind::Append
+    } else {
+        StreamKind::Control
+    }
 }
 
 pub(super) fn json_response(status: StatusCode, value: &impl serde::Serialize) -> PeerResponse {
     let Ok(body) = serde_json::to_vec(value) else {
-        let mut failed = empty_response();
-        *failed.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
-        return failed;
+        return StatusCode::INTERNAL_SERVER_ERROR.into_response();
     };
-    let mut answer = Response::new(Body::from(body));
-    *answer.status_mut() = status;
-    answer
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    answer
+    let mut headers = HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
+    checksum::add_for_body(&mut headers, &body);
+    (status, headers, Body::from(body)).into_response()
 }

@@ -2,27 +2,32 @@
 //!
 //! Sending: [`Transport`] has two [streams](stream) per peer, each with a bounded queue, a task and its own connections. The *control*
 //! stream carries small messages that can be reordered (heartbeats, votes, append responses, read indexes). The *append* stream carries
-//! large messages in order (appends, forwarded proposals). Queued messages are batched into one `POST /raft`. A busy stream
-//! sends many batches in one [`duplex`] request.
+//! large messages in order (appends, forwarded proposals). A stream sends its batches in one [`duplex`] request, or else each in
+//! a `POST /raft`.
 //!
 //! Receiving: [`PeerServer`] is a service for [`crate::listener`]. It checks sender and receiver, decodes and validates the messages,
-//! restores the order of the append stream ([`window`]) and queues the messages for the replica.
+//! and queues them for the replica.
 //!
 //! *Invariants*
-//! - `send` never blocks. If the queue is full or the peer is down or rejects the sender, messages are dropped and the peer is reported as
-//!   unreachable. Raft retransmits as needed.
+//! - `send` never blocks. If the queue is full or the peer is down or rejects the sender, messages are dropped. Raft retransmits
+//!   as needed.
+//! - Appends are in flight on only one connection, so they arrive in order.
+//! - A stream times out if it makes no progress. That discards all connections to the peer ([`link`]).
+//! - Headers, bodies and frames have a [`checksum`] (rule 8).
 //! - A body is sent at most once (rule 17). There are no retries, redirects or proxies ([`http`]).
 //! - `200` means queued, not persisted. The response can carry piggybacked messages, which are validated like a request ([`ride`]).
 //! - A request is accepted only with a known sender, the correct receiver and cluster, and a bounded size (rule 27).
 //! - The result of each snapshot transfer is reported exactly once (rule 28).
 
 mod addresses;
+mod checksum;
 mod duplex;
 mod error;
 mod first_start;
 pub(crate) mod fuzzing;
 mod http;
 mod inbound;
+mod link;
 mod outbound;
 mod queue;
 mod resolve;
@@ -33,7 +38,6 @@ mod snapshot_in;
 mod snapshot_out;
 mod stream;
 mod validate;
-mod window;
 mod wire;
 
 use std::{
@@ -84,16 +88,14 @@ pub struct TransportLimits {
     pub queue_messages: usize,
     /// Maximum queued bytes per append stream. A control stream gets a sixteenth. One message always fits.
     pub queue_bytes: usize,
-    /// Maximum number of in-flight requests per append stream.
-    pub append_in_flight: usize,
+    /// Bytes in flight at which an append stream waits for a result. A duplex request can always have two batches in flight.
+    pub window_bytes: usize,
     /// Connect timeout. A slower DNS lookup continues, and the next attempt uses its result (see [`resolve`]).
     pub connect_timeout: Duration,
     /// Timeout of a control request. Its messages are useless after about one election timeout.
     pub control_timeout: Duration,
-    /// Timeout of an append request. A paused peer blocks the stream for this time. A large request to a live peer gets longer.
+    /// Time without progress after which the append stream fails.
     pub append_timeout: Duration,
-    /// Time for which the receiver waits for a missing batch after later batches have arrived.
-    pub gap_timeout: Duration,
     /// Time without progress after which either side aborts a snapshot transfer.
     pub snapshot_idle_timeout: Duration,
     /// Timeout from the last byte of a snapshot until the receiver confirms that it is verified and durable.
@@ -107,11 +109,10 @@ impl Default for TransportLimits {
             batch_bytes: 1 << 20,
             queue_messages: 4096,
             queue_bytes: 64 << 20,
-            append_in_flight: 4,
+            window_bytes: 4 << 20,
             connect_timeout: Duration::from_millis(500),
             control_timeout: Duration::from_secs(1),
-            append_timeout: Duration::from_secs(4),
-            gap_timeout: Duration::from_millis(50),
+            append_timeout: Duration::from_secs(2),
             snapshot_idle_timeout: Duration::from_secs(30),
             snapshot_finish_timeout: Duration::from_secs(300),
         }
@@ -152,9 +153,9 @@ pub trait PeerService: Send + Sync + 'static {
     fn foreign_request(&self, _sender: &SenderIdentity<'_>, _to: u64) {}
     /// Stops this member and returns `true` if its data directory predates `known`, a boot ID that a peer has seen.
     fn end_if_outdated(&self, known: u64) -> bool;
-    /// Whether the member takes no more messages. This ends the duplex requests, which would delay the shutdown.
-    fn has_stopped(&self) -> bool {
-        false
+    /// Resolves when the member takes no more messages. This ends the duplex requests, which would delay the shutdown.
+    fn stopped(&self) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::pending())
     }
     /// Enqueues validated messages. Their commit indexes have *not* been checked against the log.
     fn step(&self, from: u64, messages: Vec<Message>) -> Result<(), Busy>;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use axum::http::StatusCode;
@@ -18,11 +18,12 @@ use tokio::{
 use super::addresses::PeerAddresses;
 use super::error::{FetchError, url_of, with_sources};
 use super::http::{self, Client};
+use super::link::{Destination, Link};
 use super::queue::{Pushed, Queue, StreamKind, StreamMetrics};
 use super::resolve::Resolver;
-use super::response::read_problem;
+use super::response::{read_problem, read_verified};
 use super::snapshot_out::{self, Report};
-use super::stream::{Destination, Link, PeerStream, RejectionLog};
+use super::stream::{PeerStream, RejectionLog};
 use super::wire::FIRST_START_PATH;
 use super::{Identity, Peer, PeerEvents, SenderIdentity, SnapshotSource, TransportLimits, wire};
 use crate::replication::consensus::is_response;
@@ -54,9 +55,8 @@ struct Inner {
     /// Peer URLs from the configuration.
     listed: RwLock<BTreeMap<u64, String>>,
     resolver: Resolver,
-    streams: Arc<AtomicU64>,
-    /// Client for relayed requests, snapshots and member tables.
-    side_client: Client,
+    /// Client for member tables, whose server need not be a peer.
+    fetch_client: Client,
     security: Security,
     calls: Semaphore,
     runtime: Handle,
@@ -64,26 +64,14 @@ struct Inner {
 }
 
 struct PeerHandle {
-    destination: Destination,
-    control: Arc<Queue>,
-    append: Arc<Queue>,
     link: Arc<Link>,
     snapshot_underway: Arc<Mutex<bool>>,
 }
 
-impl PeerHandle {
-    fn stream(&self, kind: StreamKind) -> &Arc<Queue> {
-        match kind {
-            StreamKind::Control => &self.control,
-            StreamKind::Append => &self.append,
-        }
-    }
-}
-
 impl Drop for PeerHandle {
     fn drop(&mut self) {
-        self.control.close();
-        self.append.close();
+        self.link.control.close();
+        self.link.append.close();
     }
 }
 
@@ -111,7 +99,7 @@ impl Transport {
     ) -> reqwest::Result<Transport> {
         let resolver = Resolver::system(runtime.clone());
         Ok(Transport(Arc::new(Inner {
-            side_client: Client::new(&limits, MAX_IDLE_CALLS, resolver.clone(), security.clone())?,
+            fetch_client: Client::new(&limits, MAX_IDLE_CALLS, resolver.clone(), security.clone())?,
             security,
             calls: Semaphore::new(MAX_CALLS),
             identity,
@@ -120,7 +108,6 @@ impl Transport {
             peers: RwLock::default(),
             listed: RwLock::default(),
             resolver,
-            streams: Arc::default(),
             runtime,
             rejections: Arc::default(),
         })))
@@ -138,13 +125,13 @@ impl Transport {
         let Some(handle) = peers.get(&sender.member) else { return };
         handle.link.request.note();
         if let Some(url) = sender.peer_url {
-            handle.destination.addresses.note_named(url);
+            handle.link.destination.addresses.note_named(url);
         }
     }
 
     /// Whether the registered or the configured URL of a peer satisfies `predicate`. Returns `None` for an unknown peer.
     pub(super) fn has_address(&self, peer: u64, predicate: impl Fn(&Url) -> bool) -> Option<bool> {
-        Some(self.0.peers.read().get(&peer)?.destination.addresses.any_trusted(predicate))
+        Some(self.0.peers.read().get(&peer)?.link.destination.addresses.any_trusted(predicate))
     }
 
     /// Whether the peer sent a request in the last `within`. A response does not prove that the peer can reach this member.
@@ -157,12 +144,14 @@ impl Transport {
     /// Whether the last request with entries or proposals for the peer failed. Probes detect the recovery.
     pub fn is_append_stream_down(&self, peer: u64) -> bool {
         let peers = self.0.peers.read();
-        peers.get(&peer).is_some_and(|handle| handle.append.down.load(Ordering::Relaxed))
+        peers
+            .get(&peer)
+            .is_some_and(|handle| handle.link.append.down.load(Ordering::Relaxed))
     }
 
     /// Returns the URL that the peer last advertised, if any.
     pub fn address_named_by(&self, peer: u64) -> Option<String> {
-        self.0.peers.read().get(&peer)?.destination.addresses.named()
+        self.0.peers.read().get(&peer)?.link.destination.addresses.named()
     }
 
     /// Whether `member` responds at `url`.
@@ -176,11 +165,11 @@ impl Transport {
         current.retain(|id, handle| {
             peers
                 .iter()
-                .any(|peer| peer.id == *id && handle.destination.addresses.is_known_as(&peer.url))
+                .any(|peer| peer.id == *id && handle.link.destination.addresses.is_known_as(&peer.url))
         });
         for peer in peers {
             if let Some(handle) = current.get(&peer.id) {
-                handle.destination.set_known_boot(peer.boot);
+                handle.link.destination.set_known_boot(peer.boot);
                 continue;
             }
             if peer.id == self.0.identity.member {
@@ -202,42 +191,27 @@ impl Transport {
         let inner = &self.0;
         let listed = inner.listed.read().get(&peer.id).cloned();
         let addresses = PeerAddresses::new(&peer.url, listed.as_deref()).ok_or_else(|| FetchError::BadUrl(peer.url.clone()))?;
-        let destination = Destination::new(&inner.identity, peer, addresses, inner.streams.clone());
-        let link = Arc::new(Link::default());
-        let stream = |kind| {
-            let queue = Arc::new(Queue::new(kind, &inner.limits));
-            // Each stream has its own client, so that streams share no connections.
-            let client = Client::new(
-                &inner.limits,
-                inner.limits.append_in_flight,
-                inner.resolver.clone(),
-                inner.security.clone(),
-            )
-            .map_err(|err| FetchError::Unreachable(with_sources(&err)))?;
+        let destination = Destination::new(&inner.identity, peer, addresses);
+        let client = || Client::new(&inner.limits, MAX_IDLE_CALLS, inner.resolver.clone(), inner.security.clone());
+        let link = Link::new(destination, &inner.limits, client).map_err(|err| FetchError::Unreachable(with_sources(&err)))?;
+        let link = Arc::new(link);
+        for kind in [StreamKind::Control, StreamKind::Append] {
             let stream = PeerStream::new(
-                queue.clone(),
-                client,
+                link.clone(),
+                kind,
                 inner.limits.clone(),
                 inner.events.clone(),
-                destination.clone(),
                 inner.rejections.clone(),
-                link.clone(),
             );
             inner.runtime.spawn(stream.run());
-            Ok(queue)
-        };
-        let control = stream(StreamKind::Control)?;
-        let append = stream(StreamKind::Append)?;
+        }
         Ok(PeerHandle {
-            control,
-            append,
             link,
             snapshot_underway: Arc::default(),
-            destination,
         })
     }
 
-    /// Queues messages without blocking. Messages that cannot be queued are dropped and reported. Snapshots use
+    /// Queues messages without blocking. Messages that cannot be queued are dropped. Snapshots use
     /// [`send_snapshot`](Self::send_snapshot).
     pub fn send(&self, messages: Vec<Message>) {
         let peers = self.0.peers.read();
@@ -254,14 +228,13 @@ impl Transport {
             };
             // Only Raft responses qualify. Piggybacked requests would make an unreachable peer appear reachable.
             let can_ride = is_response(&message) && peer.link.rides.is_any();
-            let queue = peer.stream(StreamKind::of(kind));
+            let queue = peer.link.queue(StreamKind::of(kind));
             match queue.push(message, can_ride) {
                 Pushed::First => match wake.get_mut(waiting) {
                     Some(slot) => (*slot, waiting) = (Some(queue), waiting + 1),
                     None => queue.wake(),
                 },
-                Pushed::Behind | Pushed::Down => {}
-                Pushed::Full => self.0.events.unreachable(to),
+                Pushed::Behind | Pushed::Dropped => {}
             }
         }
         wake.into_iter().flatten().for_each(|queue| queue.wake());
@@ -271,8 +244,8 @@ impl Transport {
     /// requests to an idle leader, and would not notice that its port is closed.
     pub fn probe(&self, peer: u64) {
         if let Some(handle) = self.0.peers.read().get(&peer) {
-            handle.control.wants_probe.store(true, Ordering::Relaxed);
-            handle.control.wake();
+            handle.link.control.wants_probe.store(true, Ordering::Relaxed);
+            handle.link.control.wake();
         }
     }
 
@@ -286,11 +259,14 @@ impl Transport {
         let Some(underway) = snapshot_out::TransferPermit::begin(&peer.snapshot_underway) else {
             return;
         };
-        let (client, limits, rejections) = (self.0.side_client.clone(), self.0.limits.clone(), self.0.rejections.clone());
-        let (destination, own_events) = (peer.destination.clone(), self.0.events.clone());
+        let link = peer.link.clone();
+        let limits = self.0.limits.clone();
+        let rejections = self.0.rejections.clone();
+        let own_events = self.0.events.clone();
         self.0.runtime.spawn(async move {
             let _underway = underway;
-            match snapshot_out::send(&client, &destination, &message, body, &limits).await {
+            let destination = &link.destination;
+            match snapshot_out::send(&link.side_client, destination, &message, body, &limits).await {
                 Ok(()) => report.sent(),
                 Err(snapshot_out::SendError::Refused { code, detail }) => {
                     rejections.note(destination.peer, &code, &detail);
@@ -331,17 +307,23 @@ impl Transport {
             return Err(LeaderError::NoLeader);
         };
         let (_place, deadline) = self.acquire_call_permit(deadline).await.ok_or(LeaderError::NoLeader)?;
-        let url = url_of(&peer.destination.addresses.base(), "raft/call").map_err(|_| LeaderError::NoLeader)?;
-        let client = &self.0.side_client;
+        let url = url_of(&peer.link.destination.addresses.base(), "raft/call").map_err(|_| LeaderError::NoLeader)?;
+        let is_about_lease = matches!(request, LeaderRequest::KeepAlive { .. } | LeaderRequest::TimeToLive { .. });
+        let client = &peer.link.side_client;
         let request = client
             .request(Method::POST, url)
-            .headers(peer.destination.headers())
+            .headers(peer.link.destination.headers())
             .header(wire::DEADLINE_MS, deadline.as_millis().to_string())
             .timeout(deadline + CALL_SLACK)
             .json(request)
             .build()
             .map_err(|_| LeaderError::NoLeader)?;
-        let response = match client.send(request).await {
+        let result = tokio::select! {
+            result = client.send(request) => result,
+            // The caller retries on a new connection before the lease expires. A change of the cluster could conflict with its retry.
+            () = peer.link.timed_out.notified(), if is_about_lease => return Err(LeaderError::Timeout),
+        };
+        let mut response = match result {
             Ok(response) => response,
             Err(err) if err.is_unsent() => return Err(LeaderError::NoLeader),
             Err(_) => return Err(LeaderError::Timeout),
@@ -362,7 +344,7 @@ impl Transport {
             status if status.is_client_error() => return Err(LeaderError::NoLeader),
             _ => return Err(LeaderError::Timeout),
         }
-        let Ok(body) = read_answer(response).await else {
+        let Ok(body) = read_verified(&mut response, MAX_ANSWER_BYTES).await else {
             return Err(LeaderError::Timeout);
         };
         serde_json::from_slice(&body).unwrap_or(Err(LeaderError::Timeout))
@@ -402,14 +384,14 @@ impl Transport {
             http::Error::Untrusted(_) => FetchError::Untrusted(with_sources(&err)),
             http::Error::Http(_) => FetchError::Unreachable(with_sources(&err)),
         };
-        let client = &self.0.side_client;
+        let client = &self.0.fetch_client;
         let request = client
             .request(Method::GET, url)
             .headers(wire::own_headers(sender, member))
             .timeout(timeout)
             .build()
             .map_err(|err| unreachable(err.into()))?;
-        let response = client.send(request).await.map_err(unreachable)?;
+        let mut response = client.send(request).await.map_err(unreachable)?;
         let status = response.status();
         if status != StatusCode::OK {
             let (code, detail) = read_problem(response).await;
@@ -419,7 +401,9 @@ impl Transport {
                 detail,
             });
         }
-        let body = read_answer(response).await.map_err(FetchError::Unreachable)?;
+        let body = read_verified(&mut response, MAX_ANSWER_BYTES)
+            .await
+            .map_err(FetchError::Unreachable)?;
         serde_json::from_slice(&body).map_err(|err| FetchError::Refused {
             status: status.as_u16(),
             code: "invalid_answer".to_owned(),
@@ -437,7 +421,7 @@ impl Transport {
     pub(super) fn fails_for(&self, peer: u64) -> Option<Duration> {
         let peers = self.0.peers.read();
         let handle = peers.get(&peer)?;
-        let fails_for = handle.control.fails_for().max(handle.append.fails_for())?;
+        let fails_for = handle.link.control.fails_for().max(handle.link.append.fails_for())?;
         Some(handle.link.answer.elapsed().map_or(fails_for, |since| since.min(fails_for)))
     }
 
@@ -460,8 +444,8 @@ impl Transport {
     pub fn metrics(&self) -> Vec<PeerMetrics> {
         let of = |(&peer, handle): (&u64, &Arc<PeerHandle>)| PeerMetrics {
             peer,
-            control: handle.control.metrics(),
-            append: handle.append.metrics(),
+            control: handle.link.control.metrics(),
+            append: handle.link.append.metrics(),
             received_bytes: handle.link.received_bytes.load(Ordering::Relaxed),
             round_trips: handle.link.round_trips.view(),
         };
@@ -469,15 +453,4 @@ impl Transport {
         all.sort_by_key(|metrics| metrics.peer);
         all
     }
-}
-
-async fn read_answer(mut response: reqwest::Response) -> Result<Vec<u8>, String> {
-    let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(|err| with_sources(&err))? {
-        body.extend_from_slice(&chunk);
-        if body.len() > MAX_ANSWER_BYTES {
-            return Err("the response is too large".into());
-        }
-    }
-    Ok(body)
 }

@@ -13,9 +13,8 @@ use tokio::{sync::Notify, time::Instant};
 
 use super::TransportLimits;
 
-/// Below this queue size, a stream limits itself to two in-flight requests to form larger batches, which saves CPU time.
-const SMALL_BATCH_BYTES: usize = 32 * 1024;
-const SMALL_IN_FLIGHT: usize = 2;
+/// A smaller append costs too little to check whether it is a repetition.
+const MIN_TRACKED_BYTES: usize = 4 << 10;
 
 /// The two kinds of stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -93,11 +92,10 @@ pub(super) struct Queue {
     pub(super) down: AtomicBool,
     /// An empty batch is requested although the peer is not down.
     pub(super) wants_probe: AtomicBool,
-    /// Start time of the oldest in-flight request.
-    pub(super) unanswered_since: Mutex<Option<Instant>>,
     pub(super) counters: Counters,
     max_messages: usize,
     max_bytes: usize,
+    max_repeat_delay: Duration,
 }
 
 #[derive(Default)]
@@ -107,6 +105,33 @@ struct Waiting {
     down_since: Option<Instant>,
     down_until: Option<Instant>,
     closed: bool,
+    /// Start time of the oldest batch in flight.
+    unanswered_since: Option<Instant>,
+    /// An append did not fit, and earlier messages are still queued or in flight.
+    has_overflowed: bool,
+    last_append: Option<LastAppend>,
+}
+
+/// The latest append with entries. While Raft probes a follower, it repeats that append after each heartbeat.
+struct LastAppend {
+    term: u64,
+    index: u64,
+    queued_at: Instant,
+    /// Time from which a repetition is sent. `None` until the append has arrived.
+    repeat_at: Option<Instant>,
+}
+
+impl LastAppend {
+    fn is_repeated_early_by(&self, message: &Message) -> bool {
+        self.term == message.term && self.index == message.index && self.repeat_at.is_none_or(|at| Instant::now() < at)
+    }
+}
+
+/// The limits of a batch. A single message can exceed the maximum.
+#[derive(Clone, Copy)]
+pub(super) struct BatchSize {
+    pub(super) min_bytes: usize,
+    pub(super) max_bytes: usize,
 }
 
 /// Result of queuing a message.
@@ -116,10 +141,8 @@ pub(super) enum Pushed {
     First,
     /// Added to a non-empty queue.
     Behind,
-    /// The queue is full. The peer must be reported as unreachable.
-    Full,
-    /// The peer is down and has already been reported.
-    Down,
+    /// The peer is down, the queue is full, or the message is a repetition.
+    Dropped,
 }
 
 impl Queue {
@@ -130,7 +153,7 @@ impl Queue {
             arrived: Notify::new(),
             down: AtomicBool::new(false),
             wants_probe: AtomicBool::new(false),
-            unanswered_since: Mutex::default(),
+            max_repeat_delay: limits.control_timeout,
             counters: Counters::default(),
             max_messages: limits.queue_messages,
             max_bytes: if kind == StreamKind::Append {
@@ -147,16 +170,60 @@ impl Queue {
         let mut waiting = self.waiting.lock();
         if self.down.load(Relaxed) && !can_ride && waiting.down_until.is_some_and(|until| Instant::now() < until) {
             self.counters.dropped.fetch_add(1, Relaxed);
-            return Pushed::Down;
+            return Pushed::Dropped;
+        }
+        let has_entries = message.get_msg_type() == MessageType::MsgAppend && !message.entries.is_empty();
+        // Repetitions can come faster than a slow link carries them.
+        if has_entries && waiting.last_append.as_ref().is_some_and(|last| last.is_repeated_early_by(&message)) {
+            return Pushed::Dropped;
         }
         let first = waiting.messages.is_empty();
-        if !first && (waiting.messages.len() >= self.max_messages || waiting.bytes + bytes > self.max_bytes) {
+        let is_full = !first && (waiting.messages.len() >= self.max_messages || waiting.bytes + bytes > self.max_bytes);
+        // The peer would reject the appends behind a gap, and a report would make Raft repeat those before it. The stream therefore
+        // drains first. The peer then rejects one append, and Raft continues at the gap.
+        if is_full || waiting.has_overflowed {
+            waiting.has_overflowed |= has_entries;
             self.counters.dropped.fetch_add(1, Relaxed);
-            return Pushed::Full;
+            return Pushed::Dropped;
+        }
+        if has_entries && bytes >= MIN_TRACKED_BYTES {
+            waiting.last_append = Some(LastAppend {
+                term: message.term,
+                index: message.index,
+                queued_at: Instant::now(),
+                repeat_at: None,
+            });
+        } else if has_entries {
+            waiting.last_append = None;
         }
         waiting.bytes += bytes;
         waiting.messages.push_back((message, bytes));
         if first { Pushed::First } else { Pushed::Behind }
+    }
+
+    /// Records the start of the oldest batch in flight, or that all batches have a result.
+    pub(super) fn note_in_flight(&self, since: Option<Instant>) {
+        let mut waiting = self.waiting.lock();
+        waiting.unanswered_since = since;
+        if since.is_some() || !waiting.messages.is_empty() {
+            return;
+        }
+        waiting.has_overflowed = false;
+        // The peer acknowledges the entries only after its sync. The longer a repetition takes, the longer the wait is worth it.
+        if let Some(last) = &mut waiting.last_append
+            && last.repeat_at.is_none()
+        {
+            last.repeat_at = Some(Instant::now() + last.queued_at.elapsed().min(self.max_repeat_delay));
+        }
+    }
+
+    pub(super) fn has_in_flight(&self) -> bool {
+        self.waiting.lock().unanswered_since.is_some()
+    }
+
+    /// Permits the repetition of a lost append.
+    pub(super) fn note_loss(&self) {
+        self.waiting.lock().last_append = None;
     }
 
     pub(super) fn wake(&self) {
@@ -185,7 +252,7 @@ impl Queue {
 
     /// Returns the duration for which requests have been failing or pending.
     pub(super) fn fails_for(&self) -> Option<Duration> {
-        let unanswered = *self.unanswered_since.lock();
+        let unanswered = self.waiting.lock().unanswered_since;
         let down_since = match self.down.load(Relaxed) {
             true => self.waiting.lock().down_since,
             false => None,
@@ -202,22 +269,21 @@ impl Queue {
         self.waiting.lock().down_until
     }
 
-    /// Takes the next batch, if `in_flight` allows another request.
-    pub(super) fn take(&self, in_flight: usize, limits: &TransportLimits) -> Taken {
+    /// Takes the next batch, unless `size` is `None`.
+    pub(super) fn take(&self, size: Option<BatchSize>) -> Taken {
         let mut waiting = self.waiting.lock();
         if waiting.closed {
             return Taken::Closed;
         }
-        let slots = match self.kind {
-            StreamKind::Append if waiting.bytes >= SMALL_BATCH_BYTES => limits.append_in_flight,
-            StreamKind::Append | StreamKind::Control => SMALL_IN_FLIGHT.min(limits.append_in_flight),
+        let Some(BatchSize { min_bytes, max_bytes }) = size else {
+            return Taken::Nothing;
         };
-        if waiting.messages.is_empty() || in_flight >= slots.max(1) {
+        if waiting.messages.is_empty() || waiting.bytes < min_bytes {
             return Taken::Nothing;
         }
         let (mut count, mut bytes) = (0, 0);
         for (_, size) in &waiting.messages {
-            if count > 0 && bytes + size > limits.batch_bytes {
+            if count > 0 && bytes + size > max_bytes {
                 break;
             }
             (count, bytes) = (count + 1, bytes + size);

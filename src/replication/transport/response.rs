@@ -10,7 +10,9 @@ use reqwest::Request;
 use super::duplex::Frame;
 use super::error::with_sources;
 use super::http::Client;
-use super::wire;
+use super::{checksum, wire};
+
+const MAX_PROBLEM_BYTES: usize = 64 << 10;
 
 /// Piggybacked messages and the response headers that identify their sender.
 pub(super) struct PeerResponse {
@@ -72,38 +74,39 @@ pub(super) async fn post(client: Client, request: Request, max_response_bytes: u
 
 /// Reads the piggybacked messages of a `200` response.
 async fn read_messages(mut response: reqwest::Response, max_bytes: usize) -> SendResult {
+    let body = match read_verified(&mut response, max_bytes).await {
+        Ok(body) => body,
+        Err(reason) => return SendResult::Failed(reason),
+    };
     let unreached = wire::unreached(response.headers());
-    let queued = |answer| SendResult::Queued { answer, unreached };
-    if response.content_length() == Some(0) {
-        return queued(None);
+    let mut answer = None;
+    if !body.is_empty() {
+        let headers = Arc::new(std::mem::take(response.headers_mut()));
+        answer = Some(PeerResponse { headers, body });
     }
-    let headers = Arc::new(std::mem::take(response.headers_mut()));
-    let mut body = Vec::new();
-    loop {
-        match response.chunk().await {
-            Ok(Some(chunk)) if body.len() + chunk.len() <= max_bytes => body.extend_from_slice(&chunk),
-            Ok(Some(_)) => return SendResult::Failed(format!("the response is larger than {max_bytes} bytes")),
-            Ok(None) => break,
-            // The peer has queued the batch. Losing the response body is ordinary message loss.
-            Err(_) => return queued(None),
-        }
-    }
-    queued((!body.is_empty()).then(|| PeerResponse {
-        headers,
-        body: body.into(),
-    }))
+    SendResult::Queued { answer, unreached }
 }
 
-/// Returns the code and detail of a problem document, or empty strings. Stops reading after 64 KiB.
-pub(super) async fn read_problem(mut response: reqwest::Response) -> (String, String) {
+/// Reads the body of a response, and verifies its checksums.
+pub(super) async fn read_verified(response: &mut reqwest::Response, max_bytes: usize) -> Result<Bytes, String> {
     let mut body = Vec::new();
-    while let Ok(Some(chunk)) = response.chunk().await {
-        body.extend_from_slice(&chunk);
-        if body.len() > 64 * 1024 {
-            break;
+    while let Some(chunk) = response.chunk().await.map_err(|error| with_sources(&error))? {
+        if body.len() + chunk.len() > max_bytes {
+            return Err(format!("the response is larger than {max_bytes} bytes"));
         }
+        body.extend_from_slice(&chunk);
     }
-    parse_problem(&body)
+    checksum::verify_headers(response.headers()).map_err(|error| error.to_string())?;
+    checksum::verify_body(response.headers(), &body).map_err(|error| error.to_string())?;
+    Ok(body.into())
+}
+
+/// Returns the code and detail of a problem document. The code of any other response is empty.
+pub(super) async fn read_problem(mut response: reqwest::Response) -> (String, String) {
+    match read_verified(&mut response, MAX_PROBLEM_BYTES).await {
+        Ok(body) => parse_problem(&body),
+        Err(reason) => (String::new(), reason),
+    }
 }
 
 fn parse_problem(body: &[u8]) -> (String, String) {

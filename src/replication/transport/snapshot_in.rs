@@ -12,6 +12,7 @@ use std::{
 };
 
 use axum::body::HttpBody;
+use axum::http::HeaderMap;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
@@ -22,7 +23,7 @@ use crate::storage::disk::{Headroom, Unflushed, ensure_space, parent_of};
 use crate::telemetry::Progress;
 
 use super::{
-    PeerService, validate,
+    PeerService, checksum, validate,
     wire::{self, WireError},
 };
 
@@ -75,7 +76,8 @@ impl Receiver {
         &self,
         service: &Arc<dyn PeerService>,
         (from, to): (u64, u64),
-        (body, estimated_bytes): (B, u64),
+        headers: &HeaderMap,
+        body: B,
         idle_timeout: Duration,
     ) -> Result<(), ReceiveError>
     where
@@ -84,7 +86,7 @@ impl Receiver {
     {
         let place = self.place.clone().try_acquire_owned().map_err(|_| ReceiveError::Occupied)?;
         let mut chunks = Chunks { body, idle_timeout };
-        let (message, rest) = read_head(&mut chunks).await?;
+        let (message, rest) = read_head(headers, &mut chunks).await?;
         validate::check_snapshot(&message, from, to).map_err(ReceiveError::Invalid)?;
         let directory = service.snapshot_dir();
         let mut incoming = Incoming::new(&directory, from, message.get_snapshot().get_metadata().index);
@@ -92,6 +94,7 @@ impl Receiver {
             let what = format!("the disk was full less than {FULL_DISK_BACKOFF:?} ago");
             return Err(io::Error::new(ErrorKind::StorageFull, what).into());
         }
+        let estimated_bytes = wire::number(headers, wire::SNAPSHOT_BYTES).unwrap_or(0);
         let written = write_durably(incoming.path(), estimated_bytes, rest, &mut chunks).await;
         if let Err(ReceiveError::Io(error)) = &written
             && matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
@@ -146,7 +149,7 @@ async fn within<T>(limit: Duration, future: impl Future<Output = T>) -> Result<T
 }
 
 /// Reads the leading Raft message and returns it with the snapshot data that followed in the same chunk.
-async fn read_head<B>(chunks: &mut Chunks<B>) -> Result<(Message, Bytes), ReceiveError>
+async fn read_head<B>(headers: &HeaderMap, chunks: &mut Chunks<B>) -> Result<(Message, Bytes), ReceiveError>
 where
     B: HttpBody<Data = Bytes> + Unpin,
     B::Error: std::fmt::Display,
@@ -156,6 +159,7 @@ where
         begin.extend_from_slice(&chunk);
         let so_far = begin.freeze();
         if let Some((message, end)) = wire::decode_first(&so_far, MAX_HEAD_BYTES)? {
+            checksum::verify_body(headers, &so_far[..end]).map_err(|error| ReceiveError::Corrupt(error.to_string()))?;
             return Ok((message, so_far.slice(end..)));
         }
         // Reuse the buffer: copying it for each chunk would take quadratic time.

@@ -21,10 +21,10 @@ use tokio::{
 
 use super::error::with_sources;
 use super::http::{self, Client};
+use super::link::Destination;
 use super::response::read_problem;
-use super::stream::Destination;
 use super::wire::{SNAPSHOT_BYTES, WireError, encode_into};
-use super::{PeerEvents, SnapshotSource, TransportLimits};
+use super::{PeerEvents, SnapshotSource, TransportLimits, checksum};
 
 /// Chunks read ahead of the network.
 const READ_AHEAD: usize = 4;
@@ -98,14 +98,17 @@ pub(super) async fn send(
     source: Box<dyn SnapshotSource>,
     limits: &TransportLimits,
 ) -> Result<(), SendError> {
-    let (_, mut url) = destination.addresses.now();
+    let mut url = destination.addresses.url();
     url.set_path(&format!("{}/snapshot", url.path()));
     let mut head = Vec::new();
     encode_into(&mut head, message)?;
+    // The chunks after the message have their own checksums.
+    let mut headers = destination.headers();
+    checksum::add_for_body(&mut headers, &head);
     let (progress, estimate) = (Arc::new(Progress::default()), source.estimated_bytes());
     let body = Body::wrap_stream(stream_of(head.into(), source, progress.clone()));
     let broken = |err: http::Error| SendError::Broken(with_sources(&err));
-    let request = client.request(Method::POST, url).headers(destination.headers()).body(body);
+    let request = client.request(Method::POST, url).headers(headers).body(body);
     let request = request.header(SNAPSHOT_BYTES, estimate).build().map_err(|err| broken(err.into()))?;
     let response = tokio::select! {
         response = client.send(request) => response.map_err(broken)?,

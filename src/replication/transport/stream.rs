@@ -1,17 +1,17 @@
 //! An outbound stream: the task that sends one queue of messages to one peer.
+//!
+//! Batches travel in one [duplex request](super::duplex). Until its handshake succeeds, each batch has its own request.
 
 use std::{
     collections::{HashSet, VecDeque},
     pin::pin,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
-use axum::http::{HeaderMap, HeaderValue, header::CONTENT_TYPE};
+use axum::http::{HeaderValue, header::CONTENT_TYPE};
 use bytes::Bytes;
+use futures_util::future::{BoxFuture, OptionFuture};
 use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use raft::eraftpb::Message;
@@ -19,78 +19,40 @@ use reqwest::{Method, Request};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Identity, MEMBER_REMOVED, Peer, PeerEvents, TransportLimits,
-    addresses::{PeerAddresses, Turn, WRONG_SERVER_CODES},
-    duplex::Duplex,
+    MEMBER_REMOVED, PeerEvents, TransportLimits,
+    addresses::{Turn, WRONG_SERVER_CODES},
+    duplex::{Duplex, DuplexEvent, Route},
     http::Client,
-    queue::{Queue, StreamKind, Taken},
+    link::{Destination, Last, Link},
+    queue::{BatchSize, Queue, StreamKind, Taken},
     response::{PeerResponse, SendResult, post},
-    ride::{Rides, probes_reachability},
+    ride::probes_reachability,
     validate,
-    wire::{Addressing, Epoch, RECEIVER_BOOT, StreamPosition, decode_batch, encode_into, own_headers},
+    wire::{self, Addressing, decode_batch, encode_into},
 };
-use crate::telemetry::Histogram;
 
 const FIRST_BACKOFF: Duration = Duration::from_millis(50);
 const MAX_BACKOFF: Duration = Duration::from_millis(500);
 /// Downtime after which a warning is logged. A normal restart takes less time.
 const WARN_AFTER: Duration = Duration::from_secs(5);
-/// Lowest supported bandwidth to a peer that responds on its other stream.
+/// Lowest supported bandwidth without a duplex request.
 const MIN_BYTES_PER_SECOND: f64 = 64.0 * 1024.0;
-
-/// Addressing information that the streams to a peer share.
-#[derive(Clone)]
-pub(super) struct Destination {
-    pub(super) peer: u64,
-    pub(super) addresses: Arc<PeerAddresses>,
-    /// Headers that identify the sender and the receiver.
-    addressing: HeaderMap,
-    /// Process-wide epoch counter. Streams are recreated when an address changes, and the peer rejects an epoch below its latest.
-    streams: Arc<AtomicU64>,
-    /// Latest known boot ID of the peer, or 0.
-    known_boot: Arc<AtomicU64>,
-    pub(super) identity: Identity,
-}
-
-impl Destination {
-    pub(super) fn new(identity: &Identity, peer: &Peer, addresses: PeerAddresses, streams: Arc<AtomicU64>) -> Destination {
-        Destination {
-            peer: peer.id,
-            addresses: Arc::new(addresses),
-            addressing: own_headers(identity, peer.id),
-            streams,
-            known_boot: Arc::new(AtomicU64::new(peer.boot)),
-            identity: identity.clone(),
-        }
-    }
-
-    /// Returns an epoch above all earlier epochs.
-    fn next_epoch(&self) -> u64 {
-        self.streams.fetch_add(1, Relaxed)
-    }
-
-    pub(super) fn set_known_boot(&self, boot: u64) {
-        self.known_boot.store(boot, Relaxed);
-    }
-
-    /// Returns the headers of every request: sender, receiver and the receiver's latest known boot ID.
-    pub(super) fn headers(&self) -> HeaderMap {
-        let mut headers = self.addressing.clone();
-        let known_boot = self.known_boot.load(Relaxed);
-        if known_boot != 0 {
-            headers.insert(RECEIVER_BOOT, known_boot.into());
-        }
-        headers
-    }
-}
+/// Minimum time from the start of a duplex request that fails to the next one. An older release and some proxies never accept one.
+const REOPEN_AFTER: Duration = Duration::from_secs(10);
+/// A smaller batch waits while [`SMALL_IN_FLIGHT`] batches are in flight. It grows meanwhile, which saves CPU time.
+const SMALL_BATCH_BYTES: usize = 32 * 1024;
+const SMALL_IN_FLIGHT: usize = 2;
+/// Checks of the progress per control timeout.
+const CHECKS_PER_TIMEOUT: u32 = 10;
 
 /// A batch in flight.
 #[derive(Clone, Copy)]
 struct Started {
-    id: u64,
+    number: u64,
     at: Instant,
     turn: Turn,
     bytes: usize,
+    is_duplex: bool,
 }
 
 /// The task of a stream.
@@ -100,12 +62,19 @@ struct Started {
 pub(super) struct PeerStream {
     queue: Arc<Queue>,
     client: Client,
-    duplex: Duplex,
+    duplex: Option<Duplex>,
+    reopen_at: Instant,
+    /// The requests with a single batch. Each returns the number of its batch.
+    posts: FuturesUnordered<BoxFuture<'static, (u64, SendResult)>>,
+    /// All batches in flight, oldest first.
+    started: VecDeque<Started>,
+    last_number: u64,
+    /// Time without progress of the oldest batch. It grows with each check, so a pause of this process does not count.
+    silence: Duration,
+    /// The timeouts of the link before that time.
+    earlier_timeouts: u64,
     limits: Arc<TransportLimits>,
     events: Arc<dyn PeerEvents>,
-    destination: Destination,
-    epoch: u64,
-    seq: u64,
     backoff: Duration,
     rejections: Arc<RejectionLog>,
     link: Arc<Link>,
@@ -115,60 +84,26 @@ pub(super) struct PeerStream {
     is_unreached: bool,
 }
 
-/// State that the streams to a peer share.
-#[derive(Default)]
-pub(super) struct Link {
-    pub(super) rides: Rides,
-    /// Last response from the peer on either stream.
-    pub(super) answer: Last,
-    /// Last request from the peer. Only a request proves that the peer can reach this member.
-    pub(super) request: Last,
-    /// Bytes of Raft messages from the peer, in requests and responses.
-    pub(super) received_bytes: AtomicU64,
-    /// Durations of successful requests on the control stream, which do not wait for a disk.
-    pub(super) round_trips: Histogram,
-}
-
-impl Link {
-    pub(super) fn note_received(&self, bytes: usize) {
-        self.received_bytes.fetch_add(bytes as u64, Relaxed);
-    }
-}
-
-/// Time of the last occurrence of an event.
-#[derive(Default)]
-pub(super) struct Last(Mutex<Option<Instant>>);
-
-impl Last {
-    pub(super) fn note(&self) {
-        *self.0.lock() = Some(Instant::now());
-    }
-
-    /// Returns the time since the event, or `None` if it has not occurred.
-    pub(super) fn elapsed(&self) -> Option<Duration> {
-        self.0.lock().map(|at| at.elapsed())
-    }
-}
-
 impl PeerStream {
     pub(super) fn new(
-        queue: Arc<Queue>,
-        client: Client,
+        link: Arc<Link>,
+        kind: StreamKind,
         limits: Arc<TransportLimits>,
         events: Arc<dyn PeerEvents>,
-        destination: Destination,
         rejections: Arc<RejectionLog>,
-        link: Arc<Link>,
     ) -> PeerStream {
         PeerStream {
-            queue,
-            client,
-            duplex: Duplex::new(),
+            queue: link.queue(kind).clone(),
+            client: link.client(kind).clone(),
+            duplex: None,
+            reopen_at: Instant::now(),
+            posts: FuturesUnordered::new(),
+            started: VecDeque::new(),
+            last_number: 0,
+            silence: Duration::ZERO,
+            earlier_timeouts: 0,
             limits,
             events,
-            epoch: destination.next_epoch(),
-            destination,
-            seq: 0,
             backoff: FIRST_BACKOFF,
             rejections,
             link,
@@ -179,101 +114,126 @@ impl PeerStream {
 
     /// Sends batches until the queue is closed.
     pub(super) async fn run(mut self) {
-        let timeout = match self.queue.kind {
-            StreamKind::Control => self.limits.control_timeout,
-            StreamKind::Append => self.limits.append_timeout,
-        };
-        let mut in_flight = FuturesUnordered::new();
-        let mut started: VecDeque<Started> = VecDeque::new();
-        let mut post_id = 0;
-        // One timer per stream, reset only when it fires. A timer per request would cost more than all other bookkeeping.
-        let mut watchdog = pin!(sleep(timeout));
-        let mut probe = pin!(sleep(timeout));
+        let interval = self.limits.control_timeout / CHECKS_PER_TIMEOUT;
+        // One timer per stream, reset only when it fires. A timer per batch would cost more than all other bookkeeping.
+        let mut check = pin!(sleep(interval));
+        let mut probe = pin!(sleep(interval));
         loop {
-            let taken = self.in_flight_for_queue(in_flight.len());
-            match self.queue.take(taken, &self.limits) {
+            let route = self.route();
+            let is_duplex = self.check_duplex(route);
+            match self.queue.take(self.next_batch_size(is_duplex)) {
                 Taken::Closed => return,
                 Taken::Batch { messages, bytes } => {
                     if let Some(body) = self.encode(&messages, bytes)
                         && let Some(body) = self.ride(body, &messages)
                     {
-                        post_id += 1;
-                        let (batch, result) = self.start(post_id, body);
-                        started.push_back(batch);
-                        in_flight.push(result);
+                        self.start(body, route.turn, is_duplex);
                     }
                     continue;
                 }
                 Taken::Nothing => {}
             }
-            *self.queue.unanswered_since.lock() = started.front().map(|oldest| oldest.at);
-            // An in-flight request makes a probe unnecessary.
-            let next_try = self.queue.next_try().filter(|_| in_flight.is_empty());
-            if let Some(at) = next_try
-                && probe.deadline() != at
-            {
+            self.queue.note_in_flight(self.started.front().map(|oldest| oldest.at));
+            // A batch in flight makes a probe unnecessary.
+            let next_try = if self.started.is_empty() { self.queue.next_try() } else { None };
+            if let Some(at) = next_try {
+                if at <= Instant::now() {
+                    self.start(Bytes::new(), route.turn, is_duplex);
+                    continue;
+                }
                 probe.as_mut().reset(at);
             }
             tokio::select! {
                 biased;
-                Some((id, epoch, outcome)) = in_flight.next(), if !in_flight.is_empty() => {
-                    if let Some(at) = started.iter().position(|request| request.id == id)
-                        && let Some(Started { at: sent, turn, .. }) = started.remove(at)
-                    {
-                        if self.queue.kind == StreamKind::Control && matches!(outcome, SendResult::Queued { .. }) {
-                            self.link.round_trips.observe(sent.elapsed());
-                        }
-                        self.handle_result(epoch, turn, outcome);
-                    }
+                Some(event) = OptionFuture::from(self.duplex.as_mut().map(Duplex::next)) => self.handle_duplex(event),
+                Some((number, result)) = self.posts.next() => self.finish(number, result),
+                () = &mut check, if !self.started.is_empty() => {
+                    self.check_progress(interval);
+                    check.as_mut().reset(Instant::now() + interval);
                 }
                 () = self.queue.arrived.notified() => {}
-                () = &mut probe, if next_try.is_some() => {
-                    post_id += 1;
-                    let (batch, result) = self.start(post_id, Bytes::new());
-                    started.push_back(batch);
-                    in_flight.push(result);
-                }
-                () = &mut watchdog => {
-                    let allowed = timeout + self.transfer_time(&started, timeout);
-                    let hangs = started.front().filter(|oldest| oldest.at.elapsed() >= allowed).copied();
-                    if let Some(Started { at: oldest, turn, .. }) = hangs {
-                        // The peer hangs. Dropping the requests closes their connections.
-                        in_flight.clear();
-                        self.duplex.abort();
-                        started.clear();
-                        self.queue.mark_down_since(oldest);
-                        self.handle_result(self.epoch, turn, SendResult::Failed(format!("no response within {allowed:.1?}")));
-                        watchdog.as_mut().reset(Instant::now() + timeout);
-                    } else {
-                        let now = Instant::now();
-                        let oldest = started.front().map_or(now, |oldest| oldest.at);
-                        // The peer can fall silent during the transfer time.
-                        let next = if oldest + timeout > now { oldest + timeout } else { now + timeout };
-                        watchdog.as_mut().reset(next.min(oldest + allowed));
-                    }
-                }
+                () = &mut probe, if next_try.is_some() => {}
             }
         }
     }
 
-    /// Returns the time that appends get in addition to `timeout`, as long as the peer shows that it is alive. With a fixed timeout, a large
-    /// entry would never pass a slow link, and no later entry could commit.
-    fn transfer_time(&self, started: &VecDeque<Started>, timeout: Duration) -> Duration {
-        let is_recent = |last: &Last| last.elapsed().is_some_and(|since| since < timeout);
-        if self.queue.kind == StreamKind::Control || !(is_recent(&self.link.answer) || is_recent(&self.link.request)) {
-            return Duration::ZERO;
+    fn route(&self) -> Route {
+        Route {
+            turn: self.link.destination.addresses.turn(),
+            known_boot: self.link.destination.known_boot(),
+            generation: self.client.generation(),
         }
-        let bytes: usize = started.iter().map(|request| request.bytes).sum();
-        Duration::from_secs_f64(bytes as f64 / MIN_BYTES_PER_SECOND)
     }
 
-    /// Returns the in-flight count that limits the next batch. A batch that can be piggybacked needs no slot.
-    fn in_flight_for_queue(&self, posts: usize) -> usize {
-        if self.queue.kind == StreamKind::Control && self.link.rides.is_any() {
-            0
-        } else {
-            posts
+    /// Returns whether the duplex request can take a batch. Closes an outdated request after its last result.
+    fn check_duplex(&mut self, route: Route) -> bool {
+        let Some(duplex) = &self.duplex else { return false };
+        if !duplex.is_outdated(route) {
+            return duplex.is_open();
         }
+        if !self.started.iter().any(|batch| batch.is_duplex) {
+            self.duplex = None;
+            self.reopen_at = Instant::now();
+        }
+        false
+    }
+
+    /// Returns `None` if the next batch must wait for a result.
+    fn next_batch_size(&self, is_duplex: bool) -> Option<BatchSize> {
+        let mut size = BatchSize {
+            min_bytes: 0,
+            max_bytes: self.limits.batch_bytes,
+        };
+        let is_busy = self.started.len() >= SMALL_IN_FLIGHT;
+        if self.queue.kind == StreamKind::Control {
+            // A batch that can be piggybacked needs no request.
+            if is_busy && !self.link.rides.is_any() {
+                return None;
+            }
+        } else if !is_duplex || !self.posts.is_empty() {
+            // Appends on two connections could overtake each other.
+            if !self.started.is_empty() {
+                return None;
+            }
+            size.max_bytes = self.limits.window_bytes;
+        } else if is_busy {
+            if self.started.iter().map(|batch| batch.bytes).sum::<usize>() >= self.limits.window_bytes {
+                return None;
+            }
+            size.min_bytes = SMALL_BATCH_BYTES;
+        }
+        Some(size)
+    }
+
+    fn check_progress(&mut self, interval: Duration) {
+        let Some(&oldest) = self.started.front() else { return };
+        if self.silence.is_zero() {
+            self.earlier_timeouts = self.link.timeouts();
+        }
+        self.silence += interval;
+        let allowed = self.allowed_silence(oldest);
+        if self.silence > allowed {
+            self.link.note_timeout();
+            self.queue.mark_down_since(oldest.at);
+            self.handle_result(oldest.turn, SendResult::Failed(format!("no response within {allowed:.1?}")));
+        }
+    }
+
+    fn allowed_silence(&self, oldest: Started) -> Duration {
+        if self.queue.kind == StreamKind::Control {
+            return self.limits.control_timeout;
+        }
+        let mut allowed = self.limits.append_timeout;
+        // The other stream has timed out, so this connection is probably dead too. A transfer that makes progress continues.
+        if self.link.timeouts() != self.earlier_timeouts {
+            allowed = allowed.min(self.limits.control_timeout);
+        }
+        // A single request reports no progress. With a fixed timeout, a large entry would never pass a slow link to a live peer.
+        let is_recent = |last: &Last| last.elapsed().is_some_and(|since| since < 2 * self.limits.append_timeout);
+        if !oldest.is_duplex && (is_recent(&self.link.answer) || is_recent(&self.link.request)) {
+            allowed += Duration::from_secs_f64(oldest.bytes as f64 / MIN_BYTES_PER_SECOND);
+        }
+        allowed
     }
 
     /// Piggybacks a batch on a pending response. Returns the batch if it must be sent in a request.
@@ -293,20 +253,20 @@ impl PeerStream {
         for (message, _) in messages {
             if let Err(err) = encode_into(&mut body, message) {
                 tracing::error!(
-                    peer = self.destination.peer, error = %err,
+                    peer = self.link.destination.peer, error = %err,
                     "failed to encode a Raft message"
                 );
-                self.events.unreachable(self.destination.peer);
+                self.events.unreachable(self.link.destination.peer);
                 return None;
             }
         }
         if body.len() > self.limits.max_body_bytes {
             tracing::error!(
-                peer = self.destination.peer,
+                peer = self.link.destination.peer,
                 bytes = body.len(),
                 "Raft message exceeds the peer's size limit"
             );
-            self.events.unreachable(self.destination.peer);
+            self.events.unreachable(self.link.destination.peer);
             return None;
         }
         let counters = &self.queue.counters;
@@ -315,54 +275,76 @@ impl PeerStream {
         Some(body.into())
     }
 
-    /// Sends a batch in the duplex request or in its own request. The future returns `id`, the epoch and the result.
-    fn start(&mut self, id: u64, body: Bytes) -> (Started, impl Future<Output = (u64, u64, SendResult)> + use<>) {
-        let (at, bytes, epoch, counters) = (Instant::now(), body.len(), self.epoch, &self.queue.counters);
-        let (known_boot, max_bytes) = (self.destination.known_boot.load(Relaxed), self.limits.max_body_bytes);
-        counters.posts.fetch_add(1, Relaxed);
+    /// Sends a batch in the duplex request or in its own request.
+    fn start(&mut self, body: Bytes, turn: Turn, is_duplex: bool) {
+        self.queue.counters.posts.fetch_add(1, Relaxed);
         self.queue.wants_probe.store(false, Relaxed);
-        self.seq += 1;
-        let (turn, result) = match self.duplex.send(self.seq, known_boot, &body) {
-            Some((turn, result)) => {
-                counters.duplex.fetch_add(1, Relaxed);
-                (turn, result.left_future())
-            }
-            None => {
-                let (turn, mut request) = self.request(self.seq);
-                *request.body_mut() = Some(body.into());
-                // The future is large, and would be copied with each batch of a duplex request.
-                (turn, Box::pin(post(self.client.clone(), request, max_bytes)).right_future())
-            }
-        };
-        if self.duplex.note_batch(at) && !self.queue.down.load(Relaxed) {
-            self.duplex.open(self.client.clone(), self.request(0), known_boot, max_bytes);
+        self.last_number += 1;
+        let number = self.last_number;
+        self.started.push_back(Started {
+            number,
+            at: Instant::now(),
+            turn,
+            bytes: body.len(),
+            is_duplex,
+        });
+        if is_duplex && let Some(duplex) = &mut self.duplex {
+            self.queue.counters.duplex.fetch_add(1, Relaxed);
+            return duplex.send(number, body);
         }
-        (Started { id, at, turn, bytes }, result.map(move |result| (id, epoch, result)))
+        let mut request = self.request();
+        *request.body_mut() = Some(body.into());
+        let result = post(self.client.clone(), request, self.limits.max_body_bytes);
+        self.posts.push(result.map(move |result| (number, result)).boxed());
     }
 
-    /// Returns a request without a body for the batch at position `seq`.
-    fn request(&self, seq: u64) -> (Turn, Request) {
-        let (turn, url) = self.destination.addresses.now();
-        let mut request = Request::new(Method::POST, url);
+    /// Returns a request without a body.
+    fn request(&self) -> Request {
+        let mut request = Request::new(Method::POST, self.link.destination.addresses.url());
         let headers = request.headers_mut();
-        *headers = self.destination.headers();
+        *headers = self.link.destination.headers();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
         if self.queue.kind == StreamKind::Append {
-            let position = StreamPosition {
-                epoch: Epoch {
-                    boot: self.destination.identity.boot,
-                    count: self.epoch,
-                },
-                seq,
-            };
-            headers.insert(super::wire::STREAM, position.header());
+            headers.insert(wire::STREAM, wire::next_stream_position(self.link.destination.identity.boot));
         }
-        (turn, request)
+        request
+    }
+
+    fn handle_duplex(&mut self, event: Result<DuplexEvent, String>) {
+        match event {
+            Ok(DuplexEvent::Opened) => {}
+            Ok(DuplexEvent::Progress) => {
+                self.silence = Duration::ZERO;
+                self.link.answer.note();
+            }
+            Ok(DuplexEvent::Result { number, result }) => self.finish(number, result),
+            Err(reason) => {
+                self.duplex = None;
+                if let Some(&lost) = self.started.iter().find(|batch| batch.is_duplex) {
+                    self.handle_result(lost.turn, SendResult::Failed(reason));
+                }
+            }
+        }
+    }
+
+    fn finish(&mut self, number: u64, result: SendResult) {
+        let position = self.started.iter().position(|batch| batch.number == number);
+        let Some(batch) = position.and_then(|position| self.started.remove(position)) else {
+            return;
+        };
+        // The result of a later batch can come from another connection.
+        if position == Some(0) {
+            self.silence = Duration::ZERO;
+        }
+        if self.queue.kind == StreamKind::Control && matches!(result, SendResult::Queued { .. }) {
+            self.link.round_trips.observe(batch.at.elapsed());
+        }
+        self.handle_result(batch.turn, result);
     }
 
     /// Validates piggybacked messages like the messages of a request, and delivers them (rule 27).
     fn take_answer(&self, answer: PeerResponse) {
-        let Destination { peer, identity, .. } = &self.destination;
+        let Destination { peer, identity, .. } = &self.link.destination;
         self.link.note_received(answer.body.len());
         let sender = Addressing::parse(&answer.headers).filter(|addressing| {
             (addressing.sender.cluster_id, addressing.sender.member, addressing.to) == (identity.cluster_id, *peer, identity.member)
@@ -376,7 +358,7 @@ impl PeerStream {
         match checked {
             Ok((sender, messages)) => {
                 if let Some(url) = sender.peer_url {
-                    self.destination.addresses.note_named(url);
+                    self.link.destination.addresses.note_named(url);
                 }
                 self.events.answered(&sender, messages);
             }
@@ -389,16 +371,16 @@ impl PeerStream {
             && std::mem::take(&mut self.warned)
         {
             tracing::info!(
-                peer = self.destination.peer,
-                url = self.destination.addresses.base(),
+                peer = self.link.destination.peer,
+                url = self.link.destination.addresses.base(),
                 ?was_down,
                 "peer is reachable again"
             );
         }
     }
 
-    fn handle_result(&mut self, epoch: u64, turn: Turn, outcome: SendResult) {
-        let peer = self.destination.peer;
+    fn handle_result(&mut self, turn: Turn, outcome: SendResult) {
+        let peer = self.link.destination.peer;
         if let SendResult::Queued { answer, unreached } = outcome {
             self.backoff = FIRST_BACKOFF;
             self.come_up();
@@ -411,20 +393,29 @@ impl PeerStream {
             if let Some(answer) = answer {
                 self.take_answer(answer);
             }
+            if self.duplex.is_none() && Instant::now() >= self.reopen_at {
+                self.reopen_at = Instant::now() + REOPEN_AFTER;
+                let route = self.route();
+                self.duplex = Some(Duplex::new(self.client.clone(), self.request(), route, &self.limits));
+            }
             return;
         }
         self.queue.counters.failures.fetch_add(1, Relaxed);
-        // Start a new epoch, so that the receiver does not wait for the lost batch. A failure in an older epoch needs no reset.
-        if epoch == self.epoch {
-            self.epoch = self.destination.next_epoch();
-            self.seq = 0;
-            self.duplex.close();
+        self.queue.note_loss();
+        // Dropping the requests closes their connections.
+        if !matches!(outcome, SendResult::Busy) {
+            self.duplex = None;
+            self.posts.clear();
+            self.started.clear();
+            self.silence = Duration::ZERO;
         }
         match outcome {
             SendResult::Queued { .. } => {}
             // A busy peer is reachable.
             SendResult::Busy => self.come_up(),
-            SendResult::Refused { code, detail } if WRONG_SERVER_CODES.contains(&&*code) && !self.destination.addresses.is_single() => {
+            SendResult::Refused { code, detail }
+                if WRONG_SERVER_CODES.contains(&&*code) && !self.link.destination.addresses.is_single() =>
+            {
                 self.fail(turn, &format!("{code}: {detail}"));
             }
             SendResult::Refused { code, detail } => {
@@ -444,19 +435,22 @@ impl PeerStream {
             }
             SendResult::Failed(reason) => self.fail(turn, &reason),
         }
-        self.events.unreachable(peer);
+        // After the report, Raft repeats all appends in flight. The append stream knows whether they are lost.
+        if self.queue.kind == StreamKind::Append || !self.link.append.has_in_flight() {
+            self.events.unreachable(peer);
+        }
     }
 
     /// Handles a failed request. The first failure may be transient, so the address is retried once. The other addresses are then tried
     /// immediately, and the cycle repeats after a backoff.
     fn fail(&mut self, turn: Turn, reason: &str) {
-        let peer = self.destination.peer;
-        let url = self.destination.addresses.base();
+        let peer = self.link.destination.peer;
+        let url = self.link.destination.addresses.base();
         let was_down = self.queue.down.load(Relaxed);
         if !was_down {
             tracing::debug!(peer, url, reason, stream = ?self.queue.kind, "peer unreachable");
         }
-        if was_down && self.destination.addresses.leave(turn) {
+        if was_down && self.link.destination.addresses.leave(turn) {
             self.queue.go_down(Duration::ZERO);
         } else {
             self.queue.go_down(self.backoff);

@@ -4,14 +4,15 @@
 //! the input, because the library allocates first. Groups are rejected, because the schema has none. Entries and unknown fields are
 //! limited, because they need far more space in memory than on the wire.
 
-use std::{fmt, time::Duration};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use bytes::Bytes;
 use protobuf::{CodedOutputStream, Message as _};
 use raft::eraftpb::Message;
 
-use super::{Identity, SenderIdentity};
+use super::{Identity, SenderIdentity, checksum};
 
 /// Cluster ID, sender, incarnation and receiver. They share one header to reduce the cost per request.
 pub(super) const PEER: HeaderName = HeaderName::from_static("metcd-peer");
@@ -23,7 +24,7 @@ pub(super) const RECEIVER_BOOT: HeaderName = HeaderName::from_static("metcd-rece
 pub(super) const MEMBER: HeaderName = HeaderName::from_static("metcd-member");
 /// Response header: milliseconds for which the responder has been unable to reach the requester. Omitted on a healthy link.
 pub(super) const UNREACHED_MS: HeaderName = HeaderName::from_static("metcd-unreached-ms");
-/// Position of an append batch in its stream.
+/// Marks a request of the append stream. See [`next_stream_position`] for its value.
 pub(super) const STREAM: HeaderName = HeaderName::from_static("metcd-stream");
 /// Estimated size of a snapshot.
 pub(super) const SNAPSHOT_BYTES: HeaderName = HeaderName::from_static("metcd-snapshot-bytes-estimate");
@@ -94,7 +95,9 @@ impl<'a> Addressing<'a> {
         HeaderValue::try_from(text).unwrap_or(HeaderValue::from_static(""))
     }
 
+    /// Returns `None` if the headers are missing, malformed or corrupted.
     pub(super) fn parse(headers: &'a HeaderMap) -> Option<Addressing<'a>> {
+        checksum::verify_headers(headers).ok()?;
         let text = headers.get(PEER)?.to_str().ok()?;
         let mut parts = text.split(';');
         let mut part = |name: &str| parts.next()?.strip_prefix(name)?.strip_prefix('=');
@@ -110,45 +113,11 @@ impl<'a> Addressing<'a> {
     }
 }
 
-/// Identifies a sequence of append batches by the sender's boot ID and reset count. Later epochs compare greater.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Epoch {
-    pub(super) boot: u64,
-    pub(super) count: u64,
-}
-
-/// Position of a batch. `seq` starts at 1 in each epoch.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct StreamPosition {
-    pub(super) epoch: Epoch,
-    pub(super) seq: u64,
-}
-
-impl fmt::Display for StreamPosition {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}.{}", self.epoch.boot, self.epoch.count, self.seq)
-    }
-}
-
-impl StreamPosition {
-    pub(super) fn header(&self) -> HeaderValue {
-        HeaderValue::try_from(self.to_string()).unwrap_or(HeaderValue::from_static(""))
-    }
-
-    /// Returns `Ok(None)` if the header is absent, which marks an unordered batch.
-    pub(super) fn parse(headers: &HeaderMap) -> Result<Option<StreamPosition>, WireError> {
-        let Some(value) = headers.get(STREAM) else { return Ok(None) };
-        let malformed = || WireError("the stream header is malformed".into());
-        let mut numbers = value.to_str().map_err(|_| malformed())?.split('.').map(str::parse);
-        let (Some(Ok(boot)), Some(Ok(count)), Some(Ok(seq)), None) = (numbers.next(), numbers.next(), numbers.next(), numbers.next())
-        else {
-            return Err(malformed());
-        };
-        Ok(Some(StreamPosition {
-            epoch: Epoch { boot, count },
-            seq,
-        }))
-    }
+/// Returns a value for [`STREAM`]. Releases before 0.4.0 sort appends by `boot.epoch.number`, and reject an earlier epoch. They never
+/// delay the first batch of a new epoch.
+pub(super) fn next_stream_position(boot: u64) -> HeaderValue {
+    static EPOCH: AtomicU64 = AtomicU64::new(0);
+    HeaderValue::try_from(format!("{boot}.{}.1", EPOCH.fetch_add(1, Relaxed))).unwrap_or(HeaderValue::from_static(""))
 }
 
 /// An encoding or decoding error.
@@ -400,14 +369,14 @@ mod tests {
             boot: 4,
             peer_url: "http://[::1]:6380".into(),
         };
-        let position = StreamPosition {
-            epoch: Epoch { boot: 4, count: 7 },
-            seq: 9,
-        };
         let mut headers = own_headers(&own, 2);
-        headers.insert(STREAM, position.header());
+        checksum::add_for_headers(&mut headers);
         assert_eq!(Addressing::parse(&headers), Some(Addressing::new(&own, 2)));
-        assert_eq!(StreamPosition::parse(&headers), Ok(Some(position)));
+        for name in [PEER, PEER_URL, RECEIVER_BOOT, UNREACHED_MS, SNAPSHOT_BYTES, DEADLINE_MS] {
+            let mut corrupted = headers.clone();
+            corrupted.insert(&name, Addressing::new(&own, 3).header());
+            assert_eq!(Addressing::parse(&corrupted), None, "{name}");
+        }
         assert_eq!(Addressing::parse(&HeaderMap::new()), None);
     }
 
@@ -435,9 +404,8 @@ mod tests {
         #[test]
         fn rule_27_no_header_panics_the_parser(text in "[ -~]{0,80}") {
             if let Ok(value) = HeaderValue::try_from(text) {
-                let headers = HeaderMap::from_iter([(PEER, value.clone()), (STREAM, value)]);
+                let headers = HeaderMap::from_iter([(PEER, value)]);
                 let _ = Addressing::parse(&headers);
-                let _ = StreamPosition::parse(&headers);
             }
         }
     }

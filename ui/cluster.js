@@ -41,7 +41,9 @@ export function cluster() {
     if (headline.textContent !== title) headline.textContent = title;
     reason.textContent = text;
     const { backup: continuous } = status;
-    fill(warnings, [status.cluster_conflict, status.writes_refused, status.store_warning, (continuous?.error || continuous?.verification_error) && 'The continuous backup has an error. See the section Backup.']
+    // The report of the connected member is newer than that of the leader.
+    const impairments = cluster.members.map(({ id, impairment }) => (status.impairments?.find(({ member }) => member === id) ?? impairment)?.detail);
+    fill(warnings, [...impairments, status.cluster_conflict, status.writes_refused, status.store_warning, (continuous?.error || continuous?.verification_error) && 'The continuous backup has an error. See the section Backup.']
       .map(warning => warning && h('p', { class: 'notice' }, warning)));
     const leading = cluster.members.find(member => member.id === status.leader);
     fill(summary, status.leader ? `${leading?.name || `Member ${status.leader}`} is the leader in term ${status.term}` : 'No leader',
@@ -55,7 +57,7 @@ export function cluster() {
       loadVersions();
     }
     // The lag changes constantly. It is updated in place, so that no button is replaced during a click.
-    members.show(cluster.members.map(({ match_index, ...member }) => ({ ...member, leader, version: versions[member.id], command: commandOf(member.id) })),
+    members.show(cluster.members.map(({ match_index, impairment, ...member }) => ({ ...member, impaired: impairment && `${impairment.stalled ? 'stalled' : 'slow'} ${impairment.resource}`, leader, version: versions[member.id], command: commandOf(member.id) })),
       member => row(member, status.id));
     for (const cell of members.node.querySelectorAll('[data-lag]')) {
       const lag = now.lag[cell.dataset.lag];
@@ -94,6 +96,7 @@ function tolerance() {
   const down = all.filter(member => member.healthy === false).map(member => member.name || `member ${member.id}`);
   const title = tolerates(all).replace(/^./, first => first.toUpperCase());
   if (down.length) return [spare(all) > 0 ? 'warn' : 'bad', title, `Unreachable: ${down.join(', ')}. ${quorum}`];
+  if (all.some(member => member.impairment)) return ['warn', title, `A voter is impaired. ${quorum}`];
   if (spare(all) === 0) return ['warn', title, `The cluster has ${plural(all.length, 'voter')}. It needs three to tolerate one failure.`];
   return ['good', title, `All voters are healthy. ${quorum}`];
 }
@@ -115,12 +118,12 @@ function roleOf({ id, leader, role, witness, replaces, wanted_role }) {
 }
 
 function row(member, ownId) {
-  const state = { true: 'healthy', false: member.role === 'voter' || member.client_url ? 'unreachable' : 'not started' }[member.healthy] ?? 'unknown';
+  const state = member.impaired ?? { true: 'healthy', false: member.role === 'voter' || member.client_url ? 'unreachable' : 'not started' }[member.healthy] ?? 'unknown';
   const hasPage = /^https?:/.test(member.client_url) && member.id !== ownId && !member.witness && member.healthy !== false;
   const address = (kind, url) => h('div', { class: 'address' }, h('span', { class: 'quiet small' }, kind), h('span', { class: 'key' }, url));
   return h('tr', {},
     h('th', { scope: 'row' }, `${member.name || 'member'} (${member.id})`, member.id === ownId && h('div', { class: 'quiet small' }, 'connected')),
-    h('td', {}, roleOf(member)), h('td', { class: member.healthy === false && 'error' }, state), h('td', { 'data-lag': member.id }, '–'), h('td', {}, member.version ?? '–'),
+    h('td', {}, roleOf(member)), h('td', { class: (member.healthy === false || Boolean(member.impaired)) && 'error' }, state), h('td', { 'data-lag': member.id }, '–'), h('td', {}, member.version ?? '–'),
     h('td', {}, h('div', {}, address('client', hasPage ? link(member.client_url, `${member.client_url}/ui#/cluster`) : member.client_url || '–'), address('peer', member.peer_url))),
     h('td', {}, administers() && memberActions(member, member.leader)));
 }

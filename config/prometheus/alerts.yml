@@ -77,6 +77,14 @@ groups:
           summary: "the leader cannot reach member {{ $labels.id }}"
           description: "Check that the member is running, its peer URL is correct and its peer port is reachable. The leader logs the reason."
 
+      - alert: MetcdMemberImpaired
+        # The member and the leader both report it. They have already waited for several seconds.
+        expr: max by (job, id, resource) (metcd_impaired_seconds)
+        labels: { severity: warning }
+        annotations:
+          summary: "the {{ $labels.resource }} of member {{ $labels.id }} has been slow or stalled for {{ $value | humanizeDuration }}"
+          description: "metcd status names the remedy. An impaired leader transfers its leadership if its peers are healthy."
+
       - alert: MetcdSlowDisk
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(metcd_wal_sync_duration_seconds_bucket[5m]))) > 0.1
         for: 5m
@@ -110,6 +118,33 @@ groups:
         annotations:
           summary: "metcd on {{ $labels.instance }} rejects requests with 429"
           description: "The detail field of the response names the table or queue that is full."
+
+      - alert: MetcdGrpcErrors
+        # Streams are excluded, because a shutdown ends them with Unavailable. Lock and Campaign end at the deadline of their client.
+        expr: |
+          sum by (instance) (rate(grpc_server_handled_total{job="metcd",grpc_type="unary",grpc_method!~"Lock|Campaign",grpc_code=~"Unavailable|DeadlineExceeded|Internal|DataLoss"}[5m]))
+            > 0.01 * sum by (instance) (rate(grpc_server_handled_total{job="metcd",grpc_type="unary"}[5m]))
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "more than 1 % of the etcd API calls to {{ $labels.instance }} fail"
+          description: "Unavailable and DeadlineExceeded indicate quorum loss or overload. For other codes, see the log."
+
+      - alert: MetcdGrpcOverloaded
+        expr: sum by (instance) (rate(grpc_server_handled_total{job="metcd",grpc_code="ResourceExhausted"}[5m])) > 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "metcd on {{ $labels.instance }} rejects etcd API calls with ResourceExhausted"
+          description: "metcd status names the limit, or reports a full store."
+
+      - alert: MetcdGrpcSlow
+        expr: histogram_quantile(0.99, sum by (instance, le) (rate(grpc_server_handling_seconds_bucket{job="metcd"}[5m]))) > 0.5
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "p99 latency of the etcd API on {{ $labels.instance }} exceeds 500 ms"
+          description: "metcd status names an impaired member, and metcd top the busiest clients."
 
       - alert: MetcdLimitExhausted
         expr: increase(metcd_limit_rejections_total[5m]) > 0

@@ -8,6 +8,8 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::sync::SetOnce;
 
 use super::pacing::ReadBudget;
@@ -55,6 +57,10 @@ pub(super) struct Activity {
     pub(super) background: Flag,
     /// The current response is close-delimited and incomplete.
     pub(super) open_ended: Flag,
+    /// HTTP/1: the current response has an [`eviction`](Self::eviction).
+    pub(super) is_evictable: Flag,
+    /// See [`Reservation::eviction`](super::Reservation::eviction).
+    pub(super) eviction: Mutex<Option<BoxFuture<'static, ()>>>,
     /// Set when the listener shuts down.
     pub(super) draining: Arc<SetOnce<()>>,
 }
@@ -94,6 +100,8 @@ impl Activity {
             needs_client: Flag::default(),
             background: Flag::default(),
             open_ended: Flag::default(),
+            is_evictable: Flag::default(),
+            eviction: Mutex::default(),
             draining,
         }
     }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use hyper::body::{Frame, Incoming, SizeHint};
 
 use super::activity::Activity;
+use super::budget::Reservation;
 use super::stream;
 use super::timeouts::{NO_TIMEOUT, StallTimer};
 
@@ -110,6 +111,10 @@ impl Drop for InFlight {
 /// Maximum chunk passed to HTTP/2, equal to its frame size. HTTP/2 buffers a whole chunk even if the client does not read, so the rest of a
 /// large value stays here, where the write timeout applies.
 const HTTP2_CHUNK: usize = 16 * 1024;
+/// Maximum chunk of a response with a reservation that is passed to HTTP/1. The chunks show the pace of the client.
+const HTTP1_CHUNK: usize = 128 * 1024;
+/// Upper bound of the data of a response in the buffers of hyper.
+const BUFFERED_BYTES: usize = 512 * 1024;
 
 pin_project_lite::pin_project! {
     /// A response body. The request is in flight until the body is dropped.
@@ -117,17 +122,19 @@ pin_project_lite::pin_project! {
         #[pin]
         inner: B,
         in_flight: InFlight,
-        // HTTP/2: unsent part of the last chunk of `inner`.
+        // Unsent part of the last chunk of `inner`.
         rest: Bytes,
+        reservation: Option<Reservation>,
     }
 }
 
 impl<B> ResponseBody<B> {
-    pub(super) fn new(inner: B, in_flight: InFlight) -> ResponseBody<B> {
+    pub(super) fn new(inner: B, in_flight: InFlight, reservation: Option<Reservation>) -> ResponseBody<B> {
         ResponseBody {
             inner,
             in_flight,
             rest: Bytes::new(),
+            reservation,
         }
     }
 }
@@ -139,29 +146,37 @@ impl<B: HttpBody<Data = Bytes>> HttpBody for ResponseBody<B> {
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
         let mut this = self.project();
         let activity = &this.in_flight.0;
-        if !activity.http2.is_set() {
-            let polled = this.inner.as_mut().poll_frame(cx);
-            // hyper does not poll again after `is_end_stream` returns true.
-            if matches!(&polled, Poll::Ready(None)) || matches!(&polled, Poll::Ready(Some(Ok(_))) if this.inner.is_end_stream()) {
-                activity.open_ended.set(false);
+        let is_http2 = activity.http2.is_set();
+        let mut polled = match this.rest.is_empty() {
+            true => this.inner.as_mut().poll_frame(cx),
+            false => Poll::Ready(Some(Ok(Frame::data(std::mem::take(this.rest))))),
+        };
+        let mut sent = polled.is_ready().then_some(0);
+        if (is_http2 || this.reservation.is_some())
+            && let Poll::Ready(Some(Ok(frame))) = &mut polled
+            && let Some(data) = frame.data_mut()
+        {
+            let length = data.len();
+            *this.rest = data.split_off(length.min(if is_http2 { HTTP2_CHUNK } else { HTTP1_CHUNK }));
+            sent = Some(data.len());
+            // The last chunks outlive the reservation in those buffers. As slices, they would keep the whole response in memory.
+            if this.reservation.is_some() && length > BUFFERED_BYTES && this.rest.len() <= BUFFERED_BYTES {
+                *this.rest = Bytes::copy_from_slice(this.rest);
             }
+        }
+        if let Some(reservation) = this.reservation {
+            reservation.note_sent(sent);
+        }
+        if is_http2 {
+            stream::report_poll(polled.is_ready());
             return polled;
         }
-        if this.rest.is_empty() {
-            let polled = this.inner.poll_frame(cx);
-            stream::report_poll(polled.is_ready());
-            match polled.map(|frame| frame.map(|result| result.map(Frame::into_data))) {
-                Poll::Ready(Some(Ok(Ok(data)))) => *this.rest = data,
-                Poll::Ready(Some(Ok(Err(other)))) => return Poll::Ready(Some(Ok(other))),
-                Poll::Ready(Some(Err(error))) => return Poll::Ready(Some(Err(error))),
-                Poll::Ready(None) => return Poll::Ready(None),
-                Poll::Pending => return Poll::Pending,
-            }
-        } else {
-            stream::report_poll(true);
+        // hyper does not poll again after `is_end_stream` returns true.
+        let is_last = matches!(&polled, Poll::Ready(Some(Ok(_)))) && this.rest.is_empty() && this.inner.is_end_stream();
+        if is_last || matches!(&polled, Poll::Ready(None)) {
+            activity.open_ended.set(false);
         }
-        let chunk = this.rest.split_to(this.rest.len().min(HTTP2_CHUNK));
-        Poll::Ready(Some(Ok(Frame::data(chunk))))
+        polled
     }
 
     fn is_end_stream(&self) -> bool {

@@ -26,6 +26,7 @@ use tower::util::Oneshot;
 
 use super::activity::Activity;
 use super::body::{InFlight, RequestBody, ResponseBody};
+use super::budget::{self, Reservation};
 use super::driver::drive;
 use super::io::Watched;
 use super::shared::ListenerShared;
@@ -237,6 +238,7 @@ impl<S: HttpService> hyper::service::Service<Request<Incoming>> for Tracked<S> {
         TrackedFuture {
             inner: Oneshot::new(self.inner.clone(), request),
             in_flight: Some(in_flight),
+            reservation: None,
             activity: self.activity.clone(),
             write_timeout: self.write_timeout,
             may_be_open_ended,
@@ -251,6 +253,7 @@ pin_project_lite::pin_project! {
         #[pin]
         inner: F,
         in_flight: Option<InFlight>,
+        reservation: Option<Reservation>,
         activity: Arc<Activity>,
         write_timeout: Duration,
         may_be_open_ended: bool,
@@ -268,14 +271,31 @@ where
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.project();
         let connection = (*this.address, this.activity.clone());
-        let response = ready!(super::remote::CONNECTION.sync_scope(connection, || this.inner.poll(cx)))?;
+        let poll = || budget::with_attached(this.reservation, || this.inner.poll(cx));
+        let response = ready!(super::remote::CONNECTION.sync_scope(connection, poll))?;
+        let reservation = this.reservation.take();
+        if let Some(reservation) = &reservation {
+            if let Some(bytes) = response.body().size_hint().exact() {
+                reservation.resize(bytes);
+            }
+            reservation.note_sent(Some(0));
+        }
+        let eviction = reservation.as_ref().map(Reservation::eviction);
         let timeout = match response.extensions().get() {
             Some(WriteTimeout(timeout)) => timeout.unwrap_or(NO_TIMEOUT),
             None => *this.write_timeout,
         };
         if this.activity.http2.is_set() {
-            stream::report_headers(timeout, this.activity);
+            stream::report_headers(stream::Limits {
+                write_timeout: timeout,
+                activity: this.activity.clone(),
+                eviction,
+            });
         } else {
+            this.activity.is_evictable.set(eviction.is_some());
+            if eviction.is_some() {
+                *this.activity.eviction.lock() = eviction;
+            }
             this.activity.answered.set(true);
             this.activity.needs_client.set(false);
             this.activity.set_write_timeout(timeout);
@@ -287,7 +307,7 @@ where
         let Some(in_flight) = this.in_flight.take() else {
             return Poll::Pending;
         };
-        Poll::Ready(Ok(response.map(|body| ResponseBody::new(body, in_flight))))
+        Poll::Ready(Ok(response.map(|body| ResponseBody::new(body, in_flight, reservation))))
     }
 }
 

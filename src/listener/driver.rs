@@ -72,6 +72,14 @@ pub(super) async fn drive<C: GracefulConnection<Error: Debug>>(
             cx.waker().wake_by_ref();
         }
 
+        if activity.is_evictable.is_set()
+            && let Some(eviction) = &mut *activity.eviction.lock()
+            && eviction.as_mut().poll(cx).is_ready()
+        {
+            shared.stats.note_write_timeout();
+            return Poll::Ready(());
+        }
+
         // Each timeout closes the connection.
         let phase = ready!(timeouts.poll(cx));
         // A shutdown shortens the timeouts, so the client is not at fault then.

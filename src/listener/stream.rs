@@ -8,19 +8,29 @@ use std::{
     future::Future,
     pin::Pin,
     sync::Arc,
-    task::{Context, Poll, ready},
+    task::{Context, Poll},
     time::Duration,
 };
+
+use futures_util::future::BoxFuture;
 
 use super::ServeStats;
 use super::activity::Activity;
 use super::timeouts::StallTimer;
 
+/// The conditions under which a response is aborted.
+pub(super) struct Limits {
+    pub(super) write_timeout: Duration,
+    pub(super) activity: Arc<Activity>,
+    /// See [`Reservation::eviction`](super::Reservation::eviction).
+    pub(super) eviction: Option<BoxFuture<'static, ()>>,
+}
+
 /// Progress that a response reports to the [`Stream`] that polls it.
 #[derive(Default)]
 struct Progress {
-    /// The write timeout, set once when the response headers are ready.
-    begun: Cell<Option<(Duration, Arc<Activity>)>>,
+    /// Set once when the response headers are ready.
+    begun: Cell<Option<Limits>>,
     /// Whether the body returned data, if it was polled.
     had_data: Cell<Option<bool>>,
 }
@@ -30,8 +40,8 @@ tokio::task_local! {
 }
 
 /// Reports the response headers. Has no effect for HTTP/1, which uses the connection's timeout.
-pub(super) fn report_headers(timeout: Duration, activity: &Arc<Activity>) {
-    let _ = PROGRESS.try_with(|progress| progress.begun.set(Some((timeout, activity.clone()))));
+pub(super) fn report_headers(limits: Limits) {
+    let _ = PROGRESS.try_with(|progress| progress.begun.set(Some(limits)));
 }
 
 /// Reports a poll of the response body.
@@ -62,7 +72,7 @@ pin_project_lite::pin_project! {
     struct Stream<F> {
         #[pin]
         request: F,
-        answer: Option<(Duration, Arc<Activity>)>,
+        answer: Option<Limits>,
         // Runs while data waits for the client.
         unread: Option<StallTimer>,
         stats: Arc<ServeStats>,
@@ -93,11 +103,12 @@ impl<F: Future> Future for Stream<F> {
                 *unread = this
                     .answer
                     .as_ref()
-                    .map(|(timeout, activity)| StallTimer::new(*timeout, &activity.draining));
+                    .map(|limits| StallTimer::new(limits.write_timeout, &limits.activity.draining));
             }
         }
-        if let Some(unread) = this.unread {
-            ready!(unread.poll(cx));
+        let eviction = this.answer.as_mut().and_then(|limits| limits.eviction.as_mut());
+        let is_evicted = eviction.is_some_and(|eviction| eviction.as_mut().poll(cx).is_ready());
+        if is_evicted || this.unread.as_mut().is_some_and(|unread| unread.poll(cx).is_ready()) {
             this.stats.note_write_timeout();
             return Poll::Ready(());
         }

@@ -57,6 +57,7 @@ pub(super) fn election_timeout(config: &Config) -> Duration {
 
 pub(super) fn transport_limits(config: &Config) -> TransportLimits {
     TransportLimits {
+        connect_timeout: election_timeout(config).max(TransportLimits::default().connect_timeout),
         control_timeout: election_timeout(config),
         append_timeout: 2 * election_timeout(config),
         ..TransportLimits::default()

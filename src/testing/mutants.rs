@@ -140,6 +140,32 @@ mod switch {
         WitnessSkipsInChange,
         /// Regression: a witness leads although no data member can catch up from its log.
         WitnessBlocks,
+        /// Regression: a stalled leader keeps its role.
+        StalledLeaderStays,
+        /// Regression: a slow leader keeps its role.
+        SlowLeaderStays,
+        /// An impaired leader repeats a failed transfer.
+        NeverStepDown,
+        /// A member that has resigned takes part in the next election as usual.
+        NeverAbstain,
+        /// An impaired leader resigns although its peers are equally slow.
+        ResignAmongEquals,
+        /// An impaired leader resigns although its peers are no quorum.
+        ResignWithoutQuorum,
+        /// An impaired leader resigns although only it and a witness have the committed entries.
+        ResignToLaggard,
+        /// Each successor of an impaired leader resigns at once.
+        ResignWithoutBackoff,
+        /// A large entry that is arriving counts as a stalled link.
+        BlameFullLink,
+        /// Regression: the election timeout includes the syncs of the votes, and does not grow.
+        FixedElectionTimeout,
+        /// Regression: the response to a heartbeat waits for the sync of earlier entries.
+        HoldHeartbeats,
+        /// Regression: a stalled or isolated member keeps its watches.
+        NeverCutOff,
+        /// An election ends the watches.
+        CutOffInElection,
     }
 
     thread_local! {

@@ -250,7 +250,7 @@ async fn unreachable_leader_transfers_leadership_and_no_request_fails() {
         let record = writers.stop().await;
         println!("FIG unreachable leader: longest gap {:?}", record.longest_gap());
         assert!(record.unknown.is_empty() && record.refused.is_empty());
-        log.contains("cannot reach this leader").then_some(())
+        log.contains("this leader is impaired").then_some(())
     })
     .await;
     cluster.same_content(&cluster.ids()).await;

@@ -121,12 +121,21 @@ impl Bounds {
         })
     }
 
+    /// Ends the wait for a lock or an election like a stream, if it requires a leader.
+    pub(super) async fn while_led<T>(self, api: &Api, wait: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+        tokio::select! {
+            biased;
+            result = wait => result,
+            () = api.leader_lost(), if self.needs_leader => Err(error::no_leader()),
+        }
+    }
+
     /// Resolves with the final status when the stream must end.
     async fn over(self, api: Api) -> Status {
         let end = self.end();
         tokio::select! {
             () = sleep_until(end.unwrap_or_else(Instant::now)), if end.is_some() => error::deadline_exceeded(),
-            () = api.leaderless(), if self.needs_leader => error::no_leader(),
+            () = api.leader_lost(), if self.needs_leader => error::no_leader(),
         }
     }
 }

@@ -55,7 +55,7 @@ pub(super) fn of(rejection: RequestError) -> Status {
         RequestError::State(CommandError::FutureRevision { .. }) => known(Code::OutOfRange, "mvcc: required revision is a future revision"),
         RequestError::State(CommandError::Compacted { .. }) => known(Code::OutOfRange, "mvcc: required revision has been compacted"),
         RequestError::NotCapable(_) => known(Code::FailedPrecondition, "not capable"),
-        RequestError::QueueFull | RequestError::TooManyLogins | RequestError::TooManyRecordings => {
+        RequestError::QueueFull | RequestError::TooManyLogins | RequestError::TooManyRecordings | RequestError::TooManyScans => {
             known(Code::ResourceExhausted, "too many requests")
         }
         // The text of etcd would suggest that all writes fail.

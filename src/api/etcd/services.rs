@@ -195,9 +195,11 @@ impl Handlers {
             "etcdserverpb.Maintenance/MoveLeader" => one(messages, |request| self.move_leader(call, request)).await,
             "etcdserverpb.Maintenance/Snapshot" => Ok(encode_all(self.snapshot(call, first(messages).await?).await?)),
             "etcdserverpb.Maintenance/Downgrade" => Err(maintenance::reject_downgrade(&first(messages).await?)),
-            "v3lockpb.Lock/Lock" => one(messages, |request| self.lock(request)).await,
+            "v3lockpb.Lock/Lock" => one(messages, |request| Box::pin(bounds.while_led(&self.api, self.lock(request)))).await,
             "v3lockpb.Lock/Unlock" => one(messages, |request| self.unlock(call, request)).await,
-            "v3electionpb.Election/Campaign" => one(messages, |request| self.campaign(request)).await,
+            "v3electionpb.Election/Campaign" => {
+                one(messages, |request| Box::pin(bounds.while_led(&self.api, self.campaign(request)))).await
+            }
             "v3electionpb.Election/Proclaim" => one(messages, |request| self.proclaim(request)).await,
             "v3electionpb.Election/Leader" => one(messages, |request| self.leader(request)).await,
             "v3electionpb.Election/Observe" => Ok(encode_all(self.observe(first(messages).await?))),

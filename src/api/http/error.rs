@@ -113,6 +113,7 @@ fn of_rejection(rejection: &RequestError) -> (StatusCode, &'static str) {
         RequestError::QueueFull
         | RequestError::TooManyLogins
         | RequestError::TooManyRecordings
+        | RequestError::TooManyScans
         | RequestError::State(CommandError::IdempotencyTableFull)
         | RequestError::TooManyLeases { .. } => (StatusCode::TOO_MANY_REQUESTS, "overloaded"),
         RequestError::TooManyWatchers { .. } => (StatusCode::TOO_MANY_REQUESTS, "too_many_watchers"),

@@ -14,7 +14,7 @@ use super::json::{Object, invalid};
 use super::params::{Params, decimal};
 use super::start_command::start_command;
 use super::state::App;
-use crate::api::{Api, Changed, Context, Leader, Member, MemberUpdate, NewMember, Progress};
+use crate::api::{Api, Changed, Context, Impairment, Leader, Member, MemberUpdate, NewMember, Progress};
 use crate::config::{MAX_MEMBER_ID, MAX_NAME_BYTES};
 use crate::member_url::{Flaw, MemberUrl};
 use crate::socket_url::SocketUrl;
@@ -52,17 +52,26 @@ pub(crate) async fn list(State(api): State<Api>, caller: Reader, Query(options):
     });
     // In a list, `healthy` is `null` instead of absent if the leader was not queried.
     let listed = body["members"].as_array_mut().into_iter().flatten();
-    for (fields, (member, _)) in listed.filter_map(Value::as_object_mut).zip(&found.members) {
+    for (fields, (member, health)) in listed.filter_map(Value::as_object_mut).zip(&found.members) {
         fields.entry("healthy").or_insert(Value::Null);
         // The released type `v1::Member` cannot get new fields.
         if member.witness {
             fields.insert("witness".to_owned(), Value::Bool(true));
+        }
+        if let Some(impairment) = &health.impairment {
+            fields.insert("impairment".to_owned(), describe_impairment(impairment));
         }
         if let Some(version) = versions.next() {
             fields.insert("version".to_owned(), version.into());
         }
     }
     Ok(Json(body))
+}
+
+pub(super) fn describe_impairment(impairment: &Impairment) -> Value {
+    let mut fields = json!(impairment);
+    fields["detail"] = impairment.to_string().into();
+    fields
 }
 
 /// Formats a cluster ID as 16 hexadecimal digits. Many JSON parsers would round a 64-bit number.

@@ -24,7 +24,9 @@ use super::node::Node;
 use super::passwords::{Algorithm, Passwords};
 use super::permits::{Permit, Permits};
 use super::request::Request;
+use super::scans::Scans;
 use super::{Api, CommandError, TimeoutCause, Unavailable, blocking, permissions};
+use crate::config::Config;
 use crate::replication::raft_loop::{ProposeError, WalShare};
 use crate::replication::replica::{LeaderReply, LeaderRequest};
 use crate::state::auth::command::CallerId;
@@ -80,12 +82,30 @@ const SETTLES_WITHIN: Duration = Duration::from_secs(5);
 /// First feature level at which commands carry their caller.
 const NAMES_CALLERS: u32 = 2;
 
+/// The usual limit of a page, which is reserved if its size is unknown.
+const PAGE_BYTES: u64 = 16 << 20;
+
+/// The admission that a read with the result `T` needs. See [`super::scans`].
+pub(super) enum Cost<T> {
+    /// The read is faster than waking a thread.
+    FewKeys,
+    /// A holder must renew its lock during any overload.
+    LockQueue,
+    /// Any number of keys, and a small result.
+    Survey,
+    /// A response whose `Content-Length` will show its size.
+    Page,
+    /// A response with the function that returns its size.
+    MeasuredPage(fn(&T) -> u64),
+}
+
 /// Wraps the node and checks permissions on each call.
 pub(super) struct AuthorizedNode {
     node: Node,
     passwords: Passwords,
     pub(super) activity: Activity,
     pub(super) rejections: Rejections,
+    pub(super) scans: Scans,
     /// `idempotency.max_entries`
     max_idempotency_entries: u64,
     failed_proposals: AtomicU64,
@@ -155,12 +175,13 @@ impl Api {
 }
 
 impl AuthorizedNode {
-    pub(super) fn new(node: Node, max_idempotency_entries: u64, awaits_auth: Option<Arc<AtomicBool>>) -> AuthorizedNode {
+    pub(super) fn new(node: Node, config: &Config, awaits_auth: Option<Arc<AtomicBool>>) -> AuthorizedNode {
         AuthorizedNode {
             node,
             passwords: Passwords::new(),
             activity: Activity::default(),
-            max_idempotency_entries,
+            scans: Scans::new(config.limits.max_store_bytes),
+            max_idempotency_entries: config.idempotency.max_entries,
             failed_proposals: AtomicU64::new(0),
             rejections: Rejections::default(),
             proposals: Permits::default(),
@@ -307,6 +328,14 @@ impl AuthorizedNode {
         self.node.shutting_down().await;
     }
 
+    /// Resolves when this member is stalled or isolated. A client that has asked for stale data keeps waiting.
+    pub(super) async fn cut_off(&self, is_serializable: bool) -> Unavailable {
+        if is_serializable {
+            return std::future::pending().await;
+        }
+        self.node.shared().cut_off().await
+    }
+
     /// Proposes a command and waits for its result.
     pub(super) async fn propose(&self, context: &Context<'_>, body: Body, idempotency: Option<IdempotencyKey>) -> Written<Success> {
         let mut caller = self.admit(context, Request::Command(&body)).await?;
@@ -369,7 +398,7 @@ impl AuthorizedNode {
     }
 
     /// Counts the error if an exhausted limit has caused it.
-    fn counted(&self, failed: FailedRequest) -> FailedRequest {
+    pub(super) fn counted(&self, failed: FailedRequest) -> FailedRequest {
         self.rejections.note(&failed.rejection);
         failed
     }
@@ -519,19 +548,38 @@ impl AuthorizedNode {
         Ok(found)
     }
 
-    /// Like [`find`](Self::find), for a read that can take long. It runs on a blocking thread unless `is_quick` is set.
+    /// Like [`find`](Self::find), for a read that can take long.
     pub(super) async fn scan<T: Send + 'static>(
         &self,
         context: &Context<'_>,
         request: Request<'_>,
-        is_quick: bool,
+        cost: Cost<T>,
         scan: impl FnOnce(&StateReader) -> Result<T, ReadError> + Send + 'static,
     ) -> Result<T, FailedRequest> {
         let reader = self.read(context, request).await?.clone();
         let scan = move || Ok(scan(&reader)?);
-        let found = if is_quick { scan() } else { blocking(scan).await };
+        let found = match cost {
+            Cost::FewKeys => scan(),
+            Cost::LockQueue => blocking(scan).await,
+            Cost::Survey => Box::pin(async { self.scans.survey_turn(context.deadline).await?.run(scan).await }).await,
+            Cost::Page => Box::pin(self.scan_page(context.deadline, scan, |_| PAGE_BYTES)).await,
+            Cost::MeasuredPage(memory_of) => Box::pin(self.scan_page(context.deadline, scan, memory_of)).await,
+        };
         self.confirm(&context.caller, request)?;
-        found
+        found.map_err(|failed| self.counted(failed))
+    }
+
+    async fn scan_page<T: Send + 'static>(
+        &self,
+        deadline: Instant,
+        scan: impl FnOnce() -> Result<T, FailedRequest> + Send + 'static,
+        memory_of: fn(&T) -> u64,
+    ) -> Result<T, FailedRequest> {
+        let reservation = self.scans.reserve(PAGE_BYTES, deadline).await?;
+        let found = self.scans.turn(deadline).await?.run(scan).await?;
+        reservation.resize(memory_of(&found));
+        reservation.attach();
+        Ok(found)
     }
 
     /// Checks permissions for the next chunk of a response that [`read`](Self::read) started.

@@ -50,6 +50,8 @@ pub enum RequestError {
     TooManyWatchers { max: usize },
     /// Too many requests measure the load at the same time.
     TooManyRecordings,
+    /// A scan has waited for its turn until the deadline.
+    TooManyScans,
     /// The user has reached its limit of leases.
     TooManyLeases { max: u64 },
     /// The request needs a higher feature level. Contains the remedy.
@@ -113,6 +115,7 @@ impl RequestError {
             | RequestError::TooManyLeases { .. }
             | RequestError::NotCapable(_)
             | RequestError::TooManyRecordings
+            | RequestError::TooManyScans
             | RequestError::PrefixQuotaExceeded(_)
             | RequestError::QuotaExceeded(_) => Outcome::NotApplied,
             RequestError::Unavailable(Unavailable::Timeout(

@@ -29,10 +29,12 @@ pub enum Limit {
     PrefixQuota,
     /// Pending password checks.
     Logins,
+    /// Threads and memory for lists.
+    Scans,
 }
 
 impl Limit {
-    const ALL: [Limit; 7] = [
+    const ALL: [Limit; 8] = [
         Limit::Idempotency,
         Limit::PendingWrites,
         Limit::Watchers,
@@ -40,6 +42,7 @@ impl Limit {
         Limit::Leases,
         Limit::PrefixQuota,
         Limit::Logins,
+        Limit::Scans,
     ];
 
     /// Returns the name in the status and in metrics.
@@ -52,6 +55,7 @@ impl Limit {
             Limit::Leases => "leases",
             Limit::PrefixQuota => "prefix_quota",
             Limit::Logins => "logins",
+            Limit::Scans => "scans",
         }
     }
 
@@ -69,6 +73,7 @@ impl Limit {
             Limit::Leases => "a user has too many leases, its grants fail: revoke unused leases, or raise limits.max_leases_per_user",
             Limit::PrefixQuota => "a prefix has reached its quota, writes to it fail: see `metcd quota list`",
             Limit::Logins => "too many password checks are pending, logins fail: let services use tokens",
+            Limit::Scans => "too many lists are in progress, large lists fail: find the clients with `metcd top`, and let them use watches",
         }
     }
 
@@ -81,6 +86,7 @@ impl Limit {
             RequestError::TooManyLeases { .. } => Some(Limit::Leases),
             RequestError::PrefixQuotaExceeded(_) => Some(Limit::PrefixQuota),
             RequestError::TooManyLogins => Some(Limit::Logins),
+            RequestError::TooManyScans => Some(Limit::Scans),
             _ => None,
         }
     }

@@ -1,6 +1,7 @@
 //! Reads for browsing: folder listings and change history.
 
 use super::Api;
+use super::access::Cost;
 use super::context::Context;
 use super::error::FailedRequest;
 use super::request::Request;
@@ -20,7 +21,7 @@ impl Api {
         self.0.access.reach(context, query.range.revision).await?;
         let span = query.range.span.clone();
         let scan = move |reader: &StateReader| Ok(encode(&query, reader.folders(&query)?));
-        self.0.access.scan(context, Request::Range(&span), false, scan).await
+        self.0.access.scan(context, Request::Range(&span), Cost::Page, scan).await
     }
 
     /// Lists the retained changes in a key range, newest first.
@@ -43,6 +44,6 @@ impl Api {
     ) -> Result<T, FailedRequest> {
         let span = query.span.clone();
         let scan = move |reader: &StateReader| reader.history_with(&query, prev_values).map(encode);
-        self.0.access.scan(context, Request::Range(&span), false, scan).await
+        self.0.access.scan(context, Request::Range(&span), Cost::Page, scan).await
     }
 }

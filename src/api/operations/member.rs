@@ -11,6 +11,7 @@ use super::node::Node;
 use super::request::Request;
 use super::{Api, TimeoutCause, Unavailable};
 use crate::config::PlainHttp;
+use crate::replication::consensus::Impairment;
 use crate::replication::consensus::PeerProgress;
 use crate::replication::replica::{LeaderReply, LeaderRequest, NewMember};
 use crate::state::command::{Body, MemberRecord, MemberRole, MemberUpdate};
@@ -54,6 +55,8 @@ pub struct Health {
     pub healthy: Option<bool>,
     /// The highest index replicated to the member.
     pub match_index: Option<u64>,
+    /// The slow or stalled resource of the member.
+    pub impairment: Option<Impairment>,
 }
 
 /// The result of a membership change.
@@ -105,6 +108,7 @@ impl Api {
             let health = Health {
                 healthy: is_healthy(record.id, leader, node.id(), progress, asked),
                 match_index: progress.map(|progress| progress.match_index),
+                impairment: progress.and_then(|progress| progress.impairment),
             };
             (self.describe(record, &applied), health)
         });
@@ -335,6 +339,7 @@ mod tests {
             snapshot: false,
             lags: false,
             reaches_leader: false,
+            impairment: None,
             witness: false,
         };
         assert_eq!(is_healthy(1, Some(1), 3, None, true), Some(true));

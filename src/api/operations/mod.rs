@@ -34,6 +34,7 @@ mod range;
 mod request;
 mod responder;
 mod samples;
+mod scans;
 mod status;
 mod top;
 mod txn;
@@ -70,6 +71,7 @@ pub use self::range::{CHUNK_BYTES, RangeStream};
 pub use self::request::Request;
 pub use self::samples::Sample;
 use self::samples::Samples;
+use self::scans::blocking;
 pub use self::status::Status;
 pub use self::top::{Load, Top};
 #[cfg(any(feature = "fuzzing", debug_assertions))]
@@ -77,7 +79,7 @@ pub(crate) use self::txn::check_txn;
 pub use self::txn::{MAX_TXN_DEPTH, changes_each_key_once};
 pub use self::watch::{NewWatch, Watch};
 use crate::config::Config;
-pub use crate::replication::consensus::{PeerProgress, Role};
+pub use crate::replication::consensus::{Impairment, PeerProgress, Role};
 pub use crate::replication::raft_loop::{BackupStatus, Histogram, HistogramView, StageTimes, Stages, TimeoutCause, Unavailable, WalShare};
 pub use crate::replication::replica::NewMember;
 pub use crate::replication::transport::{PeerMetrics, StreamMetrics};
@@ -135,7 +137,7 @@ impl Api {
     pub fn new(node: Node, config: Arc<Config>, administration: Administration) -> Api {
         let Administration { local_token, awaits_auth } = administration;
         Api(Arc::new(Inner {
-            access: AuthorizedNode::new(node, config.idempotency.max_entries, awaits_auth),
+            access: AuthorizedNode::new(node, &config, awaits_auth),
             renewals: Renewals::new(TokenTimes::of(&config)),
             config,
             local_token,
@@ -210,14 +212,6 @@ impl WatchPermit {
     fn access(&self) -> &AuthorizedNode {
         &self.api.0.access
     }
-}
-
-/// Runs a potentially large read on the blocking thread pool.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, FailedRequest> + Send + 'static) -> Result<T, FailedRequest> {
-    tokio::task::spawn_blocking(work).await.map_err(|cause| {
-        tracing::error!(%cause, "blocking read task failed");
-        RequestError::Internal
-    })?
 }
 
 /// Converts the result of a command to one of its variants.

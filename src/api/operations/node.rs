@@ -11,9 +11,9 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::replication::consensus::proposals::{Gate, Proposal};
-use crate::replication::consensus::{CAUGHT_UP_ENTRIES, PeerProgress, Role};
+use crate::replication::consensus::{CAUGHT_UP_ENTRIES, Impairment, PeerProgress, Role, Stall};
 use crate::replication::raft_loop::{
-    ApplyTimes, Event, NodeShared, Phase, ProposeError, Published, Reply, Stages, Stall, TimeoutCause, Unavailable,
+    ApplyTimes, Event, NodeShared, Phase, ProposeError, Published, Reply, Stages, TimeoutCause, Unavailable,
 };
 use crate::replication::replica::{LeaderError, LeaderReply, LeaderRequest};
 use crate::replication::transport::{PeerMetrics, Transport, sizes};
@@ -63,6 +63,8 @@ pub struct NodeStatus {
     pub quarantined: Option<String>,
     /// A conflict between the cluster of this member and its configuration or peers, with the remedy.
     pub cluster_conflict: Option<String>,
+    /// The slow or stalled resources of this member and, on the leader, of its peers.
+    pub impairments: Vec<Impairment>,
     /// Identifies this start of the member.
     pub boot: u64,
     /// Replication progress of each member. Empty except on the leader.
@@ -357,6 +359,7 @@ impl Node {
             awaits_promotion,
             quarantined: self.shared.quarantine(),
             cluster_conflict,
+            impairments: published.health.impairments.clone(),
             boot: self.shared.boot,
             peers: published.peers.clone(),
         }
@@ -387,10 +390,16 @@ impl Node {
         if view.role == Role::Learner && !view.is_led {
             return Some(format!("the leader, member {leader}, is silent"));
         }
-        match published.stall {
+        match published.health.stall {
             Some(Stall::Apply(index)) if index < applied_index => {}
             Some(_) if self.shared.reader.member(leader).is_some_and(|member| member.witness) => {
                 return Some("the leader is a witness and commits no writes: start the data member that was running last".into());
+            }
+            Some(stall @ Stall::Apply(_)) => {
+                return Some(match published.health.of(self.shared.id) {
+                    Some(cause) => format!("{stall}, because {cause}"),
+                    None => format!("{stall}: check its log and its connection to the leader"),
+                });
             }
             Some(stall) => return Some(stall.to_string()),
             None => {}

@@ -3,11 +3,14 @@
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
+use super::access::Cost;
 use super::context::{Caller, Context, IdempotencyKey, Written};
 use super::error::FailedRequest;
 use super::request::Request;
+use super::scans::memory_of;
 use super::txn::max_response_bytes;
-use super::{Api, Unavailable, blocking};
+use super::{Api, Unavailable};
+use crate::listener::Reservation;
 use crate::state::command::{Body, DeleteRange};
 use crate::state::outcome::{DeleteRangeResult, Success};
 use crate::state::reader::{Pin, RangePage, RangeQuery, StateReader};
@@ -16,6 +19,8 @@ use crate::state::reader::{Pin, RangePage, RangeQuery, StateReader};
 const CHUNK_KEYS: usize = 512;
 /// Approximate size limit of the keys and values in a chunk of a stream.
 pub const CHUNK_BYTES: usize = 256 << 10;
+/// One chunk of a stream is in the buffer of the connection while the next one waits.
+const CHUNKS_IN_MEMORY: u64 = 2;
 
 impl Api {
     /// Reads a page of a range. Reading and encoding a large page is slow, so both the read and `encode` run on the blocking thread pool,
@@ -26,11 +31,17 @@ impl Api {
         query: RangeQuery,
         encode: impl FnOnce(&RangeQuery, RangePage) -> T + Send + 'static,
     ) -> Result<T, FailedRequest> {
-        self.0.access.reach(context, query.revision).await?;
+        let access = &self.0.access;
+        access.reach(context, query.revision).await?;
         let span = query.span.clone();
-        let scan = move |reader: &StateReader| Ok(encode(&query, reader.range(&query)?));
-        // Reading one key is faster than waking a thread.
-        self.0.access.scan(context, Request::Range(&span), span.is_single(), scan).await
+        if span.is_single() {
+            let scan = move |reader: &StateReader| Ok(encode(&query, reader.range(&query)?));
+            return access.scan(context, Request::Range(&span), Cost::FewKeys, scan).await;
+        }
+        let reader = access.read(context, Request::Range(&span)).await?;
+        let page = Box::pin(access.scans.range(reader, query, encode, context.deadline)).await;
+        access.confirm(&context.caller, Request::Range(&span))?;
+        page.map_err(|failed| access.counted(failed))
     }
 
     /// Streams a range, or its first `limit` keys, at one revision. The revision is protected from compaction for `limits.max_stream`. A
@@ -43,6 +54,11 @@ impl Api {
     ) -> Result<RangeStream, FailedRequest> {
         self.0.access.reach(context, query.revision).await?;
         let reader = self.0.access.read(context, Request::Range(&query.span)).await?;
+        // A chunk has at least one value. The first chunk corrects the estimate.
+        let chunk_bytes = self.0.config.limits.max_value_bytes.max(CHUNK_BYTES as u64);
+        let reserved = self.0.access.scans.reserve(CHUNKS_IN_MEMORY * chunk_bytes, context.deadline).await;
+        let reservation = reserved.map_err(|failed| self.0.access.counted(failed))?;
+        reservation.clone().attach();
         let pin = reader.pin(query.revision)?;
         let deadline = Instant::now() + self.0.config.limits.max_stream;
         query.revision = Some(pin.revision);
@@ -54,6 +70,7 @@ impl Api {
             query,
             remaining: limit,
             is_over: false,
+            reservation,
             _pinned: hold(pin, deadline),
         })
     }
@@ -82,6 +99,7 @@ pub struct RangeStream {
     /// Number of key-values left to return. `None` is unlimited.
     remaining: Option<u64>,
     is_over: bool,
+    reservation: Reservation,
     /// Unpins the revision on drop.
     _pinned: oneshot::Sender<()>,
 }
@@ -112,14 +130,16 @@ impl RangeStream {
         let reader = access.read_on(&self.caller, Request::Range(&self.query.span))?.clone();
         self.query.limit = self.remaining.unwrap_or(u64::MAX).min(CHUNK_KEYS as u64) as usize;
         let query = self.query.clone();
+        let turn = access.scans.turn(Instant::now() + self.api.0.config.limits.max_stream);
         tokio::select! {
-            page = blocking(move || Ok(reader.range(&query)?)) => page,
+            page = async { turn.await?.run(move || Ok(reader.range(&query)?)).await } => page,
             () = access.shutting_down() => Err(Unavailable::ShuttingDown.into()),
         }
     }
 
     /// Advances the query past a page.
     fn pass(&mut self, page: &RangePage) {
+        self.reservation.resize(CHUNKS_IN_MEMORY * memory_of(&page.kvs));
         if let Some(left) = &mut self.remaining {
             *left = left.saturating_sub(page.kvs.len() as u64);
         }

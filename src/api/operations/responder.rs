@@ -10,6 +10,14 @@ use super::Api;
 const ELECTIONS: u32 = 3;
 
 impl Api {
+    /// Resolves when a stream or a wait that requires a leader must end. A stalled member knows the leader, but gets no changes from it.
+    pub async fn leader_lost(&self) {
+        tokio::select! {
+            () = self.leaderless() => {}
+            _ = self.0.access.cut_off(false) => {}
+        }
+    }
+
     /// Resolves after three election timeouts without a leader.
     pub async fn leaderless(&self) {
         let raft = &self.0.config.raft;

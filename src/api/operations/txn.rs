@@ -8,14 +8,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Api;
+use super::access::Cost;
 use super::context::{Context, IdempotencyKey, WriteResult, Written};
 use super::error::RequestError;
 use super::error::TxnList;
 use super::kv::{check_key, check_put};
 use super::request::Request;
+use super::scans::memory_of;
 use crate::config::LimitsConfig;
 use crate::state::command::{Body, Txn, TxnOp, TxnOpBody};
-use crate::state::outcome::{CommandError, Success, TxnResult};
+use crate::state::outcome::{CommandError, Success, TxnResponse, TxnResult};
 use crate::state::reader::StateReader;
 
 /// Size limit of all get results in a transaction, equal to that of a list page. Larger request or value limits raise it.
@@ -44,7 +46,12 @@ impl Api {
         let read = || {
             let requested = txn.clone();
             let scan = move |reader: &StateReader| reader.read_txn(&requested);
-            self.0.access.scan(context, Request::Txn(&txn), is_quick, scan)
+            let cost = if is_quick {
+                Cost::FewKeys
+            } else {
+                Cost::MeasuredPage(memory_of_read)
+            };
+            self.0.access.scan(context, Request::Txn(&txn), cost, scan)
         };
         let (mut revision, mut result) = read().await?;
         // Only the branch that runs can need a quorum.
@@ -60,6 +67,15 @@ impl Api {
         };
         applied.of_kind(Success::into_txn)
     }
+}
+
+fn memory_of_read((_, result): &(u64, Result<Success, CommandError>)) -> u64 {
+    let Ok(Success::Txn(result)) = result else { return 0 };
+    let of_response = |response: &TxnResponse| {
+        let TxnResponse::Get { kvs, .. } = response else { return 0 };
+        memory_of(kvs)
+    };
+    result.responses.iter().map(of_response).sum()
 }
 
 /// Returns whether all operations are gets. A nested transaction counts as a write.

@@ -2,6 +2,7 @@
 
 use tokio::time::{Instant, timeout_at};
 
+use super::access::Cost;
 use super::context::{Caller, Context, IdempotencyKey, Written};
 use super::error::{FailedRequest, RequestError};
 use super::kv::check_key_size;
@@ -29,7 +30,7 @@ impl Api {
         let scan = move |reader: &StateReader| reader.usage(&query, &mut || Instant::now() < deadline && stopped.has_changed().is_ok());
         let access = &self.0.access;
         tokio::select! {
-            usage = access.scan(context, Request::Range(&span), false, scan) => usage?.ok_or_else(|| TIMED_OUT.into()),
+            usage = access.scan(context, Request::Range(&span), Cost::Survey, scan) => usage?.ok_or_else(|| TIMED_OUT.into()),
             () = access.shutting_down() => Err(Unavailable::ShuttingDown.into()),
         }
     }

@@ -32,6 +32,7 @@ impl Api {
                     self.0.access.confirm(&context.caller, Request::Key(key))?;
                     return Ok(None);
                 }
+                cause = self.0.access.cut_off(context.consistency.serializable) => return Err(cause.into()),
                 () = self.0.access.shutting_down() => return Err(Unavailable::ShuttingDown.into()),
             },
             Err(error) => Err(error),

@@ -143,11 +143,21 @@ impl Watch {
     /// Like [`next`](Self::next), but `None` also means that this member is current. An isolated or stalled member has no events
     /// either, and its client must move to another member.
     pub async fn next_if_current(&mut self, until: Instant) -> Result<Option<Changes>, FailedRequest> {
-        let changes = self.next(until).await?;
+        let changes = self.next_unless_cut_off(until).await?;
         if changes.is_none() && !self.is_serializable {
             self.permit.access().require_recent_state(Instant::now() + CURRENT_WITHIN).await?;
         }
         Ok(changes)
+    }
+
+    /// Like [`next`](Self::next), but fails when this member is stalled or isolated.
+    pub(super) async fn next_unless_cut_off(&mut self, until: Instant) -> Result<Option<Changes>, FailedRequest> {
+        let (api, is_serializable) = (self.permit.api.clone(), self.is_serializable);
+        tokio::select! {
+            biased;
+            changes = self.next(until) => changes,
+            cause = api.0.access.cut_off(is_serializable) => Err(cause.into()),
+        }
     }
 
     /// Returns the next events, or `None` at `until`. Cancel safe.

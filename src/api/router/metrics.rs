@@ -147,6 +147,7 @@ impl Collector for Scrape {
         encode_rejections(layers, &mut encoder)?;
         encode_node(metrics, &mut encoder)?;
         encode_peers(status, &mut encoder)?;
+        encode_impairments(status, &mut encoder)?;
         encode_queues(&metrics.peers, &mut encoder)?;
         if let Some(seconds) = layers.connections.view().certificate_seconds {
             let help = "Seconds until the certificate of the client listener expires, negative after expiry";
@@ -250,6 +251,19 @@ fn encode_rejections(layers: &ApiLayers, encoder: &mut DescriptorEncoder<'_>) ->
     let mut family = encoder.encode_descriptor("limit_rejections", help, None, MetricType::Counter)?;
     for (limit, count) in layers.api.limit_rejections() {
         ConstCounter::new(count).encode(family.encode_family(&[("limit", limit.name())])?)?;
+    }
+    Ok(())
+}
+
+fn encode_impairments(status: &Status, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+    let help = "Duration for which a resource of a member has been slow or stalled, absent for a healthy member";
+    let mut family = encoder.encode_descriptor("impaired_seconds", help, None, MetricType::Gauge)?;
+    for impairment in &status.node.impairments {
+        let labels = [
+            ("id", impairment.member.to_string()),
+            ("resource", impairment.resource.name().to_owned()),
+        ];
+        ConstGauge::new(signed(impairment.seconds)).encode(family.encode_family(&labels)?)?;
     }
     Ok(())
 }

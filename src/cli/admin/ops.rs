@@ -97,6 +97,9 @@ pub(crate) async fn status(session: &Session) -> Result<(), CliError> {
     }
     warn_of_conflicts(&seen);
     warn_of_witness_outage(&seen);
+    for detail in impairments(&seen).values().filter_map(|impairment| impairment["detail"].as_str()) {
+        output::warn(&format!("warning: {detail}"));
+    }
     let reports = seen.iter().filter_map(|seen| Some((&seen.url, seen.status.as_ref().ok()?)));
     for (url, status) in reports.clone() {
         for detail in exhausted_limits(status, "detail") {
@@ -187,6 +190,20 @@ fn warn_of_conflicts(seen: &[MemberRow]) {
             clusters.join("; ")
         ));
     }
+}
+
+/// Returns the impairment of each member. Its own report is newer than that of the leader.
+fn impairments(seen: &[MemberRow]) -> BTreeMap<u64, &Value> {
+    let mut found = BTreeMap::new();
+    for status in seen.iter().filter_map(|seen| seen.status.as_ref().ok()) {
+        for impairment in status["impairments"].as_array().into_iter().flatten() {
+            let Some(member) = impairment["member"].as_u64() else { continue };
+            if status["id"] == member || !found.contains_key(&member) {
+                found.insert(member, impairment);
+            }
+        }
+    }
+    found
 }
 
 /// Explains an outage in which a data member and a witness respond. They look like a quorum, but the witness can lack the missing writes.

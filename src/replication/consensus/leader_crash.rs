@@ -58,7 +58,7 @@ impl Consensus {
             if elapsed > self.options.election_ticks as u64 {
                 return;
             }
-            if self.is_turn(suspicion.leader, elapsed) {
+            if self.is_turn(suspicion.leader, elapsed) && !self.abstains() {
                 self.node.raft.election_elapsed = self.node.raft.randomized_election_timeout();
             }
         }

@@ -15,6 +15,7 @@
 mod announce;
 mod batching;
 pub(crate) mod fuzzing;
+mod health;
 mod io;
 mod lag;
 mod leader_crash;
@@ -24,12 +25,14 @@ mod log_size;
 pub mod proposals;
 mod reads;
 mod ready;
+mod resign;
 mod status;
 mod unsynced;
 pub mod validate;
 mod witness;
 mod witness_leader;
 
+pub use health::{HealthVerdict, Impairment, Resource, Stall, Vitals, Wait};
 pub use io::{ConfChangeError, Effects, Input, LogImage, Options, Persist, StartError};
 pub use log_size::LogSize;
 pub use status::{CAUGHT_UP_ENTRIES, PeerProgress, Role, View};
@@ -58,6 +61,11 @@ const MAX_WITNESS_CACHED_BYTES: usize = 256 << 10;
 const MAX_UNCOMMITTED_BYTES: u64 = 128 << 20;
 /// Maximum size of the committed entries in one Ready.
 const MAX_COMMITTED_BYTES: u64 = 8 << 20;
+
+/// A candidate waits at most this many election timeouts for votes.
+const MAX_VOTE_TIMEOUTS: u64 = 16;
+/// Election timeouts after which a member that abstains starts an election. Its peers have two attempts in that time.
+const ABSTAINING_TIMEOUTS: u64 = 3;
 
 /// Number of rejected messages that are logged as warnings per process. Later rejections are logged at debug level.
 const MAX_LOGGED_REJECTIONS: usize = 100;
@@ -91,6 +99,10 @@ pub struct Consensus {
     /// Number of campaigns, which seeds the election timeout. A failed pre-vote does not change the term, so two members could otherwise
     /// keep drawing equal timeouts.
     attempt: u64,
+    /// Election timeouts for which a candidate waits. Each voter syncs its vote first, so the number doubles after a failure.
+    vote_timeouts: u64,
+    health: health::Health,
+    resignation: Option<resign::Resignation>,
     /// Messages that are held until the batch with the given number is durable.
     held: VecDeque<(u64, Vec<Message>)>,
     /// Numbers of Readies that await durability: (number, needs the WAL).
@@ -178,6 +190,7 @@ impl Consensus {
         let mut consensus = Consensus {
             proposals: Proposals::new(options.id, options.boot),
             reads: Reads::new(options.id, options.boot),
+            health: health::Health::new(options.id),
             options,
             node,
             tick: 0,
@@ -186,6 +199,8 @@ impl Consensus {
             heard: BTreeMap::new(),
             answered: BTreeMap::new(),
             attempt: 0,
+            vote_timeouts: 1,
+            resignation: None,
             held: VecDeque::new(),
             unpersisted: VecDeque::new(),
             term_and_vote,
@@ -354,6 +369,7 @@ impl Consensus {
         self.handle_readies();
         self.draw_election_timeout();
         self.mark_responses();
+        self.effects.messages.iter_mut().for_each(|message| self.health.annotate(message));
         let store = self.node.mut_store();
         self.effects.fetch = store.take_fetch_requests();
         self.effects.snapshot_wanted |= store.take_snapshot_request();
@@ -390,13 +406,7 @@ impl Consensus {
             // raft-rs asserts that a new leader's log is durable; a sole voter elects itself within one call.
             return;
         }
-        let campaigning = |raft: &raft::Raft<LogCache>| matches!(raft.state, StateRole::PreCandidate | StateRole::Candidate);
-        if self.is_installing() && raft.election_elapsed + 1 >= raft.randomized_election_timeout() {
-            // Keep the election timeout expired, so that this member still grants votes.
-            self.node.raft.election_elapsed = self.options.election_ticks.max(raft.election_elapsed);
-        } else if self.node.tick() && campaigning(&self.node.raft) {
-            self.attempt += 1;
-        }
+        self.tick_raft();
         self.announce_to_all();
         self.replicate_to_departing();
         self.note_growth();
@@ -409,6 +419,28 @@ impl Consensus {
             MAX_CACHED_BYTES
         };
         self.node.mut_store().trim(settled, max_bytes);
+    }
+
+    fn tick_raft(&mut self) {
+        let raft = &self.node.raft;
+        let state_before = raft.state;
+        if raft.leader_id != raft::INVALID_ID {
+            self.vote_timeouts = 1;
+        }
+        // No peer can respond before this sync, which holds back all messages (rule 3). The time is not their silence.
+        if state_before != StateRole::Leader && raft.leader_id == raft::INVALID_ID && !self.is_bound() && !mutant!(FixedElectionTimeout) {
+            return;
+        }
+        if self.is_installing() && raft.election_elapsed + 1 >= raft.randomized_election_timeout() {
+            // Keep the election timeout expired, so that this member still grants votes.
+            self.node.raft.election_elapsed = self.options.election_ticks.max(raft.election_elapsed);
+        } else if self.node.tick() && matches!(self.node.raft.state, StateRole::PreCandidate | StateRole::Candidate) {
+            self.attempt += 1;
+            // A failed pre-vote does not count. It needs no sync, and the end of a partition must be noticed quickly.
+            if state_before == StateRole::Candidate && !mutant!(FixedElectionTimeout) {
+                self.vote_timeouts = MAX_VOTE_TIMEOUTS.min(2 * self.vote_timeouts);
+            }
+        }
     }
 
     /// Whether a snapshot has replaced the log and is not yet durable and applied. Starting an election in this state panics in raft-rs
@@ -457,6 +489,7 @@ impl Consensus {
         if is_response(&message) {
             self.answered.insert(message.from, self.tick);
         }
+        self.health.note(&message, self.node.raft.term);
         self.note_departing(&message);
         self.note_witness(&message);
         self.note_candidate(&message);
@@ -598,7 +631,14 @@ impl Consensus {
     fn draw_election_timeout(&mut self) {
         let base = self.options.election_ticks as u64;
         let draw = mix(&[self.options.seed, self.options.id, self.node.raft.term, self.attempt]) % election_spread(base);
-        self.node.raft.set_randomized_election_timeout((base + draw) as usize);
+        let timeouts = if self.node.raft.state == StateRole::Candidate {
+            self.vote_timeouts
+        } else if self.abstains() {
+            ABSTAINING_TIMEOUTS
+        } else {
+            1
+        };
+        self.node.raft.set_randomized_election_timeout((timeouts * (base + draw)) as usize);
     }
 }
 
@@ -624,7 +664,7 @@ fn raft_config(options: &Options, applied_index: u64) -> raft::Config {
         election_tick: options.election_ticks,
         heartbeat_tick: options.heartbeat_ticks,
         min_election_tick: options.election_ticks,
-        max_election_tick: options.election_ticks + election_spread(options.election_ticks as u64) as usize + 1,
+        max_election_tick: MAX_VOTE_TIMEOUTS as usize * (options.election_ticks + election_spread(options.election_ticks as u64) as usize),
         applied: applied_index,
         max_size_per_msg: options.max_message_bytes,
         max_inflight_msgs: options.max_inflight,

@@ -45,6 +45,15 @@ impl Consensus {
         // raft-rs holds all messages of a follower until the sync. A forwarded request does not depend on the local log.
         let is_request = |message: &mut Message| matches!(message.get_msg_type(), MessageType::MsgPropose | MessageType::MsgReadIndex);
         messages.extend(held.extract_if(.., is_request));
+        // The response to a heartbeat depends only on the term. Behind slow syncs, it would cost a healthy leader its quorum.
+        let awaits_sync = must_sync || commits_conf || !self.unpersisted.is_empty();
+        if awaits_sync && !mutant!(HoldHeartbeats) {
+            for mut response in held.extract_if(.., |message| message.get_msg_type() == MessageType::MsgHeartbeatResponse) {
+                // The leader takes this index as proof that the commit of a configuration change is durable (`leaving`).
+                response.commit = response.commit.min(self.node.raft.raft_log.applied);
+                messages.push(response);
+            }
+        }
         if moved {
             self.unsynced_vote_ready = Some(number);
         }

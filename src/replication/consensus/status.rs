@@ -4,6 +4,7 @@ use raft::eraftpb::Entry;
 use raft::{ProgressState, StateRole};
 
 use super::Consensus;
+use super::health::Impairment;
 use super::witness::is_on_standby;
 use crate::storage::wal::LogStart;
 
@@ -30,10 +31,13 @@ pub struct PeerProgress {
     pub id: u64,
     /// Highest index known to be in its log.
     pub match_index: u64,
-    /// The member responded within the last election timeout.
+    /// The member responded within the last election timeout, and its disk and store do not hang.
     pub active: bool,
     /// A snapshot is being sent to the member.
     pub snapshot: bool,
+    /// The slow or stalled resource of the member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub impairment: Option<Impairment>,
     /// The member lacks an entry that is older than an election timeout. The replica adds a limit in bytes. Used only on the leader.
     #[serde(skip)]
     pub lags: bool,
@@ -148,8 +152,9 @@ impl Consensus {
                     || if mutant!(ForgetHeard) {
                         progress.recent_active
                     } else {
-                        self.is_recent(self.answered.get(&id))
+                        self.is_recent(self.answered.get(&id)) && !self.health().of(id).is_some_and(|found| found.is_hung())
                     },
+                impairment: self.health().of(id),
                 snapshot: progress.state == ProgressState::Snapshot && !is_on_standby(progress),
                 lags: progress.matched < due,
                 witness: self.is_witness(id),

@@ -31,11 +31,9 @@ mod reach;
 mod read_gate;
 mod shared;
 mod stages;
-mod stall;
 #[cfg(test)]
 mod tests;
 mod time_of_day;
-mod watchdog;
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -55,9 +53,6 @@ use apply::ApplyWork;
 use checkpoints::CheckpointWork;
 use log::LogWork;
 pub(crate) use shared::Published;
-pub(crate) use stall::Stall;
-use stall::StallDetector;
-use watchdog::Watchdog;
 
 pub use crate::telemetry::{Histogram, HistogramView};
 pub use backlog::{AppliedBatch, Backlog, Dropped, Link, Predecessor};
@@ -74,7 +69,7 @@ pub use shared::{NodeMetrics, NodeShared, SharedParts};
 pub use stages::{ApplyTimes, StageTimes, Stages};
 pub(crate) use time_of_day::now_ms;
 
-use crate::replication::consensus::Persist;
+use crate::replication::consensus::{Persist, Vitals, Wait};
 use crate::replication::replica::admission::Peer;
 use crate::replication::replica::applier::Applier;
 use crate::replication::replica::{self, Fatal, Job, LeaderError, LeaderReply, LeaderRequest, LogJob, Observed, Replica};
@@ -103,8 +98,7 @@ pub struct Options {
     pub data_dir: PathBuf,
     /// Directory of snapshot files.
     pub snapshot_dir: PathBuf,
-    /// Time limit for one log or store operation. If it is exceeded, the process exits so that a peer can take over and this member can be
-    /// restarted.
+    /// Time limit for one log or store operation. If it is exceeded, the process exits, so that it is restarted.
     pub hang_timeout: Duration,
 }
 
@@ -175,11 +169,9 @@ struct RaftLoop {
     checkpoint_tx: Sender<CheckpointWork>,
     /// Runtime for peer requests and small file writes.
     side: Handle,
-    ticks: u64,
     next_tick: Instant,
-    log_watch: Watchdog,
-    apply_watch: Watchdog,
-    stalls: StallDetector,
+    log_watch: Wait,
+    apply_watch: Wait,
     /// Time at which the commit index is sent to followers that lack it.
     announce_at: Option<Instant>,
     /// Start time of the snapshot transfer to each peer, for metrics.
@@ -222,16 +214,14 @@ pub fn start(
         shared,
         transport,
         next_tick: Instant::now() + options.tick,
-        stalls: StallDetector::new(options.tick, options.election_timeout),
         options,
         events,
         log_tx,
         apply_tx,
         checkpoint_tx,
         side: Handle::current(),
-        ticks: 0,
-        log_watch: Watchdog::default(),
-        apply_watch: Watchdog::default(),
+        log_watch: Wait::default(),
+        apply_watch: Wait::default(),
         announce_at: None,
         sending_since: HashMap::new(),
         requests: HashMap::new(),
@@ -372,7 +362,6 @@ impl RaftLoop {
     }
 
     fn take_message(&mut self, message: Message) {
-        self.stalls.note(&message);
         // An older member forwards commands of any size that it accepts itself.
         let needed = sizes::level_for_forwarded(&message);
         if needed > level::FIRST
@@ -391,36 +380,36 @@ impl RaftLoop {
         if self.announce_at.take_if(|at| *at <= Instant::now()).is_some() {
             self.replica.step(replica::Event::Announce);
         }
-        let mut made = 0;
+        let mut due = 0_u32;
         while Instant::now() >= self.next_tick {
             self.next_tick += self.options.tick;
-            made = (made + 1).min(MAX_REPLAYED_TICKS);
+            due = due.saturating_add(1);
         }
-        if made == 0 {
+        if due == 0 {
             return;
         }
-        self.ticks += u64::from(made);
-        let observed = self.observe();
+        let made = due.min(MAX_REPLAYED_TICKS);
+        let observed = self.observe(due - 1);
         self.replica.tick(made, self.shared.clock.now_ms(), observed);
         if let Some(leader) = self.replica.silent_leader() {
             self.transport.probe(leader);
         }
         self.update_peers();
-        self.check_threads();
-        self.check_progress();
+        self.check_threads(made);
         self.publish();
     }
 
-    fn check_progress(&mut self) {
-        let view = self.replica.view();
-        let applied_index = (!self.shared.is_witness).then(|| self.shared.applied_index());
-        let can_forward = view.leader.is_none_or(|leader| !self.transport.is_append_stream_down(leader));
-        self.stalls.check(self.ticks, &view, applied_index, can_forward);
-    }
-
-    fn observe(&self) -> Observed {
+    fn observe(&self, missed_ticks: u32) -> Observed {
         let ids = self.peers.iter().map(|peer| peer.id);
+        let (_, leader) = self.replica.consensus().leadership();
         Observed {
+            vitals: Vitals {
+                missed_ticks: missed_ticks.into(),
+                log_operation: self.shared.metrics.wal.turns.current(),
+                store_operation: self.shared.metrics.apply_turns.current(),
+                transfers: self.transport.transfers(),
+                cannot_forward: self.transport.is_append_stream_down(leader),
+            },
             is_disk_full: self.shared.quota.is_refused(),
             reached_by: ids.filter(|&id| self.transport.is_reached_by(id, REACHED_WITHIN)).collect(),
             unreached_by: self.shared.unreached.lasting(self.options.election_timeout),
@@ -472,10 +461,7 @@ impl RaftLoop {
 
     fn execute(&mut self, job: Job<PathBuf>) {
         match job {
-            Job::Send(mut messages) => {
-                messages.iter_mut().for_each(|message| self.stalls.annotate(message));
-                self.transport.send(messages);
-            }
+            Job::Send(messages) => self.transport.send(messages),
             Job::SendSnapshot { message, view } => self.send_snapshot(message, *view),
             Job::Log(job) => self.to_log(LogWork::Job(job)),
             Job::SetAuthBarrier(barrier) => self.shared.auth_gate.set_barrier(barrier),
@@ -540,7 +526,7 @@ impl RaftLoop {
             view: self.replica.view(),
             peers: self.replica.progress(),
             proposals_pending: consensus.proposals_pending(),
-            stall: self.stalls.stall(),
+            health: consensus.health().clone(),
         });
     }
 
@@ -570,16 +556,16 @@ impl RaftLoop {
         }
     }
 
-    /// Stops the member if the log or the store hangs. A leader with a hung disk would keep sending heartbeats, and its requests would
-    /// eventually stall. The writers of sled 0.34.7 can also deadlock on a healthy disk.
-    fn check_threads(&mut self) {
+    /// Stops the member if the log or the store hangs. A restart can cure that. The writers of sled 0.34.7 can also deadlock on a healthy disk.
+    fn check_threads(&mut self, ticks: u32) {
+        let step_ms = (self.options.tick * ticks).as_millis() as u64;
         let (shared, metrics) = (&self.shared, &self.shared.metrics);
         let threads = [
             ("log", &mut self.log_watch, &metrics.wal.turns, metrics.wal_engine),
             ("store", &mut self.apply_watch, &metrics.apply_turns, shared.store.backend()),
         ];
         for (what, watch, turns, engine) in threads {
-            let waited = watch.waited(turns.current(), self.ticks, self.options.tick);
+            let waited = Duration::from_millis(watch.advance(turns.current(), step_ms));
             if waited >= self.options.hang_timeout {
                 shared.fail(Fatal::new(format!(
                     "the {what} has not finished a write for {} s: the disk or the engine ({engine}) is hung. Check the disk and \

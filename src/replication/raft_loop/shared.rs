@@ -20,10 +20,10 @@ use super::progress::ProgressCounter;
 use super::quotas::PrefixQuotas;
 use super::reach::Unreached;
 use super::stages::ProposalResult;
-use super::{BackupShared, Event, Histogram, ProposeError, ReadGate, Stall, TimeoutCause, Unavailable, WalMetrics};
+use super::{BackupShared, Event, Histogram, ProposeError, ReadGate, TimeoutCause, Unavailable, WalMetrics};
 use crate::datadir;
 use crate::replication::consensus::proposals::{Gate, Proposal};
-use crate::replication::consensus::{PeerProgress, View};
+use crate::replication::consensus::{HealthVerdict, PeerProgress, View};
 use crate::replication::replica::Fatal;
 use crate::replication::replica::admission::Admissions;
 use crate::state::StateReader;
@@ -32,6 +32,9 @@ use crate::storage::store::KvStore;
 
 /// Timeout in ticks for a proposal without a waiting caller.
 const UNATTENDED_TICKS: u64 = 200;
+
+/// Time in which a member that is cut off can disprove that with a read barrier.
+const CONFIRM_CUT_OFF: Duration = Duration::from_millis(500);
 
 /// The threshold of the warning, equal to that of the alert in `config/prometheus`.
 const NEARLY_FULL_PERCENT: u64 = 80;
@@ -68,6 +71,8 @@ pub struct NodeShared {
     published: RwLock<Arc<Published>>,
     /// (term, leader ID), with ID 0 if no leader is known.
     leadership: watch::Sender<(u64, u64)>,
+    /// See [`HealthVerdict::is_cut_off`].
+    is_cut_off: watch::Sender<bool>,
     readiness: Readiness,
     pub(crate) quota: StorageQuota,
     pub(crate) prefix_quotas: PrefixQuotas,
@@ -130,7 +135,7 @@ pub(crate) struct Published {
     /// Replication progress of each member. Empty except on the leader.
     pub(crate) peers: Vec<PeerProgress>,
     pub(crate) proposals_pending: usize,
-    pub(crate) stall: Option<Stall>,
+    pub(crate) health: HealthVerdict,
 }
 
 /// Arguments of [`NodeShared::new`].
@@ -168,7 +173,7 @@ impl NodeShared {
             view: parts.view,
             peers: Vec::new(),
             proposals_pending: 0,
-            stall: None,
+            health: HealthVerdict::default(),
         };
         NodeShared {
             id: parts.id,
@@ -194,6 +199,7 @@ impl NodeShared {
             data_age: DataAge::default(),
             published: RwLock::new(Arc::new(published)),
             leadership: watch::Sender::new(leadership),
+            is_cut_off: watch::Sender::new(false),
             readiness: Readiness {
                 serve_from_index: parts.serve_from_index,
                 installing: AtomicBool::new(false),
@@ -290,7 +296,29 @@ impl NodeShared {
 
 impl NodeShared {
     pub(crate) fn publish(&self, published: Published) {
+        let is_cut_off = published.health.is_cut_off;
         *self.published.write() = Arc::new(published);
+        self.is_cut_off
+            .send_if_modified(|last| std::mem::replace(last, is_cut_off) != is_cut_off);
+    }
+
+    /// Resolves when this member is stalled or isolated, with the error that ends its watches and waits.
+    pub(crate) async fn cut_off(&self) -> Unavailable {
+        let mut verdicts = self.is_cut_off.subscribe();
+        loop {
+            // This value owns the sender, so the channel is open.
+            let _ = verdicts.wait_for(|is_cut_off| *is_cut_off).await;
+            // The verdict is one tick old. A watch that was opened just after the recovery must not end.
+            let confirmed_at = Instant::now() + CONFIRM_CUT_OFF;
+            if Box::pin(self.read_barrier(confirmed_at)).await.is_err() {
+                break;
+            }
+            Box::pin(tokio::time::sleep_until(confirmed_at)).await;
+        }
+        if !self.is_led() {
+            return Unavailable::NoLeader;
+        }
+        Unavailable::NotReady("this member receives or applies no changes: use another member, and see `metcd status`".into())
     }
 
     pub(crate) fn published(&self) -> Arc<Published> {

@@ -80,6 +80,7 @@ mod tests {
             snapshot: false,
             lags,
             reaches_leader: true,
+            impairment: None,
             witness: false,
         }]
     }

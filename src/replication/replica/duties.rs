@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use super::change::PendingConfChange;
-use super::reconcile::{Reconciler, Step, sound_successor, successor_when_unreachable};
+use super::reconcile::{Reconciler, Step, sound_successor};
 use super::{Fatal, Job, LeaderError, Replica};
 use crate::datadir;
 use crate::replication::consensus::proposals::{Gate, Proposal};
@@ -15,11 +15,6 @@ use crate::state::level;
 
 /// Interval between checks of history, idempotency records, state hashes and the local member record.
 const SLOW_INTERVAL_MS: u64 = 1_000;
-/// Initial backoff between leadership transfers by an unreachable leader, which can be re-elected if no peer is able to lead. The backoff
-/// doubles up to [`MAX_TRANSFER_BACKOFF_MS`].
-const TRANSFER_BACKOFF_MS: u64 = 60_000;
-/// Maximum backoff between these transfers.
-const MAX_TRANSFER_BACKOFF_MS: u64 = 3_600_000;
 /// Timeout after which an automatic membership change is retried.
 const CHANGE_WITHIN_MS: u64 = 5_000;
 /// Timeout in ticks for a maintenance proposal. The next check proposes it again if necessary.
@@ -41,32 +36,6 @@ pub(super) struct Duties {
     pub(super) hash_report: Option<HashReport>,
     /// Last logged quarantine reason.
     quarantine: Option<String>,
-    transfer_backoff: TransferBackoff,
-}
-
-/// Backoff for leadership transfers by an unreachable leader.
-#[derive(Debug, Default)]
-struct TransferBackoff {
-    /// Term and time of the last transfer.
-    last: Option<(u64, u64)>,
-    interval_ms: u64,
-}
-
-impl TransferBackoff {
-    /// Whether the backoff has passed. A failed transfer is retried in the same term after `retry_ms`.
-    fn may_try(&self, term: u64, retry_ms: u64, now_ms: u64) -> bool {
-        self.last.is_none_or(|(last_term, at_ms)| {
-            let wait_ms = if last_term == term { retry_ms } else { self.interval_ms };
-            now_ms.saturating_sub(at_ms) >= wait_ms
-        })
-    }
-
-    fn note(&mut self, term: u64, now_ms: u64) {
-        if self.last.is_none_or(|(last_term, _)| last_term != term) {
-            self.interval_ms = (self.interval_ms * 2).clamp(TRANSFER_BACKOFF_MS, MAX_TRANSFER_BACKOFF_MS);
-        }
-        self.last = Some((term, now_ms));
-    }
 }
 
 impl<F> Replica<F> {
@@ -92,7 +61,6 @@ impl<F> Replica<F> {
         if self.duties.heartbeat >= self.options.heartbeat_ticks {
             self.duties.heartbeat = 0;
             self.reconcile_members(&view);
-            self.check_own_reach(&view);
             self.refresh_witnesses(&view);
         }
         if is_slow {
@@ -223,7 +191,7 @@ impl<F> Replica<F> {
     }
 }
 
-// ---- divergence and reachability
+// ---- divergence and health
 
 impl<F> Replica<F> {
     fn report_hash(&mut self) {
@@ -259,57 +227,11 @@ impl<F> Replica<F> {
         }
     }
 
-    /// Transfers leadership if a majority cannot reach this leader. With a blocked peer port, it receives responses but no forwarded
-    /// requests.
-    fn check_own_reach(&mut self, view: &View) {
-        let retry_ms = 2 * self.election_timeout_ms();
-        if view.transferring || !self.duties.transfer_backoff.may_try(view.term, retry_ms, self.now_ms) {
-            return;
-        }
-        let mut unreached_by = self.observed.unreached_by.clone();
-        unreached_by.retain(|id| self.reader.divergence(*id).is_none());
-        if let Some(to) = successor_when_unreachable(self.options.id, view, &self.core.progress(), &unreached_by) {
-            tracing::warn!(
-                ?unreached_by,
-                to,
-                "a majority of voters cannot reach this leader, transferring leadership. Check its peer port and peer URL"
-            );
-            self.duties.transfer_backoff.note(view.term, self.now_ms);
-            self.transfer_to(to);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn unreachable_leader_transfers_leadership_with_backoff() {
-        let (mut transfer_backoff, mut now_ms, retry_ms) = (TransferBackoff::default(), 5_000, 2_000);
-        assert!(transfer_backoff.may_try(3, retry_ms, now_ms));
-        transfer_backoff.note(3, now_ms);
-        assert!(!transfer_backoff.may_try(3, retry_ms, now_ms));
-        assert!(
-            transfer_backoff.may_try(3, retry_ms, now_ms + retry_ms),
-            "a failed transfer is retried"
-        );
-        transfer_backoff.note(3, now_ms);
-        for (term, seconds) in [
-            (5, 60),
-            (7, 120),
-            (9, 240),
-            (11, 480),
-            (13, 960),
-            (15, 1920),
-            (17, 3600),
-            (19, 3600),
-        ] {
-            now_ms += seconds * 1_000 - 1;
-            assert!(!transfer_backoff.may_try(term, retry_ms, now_ms), "{term}");
-            now_ms += 1;
-            assert!(transfer_backoff.may_try(term, retry_ms, now_ms), "{term}");
-            transfer_backoff.note(term, now_ms);
-        }
+    /// Updates the health verdict and acts on it. Called on every tick.
+    pub(super) fn check_health(&mut self) {
+        self.core
+            .check_health(self.options.tick_ms, &self.observed.vitals, &self.observed.unreached_by);
+        let reader = &self.reader;
+        self.core.resign_if_impaired(|id| reader.divergence(id).is_none());
     }
 }

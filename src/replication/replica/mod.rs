@@ -44,7 +44,7 @@ pub use steady::SteadyClock;
 use crate::datadir::advertised::{Advertised, AdvertisedInfo};
 use crate::replication::consensus::log::FetchRequest;
 use crate::replication::consensus::proposals::Proposal;
-use crate::replication::consensus::{Consensus, Effects, Input, PeerProgress, View, is_response};
+use crate::replication::consensus::{Consensus, Effects, Input, PeerProgress, View, Vitals, is_response};
 use crate::state::command::HashReport;
 use crate::state::lease::LeaseChange;
 use crate::state::level;
@@ -189,6 +189,8 @@ pub struct Observed {
     pub reached_by: BTreeSet<u64>,
     /// Peers that have reported for an election timeout that they cannot reach this member.
     pub unreached_by: Vec<u64>,
+    /// The inputs of the health verdict.
+    pub vitals: Vitals,
 }
 
 /// The decision logic of one member. See the module documentation.
@@ -328,6 +330,7 @@ impl<F> Replica<F> {
             self.compact_log();
         }
         self.check_own_membership();
+        self.check_health();
         self.run_duties();
         self.advance_tasks();
         self.advance_calls();

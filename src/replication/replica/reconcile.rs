@@ -88,19 +88,21 @@ fn complete(own_id: u64, view: &View, peers: &[PeerProgress], member: &MemberRec
 }
 
 /// Selects the most up-to-date reachable voter that satisfies `is_sound`, for example a voter that has not diverged. Never selects a
-/// witness.
+/// witness, and an impaired member only if no other is left.
 pub fn sound_successor(own_id: u64, view: &View, peers: &[PeerProgress], is_sound: impl Fn(u64) -> bool) -> Option<u64> {
     let voters = peers
         .iter()
         .filter(|peer| peer.active && !peer.witness && view.voters.contains(&peer.id) && peer.id != own_id);
     voters
         .filter(|peer| is_sound(peer.id))
-        .max_by_key(|peer| peer.match_index)
+        .max_by_key(|peer| (peer.impairment.is_none(), peer.match_index))
         .map(|peer| peer.id)
 }
 
 /// Selects a successor for a leader that a majority of voters cannot reach. Their responses keep it leader, but their forwarded requests
 /// are lost. Returns `None` if fewer voters are affected, because they could not form a quorum without the leader.
+///
+/// A released path. The server uses the health verdict instead.
 pub fn successor_when_unreachable(own_id: u64, view: &View, peers: &[PeerProgress], unreached_by: &[u64]) -> Option<u64> {
     let cut_off = view
         .voters
@@ -215,6 +217,7 @@ mod tests {
             active,
             snapshot: false,
             reaches_leader: true,
+            impairment: None,
             witness: false,
         };
         let peers = [
@@ -238,6 +241,7 @@ mod tests {
             active: true,
             snapshot: false,
             reaches_leader: true,
+            impairment: None,
             witness: false,
         };
         let peers = [peer(1, 9), peer(2, 9), peer(3, 8), peer(4, 7), peer(5, 9)];
@@ -273,6 +277,7 @@ mod tests {
             active: true,
             snapshot: false,
             reaches_leader: true,
+            impairment: None,
             witness: false,
         }]
     }
@@ -349,6 +354,7 @@ mod tests {
             active: true,
             snapshot: false,
             reaches_leader: true,
+            impairment: None,
             witness: false,
         }));
         let mut reconciler = Reconciler::default();
@@ -365,6 +371,7 @@ mod tests {
             active,
             snapshot,
             reaches_leader: true,
+            impairment: None,
             witness: false,
         };
         assert_eq!(check_learner(&[peer(0, true, false)], 2), Err(Unfit::Behind));

@@ -29,6 +29,10 @@ pub(super) struct Link {
     timeouts: AtomicU64,
     /// Wakes its waiters at each timeout.
     pub(super) timed_out: Notify,
+    /// Last timeout of the append stream.
+    pub(super) append_timeout: Last,
+    /// Rises while a large batch is arriving at the peer.
+    pub(super) transferred: AtomicU64,
     pub(super) rides: Rides,
     /// Last response from the peer on either stream.
     pub(super) answer: Last,
@@ -55,6 +59,8 @@ impl Link {
             side_client: client()?,
             timeouts: AtomicU64::new(0),
             timed_out: Notify::new(),
+            append_timeout: Last::default(),
+            transferred: AtomicU64::new(0),
             rides: Rides::default(),
             answer: Last::default(),
             request: Last::default(),

@@ -141,12 +141,22 @@ impl Transport {
         since.is_some_and(|since| since <= within)
     }
 
-    /// Whether the last request with entries or proposals for the peer failed. Probes detect the recovery.
+    /// Whether requests with entries or proposals for the peer fail. Probes detect the recovery.
     pub fn is_append_stream_down(&self, peer: u64) -> bool {
         let peers = self.0.peers.read();
+        let Some(handle) = peers.get(&peer) else { return false };
+        // Probes pass a link that loses large packets. A timeout therefore counts until the repeated data would have caused the next one.
+        let counts_for = self.0.limits.append_timeout * 7 / 4;
+        handle.link.append.down.load(Ordering::Relaxed) || handle.link.append_timeout.elapsed().is_some_and(|age| age < counts_for)
+    }
+
+    /// Returns a counter for each peer that rises while a large batch is arriving there.
+    pub fn transfers(&self) -> std::collections::BTreeMap<u64, u64> {
+        let peers = self.0.peers.read();
         peers
-            .get(&peer)
-            .is_some_and(|handle| handle.link.append.down.load(Ordering::Relaxed))
+            .iter()
+            .map(|(id, handle)| (*id, handle.link.transferred.load(Ordering::Relaxed)))
+            .collect()
     }
 
     /// Returns the URL that the peer last advertised, if any.

@@ -37,13 +37,17 @@ const MAX_BACKOFF: Duration = Duration::from_millis(500);
 const WARN_AFTER: Duration = Duration::from_secs(5);
 /// Lowest supported bandwidth without a duplex request.
 const MIN_BYTES_PER_SECOND: f64 = 64.0 * 1024.0;
-/// Minimum time from the start of a duplex request that fails to the next one. An older release and some proxies never accept one.
+/// Time between two attempts of a duplex request. An older release and some proxies never accept one.
 const REOPEN_AFTER: Duration = Duration::from_secs(10);
 /// A smaller batch waits while [`SMALL_IN_FLIGHT`] batches are in flight. It grows meanwhile, which saves CPU time.
 const SMALL_BATCH_BYTES: usize = 32 * 1024;
 const SMALL_IN_FLIGHT: usize = 2;
 /// Checks of the progress per control timeout.
 const CHECKS_PER_TIMEOUT: u32 = 10;
+
+fn longest_transfer(bytes: usize) -> Duration {
+    Duration::from_secs_f64(bytes as f64 / MIN_BYTES_PER_SECOND)
+}
 
 /// A batch in flight.
 #[derive(Clone, Copy)]
@@ -64,6 +68,10 @@ pub(super) struct PeerStream {
     client: Client,
     duplex: Option<Duplex>,
     reopen_at: Instant,
+    /// The last handshake succeeded.
+    supports_duplex: bool,
+    /// After a failure, appends wait for the next duplex request. A single request reports no progress, so its timeout is long.
+    awaits_duplex: bool,
     /// The requests with a single batch. Each returns the number of its batch.
     posts: FuturesUnordered<BoxFuture<'static, (u64, SendResult)>>,
     /// All batches in flight, oldest first.
@@ -97,6 +105,8 @@ impl PeerStream {
             client: link.client(kind).clone(),
             duplex: None,
             reopen_at: Instant::now(),
+            supports_duplex: false,
+            awaits_duplex: false,
             posts: FuturesUnordered::new(),
             started: VecDeque::new(),
             last_number: 0,
@@ -174,6 +184,8 @@ impl PeerStream {
         if !self.started.iter().any(|batch| batch.is_duplex) {
             self.duplex = None;
             self.reopen_at = Instant::now();
+            // Only a response starts the next handshake, and the waiting appends cause none.
+            self.queue.wants_probe.fetch_or(self.awaits_duplex, Relaxed);
         }
         false
     }
@@ -190,6 +202,8 @@ impl PeerStream {
             if is_busy && !self.link.rides.is_any() {
                 return None;
             }
+        } else if self.awaits_duplex {
+            return None;
         } else if !is_duplex || !self.posts.is_empty() {
             // Appends on two connections could overtake each other.
             if !self.started.is_empty() {
@@ -212,7 +226,15 @@ impl PeerStream {
         }
         self.silence += interval;
         let allowed = self.allowed_silence(oldest);
+        let is_append = self.queue.kind == StreamKind::Append;
+        // A single request is presumed to be arriving for as long as its size justifies.
+        if is_append && !oldest.is_duplex && self.silence < longest_transfer(oldest.bytes) {
+            self.link.transferred.fetch_add(1, Relaxed);
+        }
         if self.silence > allowed {
+            if is_append {
+                self.link.append_timeout.note();
+            }
             self.link.note_timeout();
             self.queue.mark_down_since(oldest.at);
             self.handle_result(oldest.turn, SendResult::Failed(format!("no response within {allowed:.1?}")));
@@ -231,7 +253,7 @@ impl PeerStream {
         // A single request reports no progress. With a fixed timeout, a large entry would never pass a slow link to a live peer.
         let is_recent = |last: &Last| last.elapsed().is_some_and(|since| since < 2 * self.limits.append_timeout);
         if !oldest.is_duplex && (is_recent(&self.link.answer) || is_recent(&self.link.request)) {
-            allowed += Duration::from_secs_f64(oldest.bytes as f64 / MIN_BYTES_PER_SECOND);
+            allowed += longest_transfer(oldest.bytes);
         }
         allowed
     }
@@ -312,14 +334,25 @@ impl PeerStream {
 
     fn handle_duplex(&mut self, event: Result<DuplexEvent, String>) {
         match event {
-            Ok(DuplexEvent::Opened) => {}
+            Ok(DuplexEvent::Opened) => {
+                self.supports_duplex = true;
+                self.awaits_duplex = false;
+                self.reopen_at = Instant::now() + MAX_BACKOFF;
+            }
             Ok(DuplexEvent::Progress) => {
                 self.silence = Duration::ZERO;
+                self.link.transferred.fetch_add(1, Relaxed);
                 self.link.answer.note();
             }
             Ok(DuplexEvent::Result { number, result }) => self.finish(number, result),
             Err(reason) => {
-                self.duplex = None;
+                // The handshake has failed, or a proxy ends duplex requests early, for example at its limit for bodies.
+                let was_open = self.duplex.take().is_some_and(|duplex| duplex.is_open());
+                if !was_open || Instant::now() < self.reopen_at {
+                    self.supports_duplex = false;
+                    self.reopen_at = Instant::now() + REOPEN_AFTER;
+                }
+                self.awaits_duplex = false;
                 if let Some(&lost) = self.started.iter().find(|batch| batch.is_duplex) {
                     self.handle_result(lost.turn, SendResult::Failed(reason));
                 }
@@ -393,8 +426,7 @@ impl PeerStream {
             if let Some(answer) = answer {
                 self.take_answer(answer);
             }
-            if self.duplex.is_none() && Instant::now() >= self.reopen_at {
-                self.reopen_at = Instant::now() + REOPEN_AFTER;
+            if self.duplex.is_none() && (self.awaits_duplex || Instant::now() >= self.reopen_at) {
                 let route = self.route();
                 self.duplex = Some(Duplex::new(self.client.clone(), self.request(), route, &self.limits));
             }
@@ -405,6 +437,7 @@ impl PeerStream {
         // Dropping the requests closes their connections.
         if !matches!(outcome, SendResult::Busy) {
             self.duplex = None;
+            self.awaits_duplex = self.supports_duplex;
             self.posts.clear();
             self.started.clear();
             self.silence = Duration::ZERO;
@@ -412,7 +445,10 @@ impl PeerStream {
         match outcome {
             SendResult::Queued { .. } => {}
             // A busy peer is reachable.
-            SendResult::Busy => self.come_up(),
+            SendResult::Busy => {
+                self.awaits_duplex &= self.duplex.is_some();
+                self.come_up();
+            }
             SendResult::Refused { code, detail }
                 if WRONG_SERVER_CODES.contains(&&*code) && !self.link.destination.addresses.is_single() =>
             {

@@ -55,6 +55,14 @@ impl RangeQuery {
         }
     }
 
+    /// Estimated memory of a key-value in a response, in addition to its key and its value.
+    pub const MEMORY_PER_KEY: u64 = 256;
+
+    fn memory_of(&self, key: &[u8], version: &Version) -> u64 {
+        let value_len = if self.keys_only { 0 } else { version.value_len };
+        Self::MEMORY_PER_KEY + key.len() as u64 + value_len
+    }
+
     /// Truncates a page to `max_bytes` and returns whether it dropped keys. The first key is always kept.
     fn cut<T>(&self, page: &mut Vec<T>, size: impl Fn(&T) -> u64) -> bool {
         if self.keys_only {
@@ -90,13 +98,27 @@ pub struct RangePage {
 impl StateReader {
     /// Reads a key range. Call it on a blocking thread if the backend is on disk or the range is large.
     pub fn range(&self, query: &RangeQuery) -> Result<RangePage, ReadError> {
+        self.range_if(query, &mut |_| true)
+    }
+
+    /// Like [`range`](Self::range), but asks `admit` with the memory of the page before it loads the values. If `admit` returns `false`,
+    /// the page has no keys and must be discarded.
+    pub fn range_if(&self, query: &RangeQuery, admit: &mut dyn FnMut(u64) -> bool) -> Result<RangePage, ReadError> {
         let pin = self.pin(query.revision)?;
-        let page = self.read_range(query, pin.revision);
+        let page = self.read_range(query, pin.revision, admit);
         pin.check()?;
         page
     }
 
-    fn read_range(&self, query: &RangeQuery, at: u64) -> Result<RangePage, ReadError> {
+    /// Returns whether a range has at most `max` keys now. The cost does not depend on the size of the range.
+    pub fn has_at_most(&self, span: &KeySpan, max: u64) -> Result<bool, ReadError> {
+        let pin = self.pin(None)?;
+        let count = self.shared.counts.count_within(&*self.shared.store, span, pin.revision, max);
+        pin.check()?;
+        Ok(count? <= max)
+    }
+
+    fn read_range(&self, query: &RangeQuery, at: u64, admit: &mut dyn FnMut(u64) -> bool) -> Result<RangePage, ReadError> {
         if query.count_only {
             return Ok(RangePage {
                 revision: at,
@@ -107,7 +129,7 @@ impl StateReader {
             });
         }
         if query.sort_by != SortBy::Key || query.filter.is_some() {
-            return self.read_chosen(query, at);
+            return self.read_chosen(query, at, admit);
         }
         let page_span = IndexSpan::new(&query.span, query.after.as_deref(), query.descending);
         let mut hits = kv::list(self.index(at), page_span, query.descending, query.limit.saturating_add(1))?;
@@ -115,6 +137,9 @@ impl StateReader {
         hits.truncate(query.limit);
         let is_cut = query.cut(&mut hits, |hit| hit.key.len() as u64 + hit.version.value_len);
         more |= is_cut;
+        if !admit(hits.iter().map(|hit| query.memory_of(&hit.key, &hit.version)).sum()) {
+            hits.clear();
+        }
         let kvs = self.load(hits, query.keys_only)?;
         let count = if query.with_count && (more || query.after.is_some()) {
             self.count(&query.span, at)?
@@ -136,7 +161,7 @@ impl StateReader {
     }
 
     /// Scans the entire range in order to filter and sort it.
-    fn read_chosen(&self, query: &RangeQuery, at: u64) -> Result<RangePage, ReadError> {
+    fn read_chosen(&self, query: &RangeQuery, at: u64, admit: &mut dyn FnMut(u64) -> bool) -> Result<RangePage, ReadError> {
         let nothing = Default::default();
         let keys = self.keys_at(at, &nothing);
         let choice = Choice {
@@ -147,6 +172,15 @@ impl StateReader {
         };
         let mut chosen = keys.choose(&query.span, &choice)?;
         let is_cut = query.cut(&mut chosen.keys, |(key, current)| key.len() as u64 + current.version.value_len);
+        if !admit(
+            chosen
+                .keys
+                .iter()
+                .map(|(key, current)| query.memory_of(key, &current.version))
+                .sum(),
+        ) {
+            chosen.keys.clear();
+        }
         Ok(RangePage {
             revision: at,
             kvs: keys.load_all(chosen.keys, query.keys_only)?,

@@ -102,6 +102,7 @@ impl Process {
         let timeout = ELECTION_TICKS * TICK;
         let others = self.peers.iter().copied();
         Observed {
+            vitals: Default::default(),
             is_disk_full: world.machines[self.slot].is_full,
             reached_by: self.reached_at.iter().filter(is_recent).map(|(&id, _)| id).collect(),
             unreached_by: others

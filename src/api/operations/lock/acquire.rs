@@ -333,7 +333,7 @@ impl Attempt {
                 }
             }
             let until = self.claim.until.map_or(*check_at, |until| until.min(*check_at));
-            if watch.next(until).await?.is_some() {
+            if watch.next_unless_cut_off(until).await?.is_some() {
                 break;
             }
         }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::{Queue, read_queue};
+use crate::api::operations::access::Cost;
 use crate::api::operations::request::Request;
 use crate::api::operations::{Api, Context, FailedRequest, KeySpan};
 use crate::state::reader::{ReadError, StateReader};
@@ -53,7 +54,7 @@ impl Api {
                 more: names.next().is_some(),
             })
         };
-        self.0.access.scan(context, Request::Range(&span), false, scan).await
+        self.0.access.scan(context, Request::Range(&span), Cost::Page, scan).await
     }
 }
 

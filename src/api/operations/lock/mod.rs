@@ -27,6 +27,7 @@ use super::context::{Caller, Consistency, Context, IdempotencyKey, WriteResult, 
 use super::error::{FailedRequest, RequestError};
 use super::request::Request;
 use super::{Api, CommandError, GetResult, Stages, Unavailable, Watch};
+use crate::api::operations::access::Cost;
 use crate::state::command::{Body, Compare, CompareOp, CompareTarget, DeleteRange, KeySpan, Put, Txn, TxnGet, TxnOp, TxnOpBody};
 use crate::state::folders::FolderQuery;
 use crate::state::outcome::{KeyValue, TxnResult};
@@ -168,7 +169,7 @@ impl Api {
             let pin = reader.pin(None)?;
             read_queue(reader, name, pin.revision, values)
         };
-        self.0.access.scan(context, Request::Range(&span), false, scan).await
+        self.0.access.scan(context, Request::Range(&span), Cost::LockQueue, scan).await
     }
 }
 
@@ -184,7 +185,7 @@ impl Lock {
             Some(holder) => KeySpan::single(&holder.key),
             None => span_of(&self.name),
         };
-        let changed = async { self.watch(WatchFilter::of(span), seen.revision)?.next(until).await };
+        let changed = async { self.watch(WatchFilter::of(span), seen.revision)?.next_unless_cut_off(until).await };
         if let Err(failed) = changed.await {
             self.outlast(failed).await?;
         }

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::http::{HeaderMap, StatusCode};
 use bytes::Bytes;
@@ -18,6 +19,8 @@ use super::super::response::SendResult;
 use super::super::{TransportLimits, checksum};
 use super::frame::{Frame, Frames, PROGRESS};
 
+/// Age at which a request is replaced. Many proxies abort a request after 60 s, also a busy one.
+const MAX_AGE: Duration = Duration::from_secs(IDLE_TIMEOUT.as_secs() / 2);
 /// A larger body follows its head as a separate chunk, which saves a copy.
 const MAX_COPIED_BYTES: usize = 64 << 10;
 
@@ -35,7 +38,7 @@ pub(in super::super) struct Duplex {
     body: UnboundedSender<Bytes>,
     phase: Phase,
     route: Route,
-    used_at: Instant,
+    opened_at: Instant,
 }
 
 enum Phase {
@@ -73,7 +76,7 @@ impl Duplex {
             body,
             phase: Phase::Handshake(Box::pin(async { results.await.map_err(|_| "the handshake timed out".to_owned())? })),
             route,
-            used_at: Instant::now(),
+            opened_at: Instant::now(),
         }
     }
 
@@ -83,12 +86,11 @@ impl Duplex {
 
     /// Whether the request must get no further batch.
     pub(in super::super) fn is_outdated(&self, route: Route) -> bool {
-        self.route != route || self.used_at.elapsed() > IDLE_TIMEOUT
+        self.route != route || self.opened_at.elapsed() > MAX_AGE
     }
 
     /// Sends a batch. If the connection is closed, [`next`](Self::next) reports that.
     pub(in super::super) fn send(&mut self, number: u64, body: Bytes) {
-        self.used_at = Instant::now();
         let frame = Frame {
             number,
             body,

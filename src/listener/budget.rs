@@ -1,0 +1,212 @@
+//! A limit on the memory of large responses, from their creation until they are sent.
+//!
+//! A handler reserves bytes and [attaches](Reservation::attach) them to its response. Further handlers wait in the order of their arrival.
+//! While one waits, a response whose client reads too slowly is aborted. Otherwise only the write timeout applies.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+/// Rate at which a client must read while other requests wait.
+const MIN_BYTES_PER_SECOND: f64 = 256.0 * 1024.0;
+/// Time by which the client can fall behind that rate. It is below the default request timeout, so that the next request still waits.
+const PATIENCE: Duration = Duration::from_secs(3);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+tokio::task_local! {
+    /// The reservation for the response of the running handler.
+    static ATTACHED: Cell<Option<Reservation>>;
+}
+
+/// Polls a handler, which can replace `reservation`.
+pub(super) fn with_attached<T>(reservation: &mut Option<Reservation>, poll: impl FnOnce() -> T) -> T {
+    ATTACHED.sync_scope(Cell::new(reservation.take()), || {
+        let polled = poll();
+        *reservation = ATTACHED.with(Cell::take);
+        polled
+    })
+}
+
+#[derive(Debug)]
+pub(crate) struct ResponseBudget {
+    max_bytes: u64,
+    used_bytes: watch::Sender<u64>,
+    /// The first waiting request holds this lock, which is fair.
+    queue: tokio::sync::Mutex<()>,
+}
+
+impl ResponseBudget {
+    pub(crate) fn new(max_bytes: u64) -> Arc<ResponseBudget> {
+        Arc::new(ResponseBudget {
+            max_bytes,
+            used_bytes: watch::Sender::new(0),
+            queue: tokio::sync::Mutex::default(),
+        })
+    }
+
+    /// One response can exceed the budget, if at least half of the budget is free.
+    fn fits(&self, used_bytes: u64, bytes: u64) -> bool {
+        used_bytes + bytes.min(self.max_bytes / 2) <= self.max_bytes
+    }
+
+    fn is_awaited(&self) -> bool {
+        self.queue.try_lock().is_err()
+    }
+
+    /// Returns `None` if the request must wait.
+    pub(crate) fn try_reserve(self: &Arc<Self>, bytes: u64) -> Option<Reservation> {
+        let _first = self.queue.try_lock().ok()?;
+        let used_bytes = *self.used_bytes.borrow();
+        self.fits(used_bytes, bytes).then(|| self.take(bytes))
+    }
+
+    pub(crate) async fn reserve(self: &Arc<Self>, bytes: u64) -> Reservation {
+        // A handler that reads twice must not wait for itself.
+        let _ = ATTACHED.try_with(Cell::take);
+        let _first = self.queue.lock().await;
+        // This value owns the sender, so the channel is open.
+        let _ = self
+            .used_bytes
+            .subscribe()
+            .wait_for(|used_bytes| self.fits(*used_bytes, bytes))
+            .await;
+        self.take(bytes)
+    }
+
+    fn take(self: &Arc<Self>, bytes: u64) -> Reservation {
+        self.used_bytes.send_modify(|used_bytes| *used_bytes += bytes);
+        Reservation(Arc::new(Share {
+            budget: self.clone(),
+            bytes: AtomicU64::new(bytes),
+            pace: Mutex::new(ClientPace {
+                credit: PATIENCE,
+                unread_since: None,
+            }),
+        }))
+    }
+}
+
+#[derive(Debug)]
+struct ClientPace {
+    /// Time that the client has for the last chunk.
+    credit: Duration,
+    /// `None` while the response waits for the server.
+    unread_since: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct Share {
+    budget: Arc<ResponseBudget>,
+    bytes: AtomicU64,
+    pace: Mutex<ClientPace>,
+}
+
+impl Share {
+    fn resize(&self, bytes: u64) {
+        self.budget
+            .used_bytes
+            .send_modify(|used_bytes| *used_bytes = *used_bytes + bytes - self.bytes.swap(bytes, Relaxed));
+    }
+
+    fn blocks_others(&self) -> bool {
+        let pace = self.pace.lock();
+        pace.unread_since.is_some_and(|since| since.elapsed() > pace.credit) && self.budget.is_awaited()
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        self.resize(0);
+    }
+}
+
+/// A part of the budget. It is released with its last clone.
+#[derive(Debug, Clone)]
+pub(crate) struct Reservation(Arc<Share>);
+
+impl Reservation {
+    /// Replaces an estimate by the size of data that already exists, so it never waits.
+    pub(crate) fn resize(&self, bytes: u64) {
+        self.0.resize(bytes);
+    }
+
+    /// Keeps the reservation until the response of the running handler is sent. Outside of a handler, drops it.
+    pub(crate) fn attach(self) {
+        let _ = ATTACHED.try_with(|attached| attached.set(Some(self)));
+    }
+
+    /// Records that the connection has asked for data and got `bytes`. `None` means that the next data is not ready.
+    pub(super) fn note_sent(&self, bytes: Option<usize>) {
+        let mut pace = self.0.pace.lock();
+        let waited = pace.unread_since.take().map_or(Duration::ZERO, |since| since.elapsed());
+        pace.credit = pace.credit.saturating_sub(waited);
+        if let Some(bytes) = bytes {
+            pace.credit = PATIENCE.min(pace.credit + Duration::from_secs_f64(bytes as f64 / MIN_BYTES_PER_SECOND));
+            pace.unread_since = Some(Instant::now());
+        }
+    }
+
+    /// Resolves if the response must be aborted. hyper does not poll the body of a stuck client, so the task that owns it polls this.
+    pub(super) fn eviction(&self) -> BoxFuture<'static, ()> {
+        let share = Arc::downgrade(&self.0);
+        Box::pin(async move {
+            loop {
+                sleep(CHECK_INTERVAL).await;
+                match share.upgrade().map(|share| share.blocks_others()) {
+                    Some(true) => return,
+                    Some(false) => {}
+                    None => std::future::pending().await,
+                }
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+    use tokio::time::timeout;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn requests_get_the_budget_in_their_order() {
+        let budget = ResponseBudget::new(100);
+        let first = budget.reserve(80).await;
+        let mut oversized = Box::pin(budget.reserve(1000));
+        assert!((&mut oversized).now_or_never().is_none());
+        assert!(budget.try_reserve(1).is_none());
+        first.resize(50);
+        let oversized = oversized.await;
+        assert!(budget.try_reserve(1).is_none());
+        drop((first, oversized));
+        assert_eq!(*budget.used_bytes.borrow(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_slow_client_that_blocks_others_is_evicted() {
+        for (per_second, is_awaited, is_evicted) in [
+            (Some(1000), true, true),
+            (Some(1000), false, false),
+            (Some(300_000), true, false),
+            (None, true, false),
+        ] {
+            let budget = ResponseBudget::new(100);
+            let held = budget.reserve(100).await;
+            let mut waiter = Box::pin(budget.reserve(1));
+            assert!(!is_awaited || (&mut waiter).now_or_never().is_none());
+            let mut evictions = 0;
+            for _ in 0..20 {
+                held.note_sent(per_second);
+                evictions += u32::from(timeout(Duration::from_secs(1), held.eviction()).await.is_ok());
+            }
+            assert_eq!(evictions > 0, is_evicted, "{per_second:?} {is_awaited}");
+        }
+    }
+}

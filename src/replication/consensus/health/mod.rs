@@ -1,0 +1,384 @@
+//! One verdict on the health of a member. It decides readiness, the end of watches, the resignation of a leader and the diagnosis.
+//!
+//! Each member measures its waits for the CPU, the disk and the store ([`meter`]), and reports them with heartbeats ([`report`]). The leader
+//! also measures its wait for each peer. If the report of that peer does not explain the wait, the link is the cause.
+//!
+//! The verdict never affects safety. A wrong one costs a leader change, whose rate is limited ([`backoff`]).
+
+mod backoff;
+mod meter;
+mod report;
+mod verdict;
+
+use std::collections::BTreeMap;
+
+use raft::eraftpb::{Message, MessageType};
+
+use backoff::Backoff;
+pub use meter::Wait;
+use meter::{Meter, Pace};
+use report::Report;
+pub use verdict::{HealthVerdict, Impairment, Resource, Stall};
+
+/// A short election timeout must not turn ordinary delays into impairments.
+const MIN_PERIOD_MS: u64 = 1_000;
+/// Periods without progress after which a member is not ready. With the defaults, this is less than the request timeout.
+const STALL_PERIODS: u64 = 4;
+/// Periods without a leader after which a member is cut off. This outlasts an election with a split vote.
+const ISOLATED_PERIODS: u64 = 5;
+/// Periods that a report covers. Members execute a large command at slightly different times.
+const REPORTED_PERIODS: usize = 4;
+/// Periods for which the last report of a hung member is shown. It can send no further report after a leader change (rule 3).
+const HUNG_REPORT_PERIODS: u64 = 60;
+/// Two waits differ clearly if one is this many times the other. Overload and large commands delay all members about equally.
+const CLEAR_FACTOR: u64 = 4;
+/// The reported wait of a member that accepts no entries until it has applied earlier ones.
+const SATURATED_MS: u64 = 3_600_000;
+
+/// The progress of the threads and the transport at a tick.
+#[derive(Debug, Clone, Default)]
+pub struct Vitals {
+    /// Ticks that were skipped before this one, because the process did not run.
+    pub missed_ticks: u64,
+    /// Identifies the current write or sync of the log.
+    pub log_operation: Option<u64>,
+    /// Identifies the current step of apply. A large command has many steps, and the installation of a snapshot has none.
+    pub store_operation: Option<u64>,
+    /// For each peer, a counter that rises while a large batch is arriving there.
+    pub transfers: BTreeMap<u64, u64>,
+    /// Requests with writes do not reach the leader.
+    pub cannot_forward: bool,
+}
+
+/// A condition on member IDs.
+pub(super) type Selection<'a> = &'a dyn Fn(u64) -> bool;
+
+/// The state of Raft at a tick.
+pub(super) struct RaftFacts<'a> {
+    pub(super) tick_ms: u64,
+    pub(super) election_ticks: u64,
+    pub(super) term: u64,
+    /// The leader, unless it is silent.
+    pub(super) leader: Option<u64>,
+    pub(super) commit_index: u64,
+    pub(super) last_index: u64,
+    /// `None` on a witness, which need not receive committed entries.
+    pub(super) applied_index: Option<u64>,
+    pub(super) applied_current_term: bool,
+    /// See [`SATURATED_MS`].
+    pub(super) is_saturated: bool,
+    /// Empty except on the leader.
+    pub(super) peers: Vec<PeerFacts>,
+    /// Whether the members that satisfy a condition form a quorum.
+    pub(super) is_quorum: &'a dyn Fn(Selection<'_>) -> bool,
+}
+
+/// The leader's knowledge of a peer.
+pub(super) struct PeerFacts {
+    pub(super) id: u64,
+    pub(super) responds: bool,
+    /// The match index, if entries are due at the peer. Not while it gets a snapshot of the data, which can take any time.
+    pub(super) awaited_after: Option<u64>,
+    /// Its requests do not reach the leader.
+    pub(super) is_locked_out: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Received {
+    report: Report,
+    term: u64,
+    at_ms: u64,
+}
+
+/// The leader's measurement of the link to a peer.
+#[derive(Debug)]
+struct Link {
+    /// The match index and the counter of [`Vitals::transfers`].
+    outbound: Wait<(u64, Option<u64>)>,
+    inbound: Wait<()>,
+    meter: Meter,
+}
+
+#[derive(Debug)]
+pub(super) struct Health {
+    id: u64,
+    now_ms: u64,
+    term: u64,
+    cpu: Meter,
+    disk: Meter,
+    store: Meter,
+    log_wait: Wait,
+    store_wait: Wait,
+    commit_wait: Wait,
+    /// The applied index and the step of apply.
+    apply_wait: Wait<(u64, Option<u64>)>,
+    forward_wait: Wait,
+    leader_wait: Wait<()>,
+    links: BTreeMap<u64, Link>,
+    own_report: Report,
+    reports: BTreeMap<u64, Received>,
+    backoff: Backoff,
+    verdict: HealthVerdict,
+}
+
+impl Health {
+    pub(super) fn new(id: u64) -> Health {
+        Health {
+            id,
+            now_ms: 0,
+            term: 0,
+            cpu: Meter::new(Resource::Cpu),
+            disk: Meter::new(Resource::Disk),
+            store: Meter::new(Resource::Store),
+            log_wait: Wait::default(),
+            store_wait: Wait::default(),
+            commit_wait: Wait::default(),
+            apply_wait: Wait::default(),
+            forward_wait: Wait::default(),
+            leader_wait: Wait::default(),
+            links: BTreeMap::new(),
+            own_report: Report::default(),
+            reports: BTreeMap::new(),
+            backoff: Backoff::default(),
+            verdict: HealthVerdict::default(),
+        }
+    }
+
+    pub(super) fn verdict(&self) -> &HealthVerdict {
+        &self.verdict
+    }
+
+    /// Adds the report of this member to an outgoing message. A report of an earlier term describes another role.
+    pub(super) fn annotate(&self, message: &mut Message) {
+        if message.term == self.term {
+            self.own_report.write(message);
+        }
+    }
+
+    /// Records the report in an incoming message. `term` is the current term of this member.
+    pub(super) fn note(&mut self, message: &Message, term: u64) {
+        let Some(report) = Report::read(message) else { return };
+        if message.term < term {
+            return;
+        }
+        if message.get_msg_type() != MessageType::MsgHeartbeatResponse {
+            self.backoff.note_leader(message.term, report.impairment.is_some(), self.now_ms);
+        }
+        let received = Received {
+            report,
+            term: message.term,
+            at_ms: self.now_ms,
+        };
+        self.reports.insert(message.from, received);
+    }
+
+    /// Returns the latest report of a peer in the current term.
+    fn report_of(&self, id: u64) -> Report {
+        let current = self.reports.get(&id).filter(|received| received.term == self.term);
+        current.map_or_else(Report::default, |received| received.report)
+    }
+
+    /// Returns an index up to which the peer has all committed entries.
+    pub(super) fn commit_index_of(&self, id: u64) -> u64 {
+        self.report_of(id).commit_index
+    }
+
+    /// Updates the verdict. Called on every tick.
+    pub(super) fn check(&mut self, vitals: &Vitals, raft: &RaftFacts<'_>) {
+        let pace = Pace {
+            tick_ms: raft.tick_ms,
+            period_ms: MIN_PERIOD_MS.max(raft.election_ticks * raft.tick_ms),
+        };
+        if self.term != raft.term {
+            self.term = raft.term;
+            self.links.clear();
+            self.commit_wait = Wait::default();
+        }
+        let local = self.measure_resources(vitals, pace);
+        let links = self.measure_links(vitals, raft, pace);
+        let impairments = self.name_culprits(local, &links, raft, pace);
+        let verdict = HealthVerdict {
+            impairments,
+            ..self.measure_progress(vitals, raft, pace)
+        };
+        self.own_report.commit_index = raft.commit_index;
+        self.own_report.impairment = verdict.of(self.id);
+        self.own_report.longest_wait_ms = match raft.is_saturated {
+            true => SATURATED_MS,
+            false => self.longest_wait_ms(REPORTED_PERIODS),
+        };
+        if raft.leader == Some(self.id) {
+            self.backoff.note_leader(raft.term, verdict.of(self.id).is_some(), self.now_ms);
+        }
+        self.log_changes(&verdict);
+        self.verdict = verdict;
+    }
+
+    fn longest_wait_ms(&self, periods: usize) -> u64 {
+        let meters = [&self.cpu, &self.disk, &self.store];
+        meters.iter().map(|meter| meter.longest_ms(periods)).max().unwrap_or(0)
+    }
+
+    fn measure_resources(&mut self, vitals: &Vitals, pace: Pace) -> Option<Impairment> {
+        // A long pause or a jump of the clock is a single event, which the election timeout handles.
+        let missed_ticks = vitals.missed_ticks.min(pace.period_ms / pace.tick_ms.max(1));
+        for late_ticks in 0..=missed_ticks {
+            self.now_ms += pace.tick_ms;
+            self.cpu.record(late_ticks * pace.tick_ms, pace);
+        }
+        self.disk.record(self.log_wait.advance(vitals.log_operation, pace.tick_ms), pace);
+        self.store
+            .record(self.store_wait.advance(vitals.store_operation, pace.tick_ms), pace);
+        // Each resource in this order can delay the later ones, so the first is the cause. A stall precedes slowness.
+        let meters = [&self.cpu, &self.disk, &self.store];
+        let found = meters.iter().filter_map(|meter| meter.impairment(self.id, pace));
+        found.min_by_key(|impairment| !impairment.stalled)
+    }
+
+    /// Returns the impaired links of a leader, each under the ID of its peer.
+    fn measure_links(&mut self, vitals: &Vitals, raft: &RaftFacts<'_>, pace: Pace) -> Vec<Impairment> {
+        self.links.retain(|id, _| raft.peers.iter().any(|peer| peer.id == *id));
+        let mut impaired = Vec::new();
+        for peer in &raft.peers {
+            let report = self.report_of(peer.id);
+            let link = self.links.entry(peer.id).or_insert_with(|| Link {
+                outbound: Wait::default(),
+                inbound: Wait::default(),
+                meter: Meter::new(Resource::Network),
+            });
+            let mut awaited = peer.awaited_after.map(|index| (index, vitals.transfers.get(&peer.id).copied()));
+            if mutant!(BlameFullLink) {
+                awaited = peer.awaited_after.map(|index| (index, None));
+            }
+            // The restart of a peer says nothing about its link.
+            if !peer.responds {
+                awaited = None;
+            }
+            let mut wait_ms = link.outbound.advance(awaited, pace.tick_ms);
+            // The peer has the entries and is busy with them.
+            if report.longest_wait_ms.saturating_mul(CLEAR_FACTOR) >= wait_ms {
+                wait_ms = 0;
+            }
+            link.meter.record(wait_ms, pace);
+            // Both reports of the other direction come only after the fault has lasted.
+            let is_locked_out = peer.is_locked_out || (peer.responds && report.is_blocked);
+            let inbound_ms = link.inbound.advance(is_locked_out.then_some(()), pace.tick_ms);
+            if is_locked_out {
+                impaired.push(Impairment {
+                    member: peer.id,
+                    resource: Resource::Network,
+                    stalled: true,
+                    seconds: (inbound_ms + 2 * pace.period_ms) / 1000,
+                });
+            } else {
+                impaired.extend(link.meter.impairment(peer.id, pace));
+            }
+        }
+        impaired
+    }
+
+    fn name_culprits(&mut self, local: Option<Impairment>, links: &[Impairment], raft: &RaftFacts<'_>, pace: Pace) -> Vec<Impairment> {
+        let link_to = |id: u64| links.iter().copied().find(|link| link.member == id);
+        let mut own = local;
+        // If each quorum needs an impaired link, the fault is probably at their common end.
+        if own.is_none() && !links.is_empty() && !(raft.is_quorum)(&|id| link_to(id).is_none()) {
+            let latest = links.iter().min_by_key(|link| link.seconds);
+            own = latest.map(|link| Impairment { member: self.id, ..*link });
+        }
+        let oldest_ms = self.now_ms.saturating_sub(HUNG_REPORT_PERIODS * pace.period_ms);
+        self.reports.retain(|_, received| received.at_ms >= oldest_ms);
+        let mut culprits = Vec::from_iter(own);
+        for peer in &raft.peers {
+            let reported = self.reports.get(&peer.id).and_then(|received| received.report.impairment);
+            if let Some(reported) = reported
+                && (peer.responds || reported.is_hung())
+            {
+                culprits.push(reported);
+            } else if peer.responds && own.is_none() {
+                // An impaired leader delays its links itself.
+                culprits.extend(link_to(peer.id));
+            }
+        }
+        culprits
+    }
+
+    /// Returns the effects on the clients of this member. Heartbeats and read barriers can succeed while no write completes.
+    fn measure_progress(&mut self, vitals: &Vitals, raft: &RaftFacts<'_>, pace: Pace) -> HealthVerdict {
+        let limit_ms = STALL_PERIODS * pace.period_ms;
+        let leads = raft.leader == Some(self.id);
+        let of_leader = raft.leader.map_or_else(Report::default, |leader| self.report_of(leader));
+
+        let uncommitted = (leads && raft.last_index > raft.commit_index).then_some(raft.commit_index);
+        let cannot_commit = self.commit_wait.advance(uncommitted, pace.tick_ms) >= limit_ms;
+        let unreachable = if vitals.cannot_forward { raft.leader } else { None };
+        let cannot_forward = self.forward_wait.advance(unreachable, pace.tick_ms) >= limit_ms;
+        self.own_report.is_blocked = cannot_commit || cannot_forward;
+
+        let commit_index = raft.commit_index.max(of_leader.commit_index);
+        let is_behind = |applied: &u64| raft.leader.is_some() && (*applied < commit_index || !raft.applied_current_term);
+        let behind = raft.applied_index.filter(is_behind);
+        let step = behind.map(|applied| (applied, vitals.store_operation));
+        let cannot_apply = self.apply_wait.advance(step, pace.tick_ms) >= limit_ms;
+
+        let leaderless_ms = self.leader_wait.advance(raft.leader.is_none().then_some(()), pace.tick_ms);
+        let is_isolated = leaderless_ms >= ISOLATED_PERIODS * pace.period_ms || (mutant!(CutOffInElection) && leaderless_ms > 0);
+        let stall = if cannot_commit || of_leader.is_blocked {
+            Some(Stall::Commit)
+        } else if cannot_forward {
+            Some(Stall::Forward)
+        } else if cannot_apply {
+            behind.map(Stall::Apply)
+        } else {
+            None
+        };
+        HealthVerdict {
+            impairments: Vec::new(),
+            stall,
+            // While the leader cannot commit, a watch misses nothing, and no other member would serve it better.
+            is_cut_off: (cannot_apply || is_isolated) && !mutant!(NeverCutOff),
+        }
+    }
+
+    fn log_changes(&self, verdict: &HealthVerdict) {
+        for impairment in &verdict.impairments {
+            let earlier = self.verdict.of(impairment.member);
+            if earlier.is_none_or(|earlier| earlier.resource != impairment.resource || (impairment.stalled && !earlier.stalled)) {
+                tracing::warn!(member = impairment.member, resource = impairment.resource.name(), "{impairment}");
+            }
+        }
+        if let (Some(earlier), None) = (self.verdict.of(self.id), verdict.of(self.id))
+            && earlier.is_local()
+        {
+            tracing::info!(resource = earlier.resource.name(), "this member is no longer impaired");
+        }
+        if let (None, Some(reason)) = (self.verdict.stall, verdict.stall) {
+            tracing::warn!(%reason, "writes are stalled, this member is not ready");
+        }
+    }
+
+    /// Returns the impairment for which this member should give up the leadership now.
+    pub(super) fn reason_to_resign(&self) -> Option<Impairment> {
+        let own = self.verdict.of(self.id)?;
+        if own.stalled && mutant!(StalledLeaderStays) {
+            return None;
+        }
+        if !own.stalled && mutant!(SlowLeaderStays) {
+            return None;
+        }
+        // A hung member would lose all leases during the backoff, and it cannot be elected again.
+        (own.is_hung() || self.backoff.has_passed(self.now_ms) || mutant!(ResignWithoutBackoff)).then_some(own)
+    }
+
+    /// Whether a peer is free of the fault that this member has.
+    pub(super) fn is_fitter(&self, peer: u64, own: Impairment) -> bool {
+        if mutant!(ResignAmongEquals) {
+            return true;
+        }
+        let report = self.report_of(peer);
+        if own.is_local() {
+            return report.longest_wait_ms.saturating_mul(CLEAR_FACTOR) < self.longest_wait_ms(1);
+        }
+        // Only a leader uses its links to all peers, so an election must show whether those of this peer are better.
+        report.impairment.is_none() && report.longest_wait_ms < SATURATED_MS
+    }
+}

@@ -1,0 +1,57 @@
+//! The health of a member in heartbeats, their responses and `MsgTimeoutNow`.
+//!
+//! The report uses fields that raft-rs and older releases ignore in these messages. They are 0 for a healthy follower, so a member of an
+//! older release counts as healthy.
+
+use raft::eraftpb::{Message, MessageType};
+
+use super::verdict::{Impairment, Resource};
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Report {
+    /// Raft does not tell a follower what it lacks.
+    pub(super) commit_index: u64,
+    /// A leader cannot commit, or a follower cannot forward writes.
+    pub(super) is_blocked: bool,
+    /// The longest recent wait for the CPU, the disk or the store.
+    pub(super) longest_wait_ms: u64,
+    pub(super) impairment: Option<Impairment>,
+}
+
+fn carries_report(message: &Message) -> bool {
+    use MessageType::{MsgHeartbeat, MsgHeartbeatResponse, MsgTimeoutNow};
+    matches!(message.get_msg_type(), MsgHeartbeat | MsgHeartbeatResponse | MsgTimeoutNow)
+}
+
+impl Report {
+    pub(super) fn write(&self, message: &mut Message) {
+        if !carries_report(message) {
+            return;
+        }
+        message.index = self.commit_index;
+        message.reject = self.is_blocked;
+        message.reject_hint = self.longest_wait_ms;
+        if let Some(impairment) = self.impairment {
+            message.log_term = 2 * impairment.resource as u64 + u64::from(impairment.stalled);
+            message.commit_term = impairment.seconds;
+        }
+    }
+
+    pub(super) fn read(message: &Message) -> Option<Report> {
+        if !carries_report(message) {
+            return None;
+        }
+        let resource = Resource::ALL.into_iter().find(|resource| *resource as u64 == message.log_term / 2);
+        Some(Report {
+            commit_index: message.index,
+            is_blocked: message.reject,
+            longest_wait_ms: message.reject_hint,
+            impairment: resource.map(|resource| Impairment {
+                member: message.from,
+                resource,
+                stalled: message.log_term % 2 == 1,
+                seconds: message.commit_term,
+            }),
+        })
+    }
+}

@@ -1,0 +1,127 @@
+//! An impaired leader gives up its role: it transfers the leadership, or else steps down. It then abstains from elections.
+//!
+//! The module only starts and delays elections, so the safety of Raft does not depend on it.
+
+use raft::eraftpb::{Message, MessageType};
+use raft::{Progress, ProgressState};
+
+use super::Consensus;
+use super::health::{HealthVerdict, Impairment, PeerFacts, RaftFacts, Vitals};
+use super::witness::is_on_standby;
+
+/// Election timeouts for which a member abstains after its resignation.
+const ABSTENTION_TIMEOUTS: u64 = 30;
+
+/// The last attempt of this member to resign.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Resignation {
+    term: u64,
+    tick: u64,
+}
+
+fn is_quorum(tracker: &raft::ProgressTracker, counts: &dyn Fn(u64) -> bool) -> bool {
+    tracker.has_quorum(&tracker.iter().map(|(id, _)| *id).filter(|id| counts(*id)).collect())
+}
+
+impl Consensus {
+    /// Returns the result of the last [`check_health`](Self::check_health).
+    pub fn health(&self) -> &HealthVerdict {
+        self.health.verdict()
+    }
+
+    /// Updates the verdict after a tick. The requests of the peers in `unreached_by` do not reach this member.
+    pub fn check_health(&mut self, tick_ms: u64, vitals: &Vitals, unreached_by: &[u64]) {
+        let raft = &self.node.raft;
+        let last_index = raft.raft_log.last_index();
+        let mut peers = Vec::new();
+        if self.is_leader() {
+            for (&id, progress) in raft.prs().iter().filter(|(id, _)| **id != raft.id) {
+                let is_due = progress.matched < last_index && !is_on_standby(progress) && !self.needs_data_snapshot(id, progress);
+                peers.push(PeerFacts {
+                    id,
+                    responds: self.is_recent(self.answered.get(&id)),
+                    awaited_after: is_due.then_some(progress.matched),
+                    is_locked_out: unreached_by.contains(&id),
+                });
+            }
+        }
+        let facts = RaftFacts {
+            tick_ms,
+            election_ticks: self.options.election_ticks as u64,
+            term: raft.term,
+            leader: self.is_led().then_some(raft.leader_id),
+            commit_index: raft.raft_log.committed,
+            last_index,
+            applied_index: (!self.options.witness).then_some(self.applied_index),
+            applied_current_term: raft.apply_to_current_term(),
+            is_saturated: self.is_apply_behind() || self.is_installing(),
+            peers,
+            is_quorum: &|counts| is_quorum(raft.prs(), counts),
+        };
+        self.health.check(vitals, &facts);
+    }
+
+    fn needs_data_snapshot(&self, id: u64, progress: &Progress) -> bool {
+        let lacks_compacted = progress.next_idx <= self.node.store().start().index;
+        !self.is_witness(id) && (progress.state == ProgressState::Snapshot || lacks_compacted)
+    }
+
+    /// Gives up the leadership if the verdict asks for that and the peers can do better. `may_lead` excludes successors.
+    pub fn resign_if_impaired(&mut self, may_lead: impl Fn(u64) -> bool) {
+        // A witness has its own rules. Raft aborts a transfer after an election timeout.
+        if !self.is_leader() || self.options.witness || self.node.raft.lead_transferee.is_some() {
+            return;
+        }
+        let term = self.node.raft.term;
+        let has_tried_transfer = self.resignation.take_if(|earlier| earlier.term == term).is_some();
+        let Some(reason) = self.health.reason_to_resign() else { return };
+        let Some(to) = self.fitter_successor(reason, may_lead) else {
+            return;
+        };
+        self.resignation = Some(Resignation { term, tick: self.tick });
+        // Unlike a planned transfer, this one records no remaining TTLs, because renewals may have failed.
+        if !has_tried_transfer || mutant!(NeverStepDown) {
+            tracing::warn!(to, %reason, "this leader is impaired, transferring leadership");
+            return self.node.transfer_leader(to);
+        }
+        tracing::warn!(%reason, "the leadership transfer failed, stepping down");
+        self.node.raft.become_follower(term, raft::INVALID_ID);
+        // The successor lacks entries of this member, but the other voters can elect it. This saves an election timeout.
+        let mut campaign = Message {
+            from: self.options.id,
+            to,
+            term,
+            ..Message::default()
+        };
+        campaign.set_msg_type(MessageType::MsgTimeoutNow);
+        self.effects.messages.push(campaign);
+        self.draw_election_timeout();
+    }
+
+    fn fitter_successor(&self, reason: Impairment, may_lead: impl Fn(u64) -> bool) -> Option<u64> {
+        let raft = &self.node.raft;
+        let is_fit = |id: u64| id != raft.id && self.is_recent(self.answered.get(&id)) && self.health.is_fitter(id, reason);
+        // If each quorum needs this member, it would delay another leader just as much.
+        if !is_quorum(raft.prs(), &is_fit) && !mutant!(ResignWithoutQuorum) {
+            return None;
+        }
+        let has_witness = raft.prs().iter().any(|(id, _)| self.is_witness(*id));
+        let mut best = None;
+        for (&id, progress) in raft.prs().iter() {
+            let is_data_voter = raft.prs().conf().voters().contains(id) && !self.is_witness(id);
+            let known_index = progress.matched.max(self.health.commit_index_of(id));
+            // A quorum of data members has all committed entries. A witness can have discarded those that its peer lacks.
+            let has_data = !has_witness || known_index >= raft.raft_log.committed || mutant!(ResignToLaggard);
+            if is_data_voter && has_data && is_fit(id) && may_lead(id) {
+                best = best.max(Some((known_index, id)));
+            }
+        }
+        best.map(|(_, id)| id)
+    }
+
+    /// Whether this member gives its peers a head start in elections. It still votes, and it leads again if no peer can.
+    pub(super) fn abstains(&self) -> bool {
+        let duration = ABSTENTION_TIMEOUTS * self.options.election_ticks as u64;
+        self.resignation.is_some_and(|resignation| self.tick < resignation.tick + duration) && !mutant!(NeverAbstain)
+    }
+}

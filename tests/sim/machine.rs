@@ -40,6 +40,9 @@ pub struct Machine {
     pub stalled: Vec<crate::world::Event>,
     pub clock: Clock,
     pub is_slow: bool,
+    pub impaired: Impaired,
+    /// Ticks during the current pause.
+    pub missed_ticks: u64,
     /// The disk has no space for snapshots.
     pub is_full: bool,
     pub trap: Trap,
@@ -47,6 +50,20 @@ pub struct Machine {
     pub is_corrupted: bool,
     /// The member never returns, because it was removed, was wiped or failed to start.
     pub is_gone: bool,
+}
+
+/// A lasting impairment of a machine. See [`crate::impairments`].
+#[derive(Debug, Default, Clone, Copy)]
+pub struct Impaired {
+    pub is_disk_hung: bool,
+    pub is_store_hung: bool,
+    pub sync_delay: Micros,
+    pub is_throttled: bool,
+    /// Snapshots and messages with commands are lost in both directions.
+    pub loses_large: bool,
+    pub loses_handover: bool,
+    /// Bandwidth for the commands to each peer.
+    pub bytes_per_second: Option<u64>,
 }
 
 impl Machine {

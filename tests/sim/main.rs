@@ -12,6 +12,7 @@ mod clients;
 #[path = "../common/mod.rs"]
 mod common;
 mod faults;
+mod impairments;
 mod machine;
 mod network;
 mod node;
@@ -82,6 +83,7 @@ fn invariants_hold_under_all_faults() {
         ("snapshots for witnesses", stats.witness_snapshots),
         ("entries from witnesses", stats.witness_appends),
         ("schedules with a witness", stats.schedules),
+        ("lasting impairments", stats.impairments),
         ("writes by a bare majority", stats.availability_checks),
         ("lost members replaced", stats.replaced - stats.replaced_alive),
         ("running members replaced", stats.replaced_alive),

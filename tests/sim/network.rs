@@ -57,6 +57,8 @@ pub struct Network {
     cut: BTreeMap<(usize, usize), Micros>,
     /// Slot of a member that receives no entries and no snapshots, as behind a very slow link. Heartbeats still arrive.
     pub starved: Option<usize>,
+    /// Time until which each narrow link is sending appends.
+    pub busy_until: BTreeMap<(usize, usize), Micros>,
 }
 
 impl Network {
@@ -67,6 +69,7 @@ impl Network {
             duplicate_per_mille: plan.duplicate_per_mille,
             cut: BTreeMap::new(),
             starved: None,
+            busy_until: BTreeMap::new(),
         }
     }
 

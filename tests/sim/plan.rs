@@ -1,5 +1,6 @@
 //! Run parameters derived from the seed: cluster size, latencies and fault kinds.
 
+use crate::impairments::CASES;
 use crate::rng::Rng;
 use crate::schedules::Schedule;
 
@@ -207,7 +208,7 @@ impl Plan {
             5 => Some(Schedule::OutrunMember),
             _ => None,
         };
-        Plan {
+        let mut plan = Plan {
             schedule,
             initial_members: if schedule.is_some() {
                 3
@@ -244,6 +245,20 @@ impl Plan {
             retain_revisions: [20, 100, 100_000][rng.range(0, 3) as usize],
             idempotency_retain_ms: 600_000,
             faults,
+        };
+        if matches!(class, 1 | 9) {
+            let (fault, victim) = CASES[(settings.seed / 8) as usize % CASES.len()];
+            plan.schedule = Some(Schedule::Impairment(fault, victim));
+            plan.has_witness = victim.has_witness();
+            plan.starts_upgraded = true;
+            plan.initial_members = if victim.needs_three_members() {
+                3
+            } else {
+                plan.initial_members.clamp(3, 5)
+            };
+            // The limits in seconds do not hold for a cluster that replicates one entry per round trip or retains no entries.
+            (plan.max_inflight, plan.max_message_bytes, plan.keep_entries) = (64, 1 << 20, 100);
         }
+        plan
     }
 }

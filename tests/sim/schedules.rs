@@ -1,8 +1,10 @@
-//! Schedules for two data members and a witness that random faults rarely produce. A schedule runs before the safety phase, under the load
+//! Schedules that random faults rarely produce. A schedule runs before the safety phase, under the load
 //! of the clients, and ends with the availability oracle. The seed selects its variant and its timing.
 
 use metcd::replication::replica::{LeaderRequest, NewMember};
+use metcd::state::command::MemberRecord;
 
+use crate::impairments::{Fault, Victim};
 use crate::node::peer_url;
 use crate::plan::{Micros, SECOND};
 use crate::world::{Event, World};
@@ -17,13 +19,16 @@ pub enum Schedule {
     LaggingCopy,
     /// A data member returns after the witness has discarded its entries. Its peer returns too, but cannot reach the witness.
     OutrunMember,
+    /// See [`crate::impairments`].
+    Impairment(Fault, Victim),
 }
 
 impl World {
     pub fn play_schedule(&mut self, schedule: Schedule) {
         self.wait_for("a leader that knows the witness", |world| {
             let leader = world.leader().and_then(|slot| world.machines[slot].process.as_ref());
-            leader.is_some_and(|leader| !leader.is_witness && leader.reader.members().iter().any(|member| member.witness))
+            let knows_witness = |members: &[MemberRecord]| !world.plan.has_witness || members.iter().any(|member| member.witness);
+            leader.is_some_and(|leader| !leader.is_witness && knows_witness(&leader.reader.members()))
         });
         let Some(leader) = self.leader().filter(|_| self.violation.is_none()) else {
             return;
@@ -32,6 +37,10 @@ impl World {
         match schedule {
             Schedule::LaggingCopy => self.lose_leader_beside_lagging_copy(leader),
             Schedule::OutrunMember => self.reconnect_outrun_member(leader),
+            Schedule::Impairment(fault, victim) => {
+                self.run_until(self.now + 5 * SECOND);
+                return self.play_impairment(fault, victim, leader);
+            }
         }
         self.stats.schedules += 1;
     }

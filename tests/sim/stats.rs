@@ -45,6 +45,8 @@ pub struct Stats {
     pub witness_appends: u64,
     /// Completed scripted schedules.
     pub schedules: u64,
+    /// Completed schedules with a lasting impairment.
+    pub impairments: u64,
     /// Checks of the availability oracle.
     pub availability_checks: u64,
     /// Members that a successor replaced automatically.
@@ -83,6 +85,7 @@ impl Stats {
         self.upgraded += other.upgraded;
         self.denied += other.denied;
         self.auth_delays += other.auth_delays;
+        self.impairments += other.impairments;
         self.schedules += other.schedules;
         self.availability_checks += other.availability_checks;
         self.replaced += other.replaced;

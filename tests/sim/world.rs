@@ -9,7 +9,7 @@ use metcd::replication::consensus::WITNESS_MARK;
 use metcd::replication::replica::{self, LeaderError};
 use metcd::snapshot::{SnapshotError, SnapshotWriter};
 use metcd::state::{SnapshotView, StateError};
-use raft::eraftpb::{ConfState, Message};
+use raft::eraftpb::{ConfState, Message, MessageType};
 
 use crate::calls::{Answer, Calls};
 use crate::clients::Client;
@@ -248,6 +248,8 @@ impl World {
         match event {
             Event::Tick { slot, boot } => self.tick(slot, boot),
             Event::Wake { slot, boot } => self.at_process(slot, boot, event, |process, world| process.take_inputs(world)),
+            Event::Synced { slot, .. } if self.machines[slot].impaired.is_disk_hung => self.schedule(self.now + SECOND, event),
+            Event::Apply { slot, .. } if self.machines[slot].impaired.is_store_hung => self.schedule(self.now + SECOND, event),
             Event::Synced { slot, boot } => self.at_process(slot, boot, event, |process, world| process.synced(world)),
             Event::Apply { slot, boot } => self.at_process(slot, boot, event, |process, world| process.apply_step(world)),
             Event::ConfDone {
@@ -330,7 +332,9 @@ impl World {
         }
         let at = self.now + machine.clock.real(TICK);
         self.schedule(at, Event::Tick { slot, boot });
-        if !self.machines[slot].is_paused {
+        if self.machines[slot].is_paused {
+            self.machines[slot].missed_ticks += 1;
+        } else {
             self.with_process(slot, |process, world| process.tick(world, 1));
         }
     }
@@ -349,7 +353,7 @@ impl World {
             Trap::None | Trap::Set | Trap::Entered if machine.is_slow => 50,
             Trap::None | Trap::Set | Trap::Entered => 1,
         };
-        self.rng.skewed(low, high + 1) * factor
+        machine.impaired.sync_delay + self.rng.skewed(low, high + 1) * factor
     }
 
     fn start(&mut self, slot: usize) {
@@ -434,7 +438,20 @@ impl World {
         };
         self.stats.messages += 1;
         let from = packet.from_slot;
-        let delays = self.network.route(from, to, &mut self.rng);
+        let mut delays = self.network.route(from, to, &mut self.rng);
+        if let PacketBody::Raft(message) = &packet.body {
+            let (kind, impaired) = (message.get_msg_type(), self.machines[from].impaired);
+            let bytes: usize = message.entries.iter().map(|entry| entry.data.len()).sum();
+            let is_large = bytes > 0 && matches!(kind, MessageType::MsgAppend | MessageType::MsgPropose);
+            if (is_large && self.loses_large(from, to)) || (kind == MessageType::MsgTimeoutNow && impaired.loses_handover) {
+                return;
+            }
+            if let (MessageType::MsgAppend, Some(rate)) = (kind, impaired.bytes_per_second) {
+                let until = self.network.busy_until.entry((from, to)).or_default();
+                *until = self.now.max(*until) + bytes as u64 * SECOND / rate;
+                delays.fill(*until - self.now + self.plan.latency.0);
+            }
+        }
         let is_dead = self.machines[to].process.is_none();
         if (is_dead || delays.is_empty()) && matches!(packet.body, PacketBody::Raft(_)) && self.rng.chance(300) {
             let boot = self.machines[from].boot;
@@ -449,6 +466,12 @@ impl World {
             let at = self.now + delay;
             self.schedule(at, Event::Deliver(Box::new(packet.clone())));
         }
+    }
+
+    fn loses_large(&self, from: usize, to: usize) -> bool {
+        [from, to]
+            .iter()
+            .any(|slot| self.machines.get(*slot).is_some_and(|machine| machine.impaired.loses_large))
     }
 
     fn deliver(&mut self, packet: Packet) {
@@ -505,6 +528,7 @@ impl World {
         }
         let is_broken = self.network.is_cut(from, to)
             || self.network.starved == Some(to)
+            || self.loses_large(from, to)
             || self.machines.get(to).is_none_or(|machine| machine.process.is_none())
             || self.rng.chance(if self.faults_are_on() { 20 } else { 0 });
         if is_broken {

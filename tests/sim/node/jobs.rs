@@ -1,6 +1,6 @@
 //! The replica's event loop. It mirrors `src/replication/raft_loop`, with simulation events instead of threads.
 
-use metcd::replication::consensus::Persist;
+use metcd::replication::consensus::{Persist, Vitals};
 use metcd::replication::replica::{self, ApplyJob, Job, LogJob, Observed, Verdict};
 use raft::eraftpb::MessageType;
 
@@ -85,6 +85,7 @@ impl Process {
         }
         self.ticks += u64::from(ticks);
         let (now_ms, observed) = (self.now_ms(world), self.observe(world));
+        world.machines[self.slot].missed_ticks = 0;
         self.replica.tick(ticks, now_ms, observed);
         let leaving = self.replica.consensus().leaving();
         let peers = self.admissions.peers(&self.reader, &leaving);
@@ -101,8 +102,15 @@ impl Process {
         let is_recent = |(_, at): &(&u64, &u64)| **at + REACHED_WITHIN >= world.now;
         let timeout = ELECTION_TICKS * TICK;
         let others = self.peers.iter().copied();
+        let is_sending = |id: &u64| world.network.busy_until.get(&(self.slot, *id as usize - 1)) > Some(&world.now);
         Observed {
-            vitals: Default::default(),
+            vitals: Vitals {
+                missed_ticks: world.machines[self.slot].missed_ticks.saturating_sub(1),
+                log_operation: self.syncing,
+                store_operation: (self.is_apply_due && self.applying.is_none()).then(|| self.reader.applied_index()),
+                transfers: others.clone().filter(is_sending).map(|id| (id, world.now)).collect(),
+                cannot_forward: false,
+            },
             is_disk_full: world.machines[self.slot].is_full,
             reached_by: self.reached_at.iter().filter(is_recent).map(|(&id, _)| id).collect(),
             unreached_by: others

@@ -100,6 +100,21 @@ struct ClientPace {
     unread_since: Option<Instant>,
 }
 
+impl ClientPace {
+    fn note_sent(&mut self, bytes: Option<usize>, now: Instant) {
+        let waited = self.unread_since.take().map_or(Duration::ZERO, |since| now - since);
+        self.credit = self.credit.saturating_sub(waited);
+        if let Some(bytes) = bytes {
+            self.credit = PATIENCE.min(self.credit + Duration::from_secs_f64(bytes as f64 / MIN_BYTES_PER_SECOND));
+            self.unread_since = Some(now);
+        }
+    }
+
+    fn is_too_slow(&self, now: Instant) -> bool {
+        self.unread_since.is_some_and(|since| now - since > self.credit)
+    }
+}
+
 #[derive(Debug)]
 struct Share {
     budget: Arc<ResponseBudget>,
@@ -115,8 +130,7 @@ impl Share {
     }
 
     fn blocks_others(&self) -> bool {
-        let pace = self.pace.lock();
-        pace.unread_since.is_some_and(|since| since.elapsed() > pace.credit) && self.budget.is_awaited()
+        self.pace.lock().is_too_slow(Instant::now()) && self.budget.is_awaited()
     }
 }
 
@@ -143,13 +157,7 @@ impl Reservation {
 
     /// Records that the connection has asked for data and got `bytes`. `None` means that the next data is not ready.
     pub(super) fn note_sent(&self, bytes: Option<usize>) {
-        let mut pace = self.0.pace.lock();
-        let waited = pace.unread_since.take().map_or(Duration::ZERO, |since| since.elapsed());
-        pace.credit = pace.credit.saturating_sub(waited);
-        if let Some(bytes) = bytes {
-            pace.credit = PATIENCE.min(pace.credit + Duration::from_secs_f64(bytes as f64 / MIN_BYTES_PER_SECOND));
-            pace.unread_since = Some(Instant::now());
-        }
+        self.0.pace.lock().note_sent(bytes, Instant::now());
     }
 
     /// Resolves if the response must be aborted. hyper does not poll the body of a stuck client, so the task that owns it polls this.
@@ -171,7 +179,6 @@ impl Reservation {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
-    use tokio::time::timeout;
 
     use super::*;
 
@@ -189,24 +196,16 @@ mod tests {
         assert_eq!(*budget.used_bytes.borrow(), 0);
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn only_a_slow_client_that_blocks_others_is_evicted() {
-        for (per_second, is_awaited, is_evicted) in [
-            (Some(1000), true, true),
-            (Some(1000), false, false),
-            (Some(300_000), true, false),
-            (None, true, false),
-        ] {
-            let budget = ResponseBudget::new(100);
-            let held = budget.reserve(100).await;
-            let mut waiter = Box::pin(budget.reserve(1));
-            assert!(!is_awaited || (&mut waiter).now_or_never().is_none());
-            let mut evictions = 0;
+    #[test]
+    fn a_trickle_is_too_slow_and_a_wait_for_the_server_is_not() {
+        for (per_second, is_too_slow) in [(Some(100_000), true), (Some(300_000), false), (None, false)] {
+            let reservation = ResponseBudget::new(100).take(100);
+            let (mut pace, mut now) = (reservation.0.pace.lock(), Instant::now());
             for _ in 0..20 {
-                held.note_sent(per_second);
-                evictions += u32::from(timeout(Duration::from_secs(1), held.eviction()).await.is_ok());
+                pace.note_sent(per_second, now);
+                now += Duration::from_secs(1);
             }
-            assert_eq!(evictions > 0, is_evicted, "{per_second:?} {is_awaited}");
+            assert_eq!(pace.is_too_slow(now), is_too_slow, "{per_second:?}");
         }
     }
 }

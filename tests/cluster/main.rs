@@ -11,6 +11,7 @@ mod common;
 mod gateway;
 mod harness;
 mod identity;
+mod impaired;
 mod lagging_reads;
 mod large_snapshots;
 mod load;

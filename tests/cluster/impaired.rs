@@ -1,0 +1,114 @@
+//! Members and clients that are impaired but not dead. `scripts/chaos --impair` adds disks, packets and the time limits.
+
+use http_body_util::{BodyExt as _, Empty};
+use hyper_util::{client::legacy::Client, rt::TokioExecutor};
+use serde_json::json;
+
+use crate::harness::{Cluster, SOON, Setup, eventually};
+
+/// Reads until `text` arrives. Returns `false` if the response ends first.
+async fn delivers(response: &mut reqwest::Response, text: &str) -> bool {
+    let mut received = String::new();
+    while !received.contains(text) {
+        let Ok(Some(chunk)) = tokio::time::timeout(SOON, response.chunk()).await.expect("a chunk or the end") else {
+            return false;
+        };
+        received += &String::from_utf8_lossy(&chunk);
+    }
+    true
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_without_entries_is_named_and_ends_the_waits_that_need_current_data() {
+    let cluster = Cluster::start(Setup::of(3).proxied()).await;
+    cluster.have_lead(1, 1).await;
+    assert!(cluster.put(3, "k", "old").await.unwrap().is_success());
+    let (http, url) = (crate::harness::client(), cluster.url(3));
+    let get = |path: &str| http.get(format!("{url}/{path}")).send();
+    let of_etcd = |needs_leader: &str| {
+        let request = http.post(format!("{url}/v3/watch")).header("Grpc-Metadata-hasleader", needs_leader);
+        request.json(&json!({"create_request": {"key": "aw=="}})).send()
+    };
+    let revision = &cluster.status(3).await["revision"];
+    let poll = tokio::spawn(get(&format!("k?wait=60s&after={revision}")));
+    let mut current = get("v1/watch?key=k").await.unwrap();
+    let mut stale = get("v1/watch?key=k&consistency=serializable").await.unwrap();
+    let (mut led, mut unled) = (of_etcd("true").await.unwrap(), of_etcd("false").await.unwrap());
+    eventually("five watches", SOON, async || {
+        (cluster.status(3).await["watchers"] == 5).then_some(())
+    })
+    .await;
+
+    cluster.links.starve(&[3]);
+    assert!(cluster.put(1, "k", "new").await.unwrap().is_success());
+    assert!(delivers(&mut current, "error").await);
+    assert!(delivers(&mut led, "no leader").await);
+    assert_eq!(tokio::time::timeout(SOON, poll).await.unwrap().unwrap().unwrap().status(), 503);
+    eventually("the diagnosis", SOON, async || {
+        let members = cluster.get_json(2, "/members").await?;
+        let detail = members["members"][2]["impairment"]["detail"].as_str()?;
+        let (_, metrics) = cluster.get(members["leader"].as_u64()?, "metrics").await;
+        let has_metric = metrics.contains(r#"metcd_impaired_seconds{id="3",resource="network"}"#);
+        (has_metric && detail.contains("network of member 3 has been stalled for")).then_some(())
+    })
+    .await;
+
+    cluster.links.starve(&[]);
+    assert!(delivers(&mut stale, "\"new\"").await);
+    assert!(delivers(&mut unled, "bmV3").await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_receives_no_writes_resigns() {
+    let cluster = Cluster::start(Setup::of(3).proxied()).await;
+    cluster.have_lead(1, 1).await;
+    cluster.links.starve(&[1]);
+    eventually("writes through both followers", 2 * SOON, async || {
+        let (second, third) = tokio::join!(cluster.put(2, "k", "2"), cluster.put(3, "k", "3"));
+        (second.ok()?.is_success() && third.ok()?.is_success()).then_some(())
+    })
+    .await;
+    assert_ne!(cluster.leader_of(&[2, 3]).await, 1);
+}
+
+/// Four responses of 15 MiB fill the budget.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stuck_lists_yield_their_memory_and_delay_no_small_read() {
+    let cluster = Cluster::start(Setup::of(1).set("limits.max_store_bytes=64MiB")).await;
+    for key in 0..15 {
+        assert!(
+            cluster
+                .put(1, &format!("large/{key}"), &"v".repeat(1 << 20))
+                .await
+                .unwrap()
+                .is_success()
+        );
+    }
+    assert!(cluster.put(1, "small/1", "v").await.unwrap().is_success());
+    for is_http2 in [false, true] {
+        let list = async |timeout: &str| {
+            let url = format!("{}/v1/kv?prefix=large/&timeout={timeout}", cluster.url(1));
+            let client = Client::builder(TokioExecutor::new())
+                .http2_only(is_http2)
+                .build_http::<Empty<bytes::Bytes>>();
+            client.get(url.parse().unwrap()).await.unwrap()
+        };
+        let mut stuck = Vec::new();
+        eventually("a rejected list", SOON, async || {
+            let response = list("100ms").await;
+            let is_rejected = response.status() == 429;
+            stuck.push(response);
+            is_rejected.then_some(())
+        })
+        .await;
+        assert_eq!(cluster.status(1).await["exhausted_limits"][0]["limit"], "scans");
+        assert_eq!(cluster.get(1, "v1/kv?prefix=small/").await.0, 200);
+        assert_eq!(cluster.get(1, "large/0").await.0, 200);
+        assert!(list("50s").await.collect().await.unwrap().to_bytes().len() > 15 << 20);
+        let mut aborted = 0;
+        for response in stuck {
+            aborted += usize::from(response.collect().await.is_err());
+        }
+        assert!(aborted > 0);
+    }
+}

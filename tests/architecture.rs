@@ -185,7 +185,7 @@ fn few_groups_of_files_import_each_other() {
     let large: Vec<_> = circles.iter().filter(|circle| circle.len() > 10).collect();
     assert!(large.is_empty(), "{large:#?}");
     let files: usize = circles.iter().map(BTreeSet::len).sum();
-    assert!(files <= 131, "{files} files: {circles:#?}");
+    assert!(files <= 132, "{files} files: {circles:#?}");
 }
 
 /// The names of the crate root that exist only for the users of 0.2.0.

@@ -15,6 +15,8 @@ use tokio::time::{Instant, sleep};
 
 /// Rate at which a client must read while other requests wait.
 const MIN_BYTES_PER_SECOND: f64 = 256.0 * 1024.0;
+/// If all responses together reach this many times that rate, the link of the server can be the limit. Only stuck clients are then aborted.
+const BUSY_LINK_FACTOR: usize = 4;
 /// Time by which the client can fall behind that rate. It is below the default request timeout, so that the next request still waits.
 const PATIENCE: Duration = Duration::from_secs(3);
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -39,6 +41,8 @@ pub(crate) struct ResponseBudget {
     used_bytes: watch::Sender<u64>,
     /// The first waiting request holds this lock, which is fair.
     queue: tokio::sync::Mutex<()>,
+    /// The pace of all responses, divided by [`BUSY_LINK_FACTOR`].
+    link: Mutex<ClientPace>,
 }
 
 impl ResponseBudget {
@@ -47,6 +51,7 @@ impl ResponseBudget {
             max_bytes,
             used_bytes: watch::Sender::new(0),
             queue: tokio::sync::Mutex::default(),
+            link: Mutex::default(),
         })
     }
 
@@ -79,15 +84,13 @@ impl ResponseBudget {
         self.take(bytes)
     }
 
-    fn take(self: &Arc<Self>, bytes: u64) -> Reservation {
+    /// Counts data that already exists, also beyond the limit.
+    pub(crate) fn take(self: &Arc<Self>, bytes: u64) -> Reservation {
         self.used_bytes.send_modify(|used_bytes| *used_bytes += bytes);
         Reservation(Arc::new(Share {
             budget: self.clone(),
             bytes: AtomicU64::new(bytes),
-            pace: Mutex::new(ClientPace {
-                credit: PATIENCE,
-                unread_since: None,
-            }),
+            pace: Mutex::default(),
         }))
     }
 }
@@ -98,6 +101,15 @@ struct ClientPace {
     credit: Duration,
     /// `None` while the response waits for the server.
     unread_since: Option<Instant>,
+}
+
+impl Default for ClientPace {
+    fn default() -> ClientPace {
+        ClientPace {
+            credit: PATIENCE,
+            unread_since: None,
+        }
+    }
 }
 
 impl ClientPace {
@@ -130,7 +142,15 @@ impl Share {
     }
 
     fn blocks_others(&self) -> bool {
-        self.pace.lock().is_too_slow(Instant::now()) && self.budget.is_awaited()
+        let budget = &self.budget;
+        let used_by_others = budget.used_bytes.borrow().saturating_sub(self.bytes.load(Relaxed));
+        // Responses to writes do not wait, so they can exceed the budget without a waiting request.
+        if !budget.is_awaited() && used_by_others <= 2 * budget.max_bytes {
+            return false;
+        }
+        let (pace, now) = (self.pace.lock(), Instant::now());
+        let is_stuck = pace.unread_since.is_some_and(|since| now - since > PATIENCE);
+        is_stuck || (pace.is_too_slow(now) && budget.link.lock().is_too_slow(now))
     }
 }
 
@@ -157,7 +177,11 @@ impl Reservation {
 
     /// Records that the connection has asked for data and got `bytes`. `None` means that the next data is not ready.
     pub(super) fn note_sent(&self, bytes: Option<usize>) {
-        self.0.pace.lock().note_sent(bytes, Instant::now());
+        let now = Instant::now();
+        self.0.pace.lock().note_sent(bytes, now);
+        if let Some(bytes) = bytes {
+            self.0.budget.link.lock().note_sent(Some(bytes / BUSY_LINK_FACTOR), now);
+        }
     }
 
     /// Resolves if the response must be aborted. hyper does not poll the body of a stuck client, so the task that owns it polls this.
@@ -199,8 +223,7 @@ mod tests {
     #[test]
     fn a_trickle_is_too_slow_and_a_wait_for_the_server_is_not() {
         for (per_second, is_too_slow) in [(Some(100_000), true), (Some(300_000), false), (None, false)] {
-            let reservation = ResponseBudget::new(100).take(100);
-            let (mut pace, mut now) = (reservation.0.pace.lock(), Instant::now());
+            let (mut pace, mut now) = (ClientPace::default(), Instant::now());
             for _ in 0..20 {
                 pace.note_sent(per_second, now);
                 now += Duration::from_secs(1);

@@ -33,3 +33,26 @@ tests:
               summary: "the data of d can be 2m 0s old"
               description: "Its serializable reads can be stale, and a takeover by this member can lose writes. Check its disk and its connection to the leader."
       - { eval_time: 6m, alertname: MetcdDataStale, exp_alerts: [] }
+  - name: a disk hangs, and calls of etcd's API fail
+    interval: 1m
+    input_series:
+      - { series: 'metcd_impaired_seconds{job="metcd",instance="a",id="1",resource="disk"}', values: "7 stale" }
+      - { series: 'metcd_impaired_seconds{job="metcd",instance="b",id="1",resource="disk"}', values: "3 stale" }
+      - { series: 'grpc_server_handled_total{job="metcd",instance="a",grpc_type="unary",grpc_method="Put",grpc_code="Unavailable"}', values: "0+9x9" }
+      - { series: 'grpc_server_handled_total{job="metcd",instance="b",grpc_type="unary",grpc_method="Lock",grpc_code="DeadlineExceeded"}', values: "0+9x9" }
+    alert_rule_test:
+      - eval_time: 0s
+        alertname: MetcdMemberImpaired
+        exp_alerts:
+          - exp_labels: { job: metcd, id: "1", resource: disk, severity: warning }
+            exp_annotations:
+              summary: "the disk of member 1 has been slow or stalled for 7s"
+              description: "metcd status names the remedy. An impaired leader transfers its leadership if its peers are healthy."
+      - { eval_time: 2m, alertname: MetcdMemberImpaired, exp_alerts: [] }
+      - eval_time: 8m
+        alertname: MetcdGrpcErrors
+        exp_alerts:
+          - exp_labels: { instance: a, severity: warning }
+            exp_annotations:
+              summary: "more than 1 % of the etcd API calls to a fail"
+              description: "Unavailable and DeadlineExceeded indicate quorum loss or overload. For other codes, see the log."

@@ -36,7 +36,9 @@ fn dashboard_and_alerts_use_documented_metrics() {
     let documented = names_in(&repository("docs/metrics.md"));
     let alerts = rules().iter().map(expression).collect::<Vec<_>>();
     for text in dashboard().into_iter().chain(alerts) {
-        let requested = names_in(&text);
+        let mut requested = names_in(&text);
+        // These labels have the prefix of their metrics.
+        requested.retain(|name| !["grpc_code", "grpc_method", "grpc_type"].contains(&name.as_str()));
         // Prometheus generates `up`.
         assert!(!requested.is_empty() || text.contains("up{"), "{text}");
         for name in requested {

@@ -443,6 +443,12 @@ fn response_bodies_match_the_document() {
     // A healthy single member never returns these fields. Other tests cover them.
     let elsewhere: BTreeSet<_> = [
         "Member.replaces",
+        "Impairment.detail",
+        "Impairment.member",
+        "Impairment.resource",
+        "Impairment.seconds",
+        "Impairment.stalled",
+        "Member.impairment",
         "Problem.health",
         "Member.witness",
         "Problem.reason",

@@ -31,6 +31,8 @@ pub enum Fault {
 pub enum Victim {
     Leader,
     LeaderBesideWitness,
+    /// All members have been reporting a slow disk.
+    LeaderAmongSlowDisks,
     /// One of the two followers is down.
     NeededLeader,
     /// The other data member gets no entries, so the leader commits with the witness.
@@ -50,7 +52,7 @@ impl Victim {
     }
 }
 
-pub const CASES: [(Fault, Victim); 21] = [
+pub const CASES: [(Fault, Victim); 22] = [
     (Fault::HungDisk, Victim::Leader),
     (Fault::HungStore, Victim::Leader),
     (Fault::SlowDisk, Victim::Leader),
@@ -60,6 +62,7 @@ pub const CASES: [(Fault, Victim); 21] = [
     (Fault::HungDisk, Victim::LeaderBesideWitness),
     (Fault::Throttled, Victim::LeaderBesideWitness),
     (Fault::LosesLarge, Victim::LeaderBesideWitness),
+    (Fault::LosesLarge, Victim::LeaderAmongSlowDisks),
     (Fault::SlowDisk, Victim::NeededLeader),
     (Fault::SlowDisk, Victim::OnlyCurrentMember),
     (Fault::HungDisk, Victim::Follower),
@@ -130,9 +133,9 @@ impl World {
             Victim::All | Victim::AllAndLeaderCrashes => all.clone(),
             _ => vec![leader],
         };
-        let must_resign = matches!(victim, Victim::Leader | Victim::LeaderBesideWitness);
+        let must_resign = matches!(victim, Victim::Leader | Victim::LeaderBesideWitness | Victim::LeaderAmongSlowDisks);
         let absent = match victim {
-            Victim::Leader | Victim::LeaderBesideWitness | Victim::AllAndLeaderCrashes => Some(leader),
+            Victim::Leader | Victim::LeaderBesideWitness | Victim::LeaderAmongSlowDisks | Victim::AllAndLeaderCrashes => Some(leader),
             Victim::NeededLeader | Victim::OnlyCurrentMember | Victim::Follower => Some(follower),
             Victim::All => None,
         };
@@ -141,7 +144,18 @@ impl World {
 
         self.trace(|| format!("IMPAIRMENT {fault:?} {victim:?}"));
         let elections = self.oracle.raft.elections();
-        impaired.iter().for_each(|&slot| self.machines[slot].impaired = fault.effect());
+        let mut effect = fault.effect();
+        if victim == Victim::LeaderAmongSlowDisks {
+            effect.sync_delay = 300 * MS;
+            self.machines
+                .iter_mut()
+                .for_each(|machine| machine.impaired.sync_delay = effect.sync_delay);
+            for _ in 0..30 {
+                self.probe(leader, 5 * SECOND);
+                self.run_until(self.now + effect.sync_delay);
+            }
+        }
+        impaired.iter().for_each(|&slot| self.machines[slot].impaired = effect);
         match victim {
             Victim::NeededLeader => self.hold(follower),
             Victim::AllAndLeaderCrashes => self.hold(leader),
@@ -156,7 +170,11 @@ impl World {
         let changes = self.oracle.raft.elections() - elections;
         let lacks_changes = victim == Victim::Follower && fault != Fault::HungDisk;
         let is_ordinary = impaired.len() == 1 && fault != Fault::SlowDisk || fault == Fault::None;
-        let problem = if must_resign && seen.replaced_after.is_none_or(|after| after > fault.replaced_within()) {
+        let problem = if must_resign
+            && seen
+                .replaced_after
+                .is_none_or(|after| after > fault.replaced_within() + 2 * self.machines[follower].impaired.sync_delay)
+        {
             Some("the leader was not replaced in time")
         } else if changes > usize::from(may_change) {
             Some("a needless leader change")

@@ -24,7 +24,7 @@ use super::node::Node;
 use super::passwords::{Algorithm, Passwords};
 use super::permits::{Permit, Permits};
 use super::request::Request;
-use super::scans::Scans;
+use super::scans::{Admit, Scans};
 use super::{Api, CommandError, TimeoutCause, Unavailable, blocking, permissions};
 use crate::config::Config;
 use crate::replication::raft_loop::{ProposeError, WalShare};
@@ -82,21 +82,14 @@ const SETTLES_WITHIN: Duration = Duration::from_secs(5);
 /// First feature level at which commands carry their caller.
 const NAMES_CALLERS: u32 = 2;
 
-/// The usual limit of a page, which is reserved if its size is unknown.
-const PAGE_BYTES: u64 = 16 << 20;
-
-/// The admission that a read with the result `T` needs. See [`super::scans`].
-pub(super) enum Cost<T> {
+/// The admission that a read with a small result needs. See [`super::scans`].
+pub(super) enum Cost {
     /// The read is faster than waking a thread.
     FewKeys,
     /// A holder must renew its lock during any overload.
     LockQueue,
-    /// Any number of keys, and a small result.
+    /// Any number of keys.
     Survey,
-    /// A response whose `Content-Length` will show its size.
-    Page,
-    /// A response with the function that returns its size.
-    MeasuredPage(fn(&T) -> u64),
 }
 
 /// Wraps the node and checks permissions on each call.
@@ -553,7 +546,7 @@ impl AuthorizedNode {
         &self,
         context: &Context<'_>,
         request: Request<'_>,
-        cost: Cost<T>,
+        cost: Cost,
         scan: impl FnOnce(&StateReader) -> Result<T, ReadError> + Send + 'static,
     ) -> Result<T, FailedRequest> {
         let reader = self.read(context, request).await?.clone();
@@ -562,24 +555,29 @@ impl AuthorizedNode {
             Cost::FewKeys => scan(),
             Cost::LockQueue => blocking(scan).await,
             Cost::Survey => Box::pin(async { self.scans.survey_turn(context.deadline).await?.run(scan).await }).await,
-            Cost::Page => Box::pin(self.scan_page(context.deadline, scan, |_| PAGE_BYTES)).await,
-            Cost::MeasuredPage(memory_of) => Box::pin(self.scan_page(context.deadline, scan, memory_of)).await,
         };
         self.confirm(&context.caller, request)?;
         found.map_err(|failed| self.counted(failed))
     }
 
-    async fn scan_page<T: Send + 'static>(
+    /// Like [`scan`](Self::scan), for a large result whose size is known only after the read. `encode` runs on the reading thread.
+    pub(super) async fn page<P: 'static, T: Send + 'static>(
         &self,
-        deadline: Instant,
-        scan: impl FnOnce() -> Result<T, FailedRequest> + Send + 'static,
-        memory_of: fn(&T) -> u64,
+        context: &Context<'_>,
+        request: Request<'_>,
+        read: impl Fn(&StateReader) -> Result<P, ReadError> + Send + 'static,
+        memory_of: fn(&P) -> u64,
+        encode: impl FnOnce(P) -> T + Send + 'static,
     ) -> Result<T, FailedRequest> {
-        let reservation = self.scans.reserve(PAGE_BYTES, deadline).await?;
-        let found = self.scans.turn(deadline).await?.run(scan).await?;
-        reservation.resize(memory_of(&found));
-        reservation.attach();
-        Ok(found)
+        let reader = self.read(context, request).await?;
+        let read = move |reader: &StateReader, admit: Admit<'_>| {
+            let page = read(reader)?;
+            admit(memory_of(&page));
+            Ok(page)
+        };
+        let found = Box::pin(self.scans.page(reader, None, context.deadline, read, encode)).await;
+        self.confirm(&context.caller, request)?;
+        found.map_err(|failed| self.counted(failed))
     }
 
     /// Checks permissions for the next chunk of a response that [`read`](Self::read) started.

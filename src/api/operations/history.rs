@@ -1,10 +1,10 @@
 //! Reads for browsing: folder listings and change history.
 
 use super::Api;
-use super::access::Cost;
 use super::context::Context;
 use super::error::FailedRequest;
 use super::request::Request;
+use super::scans::memory_of;
 use crate::state::folders::{FolderPage, FolderQuery};
 use crate::state::history::{HistoryPage, HistoryQuery};
 use crate::state::reader::StateReader;
@@ -20,8 +20,11 @@ impl Api {
     ) -> Result<T, FailedRequest> {
         self.0.access.reach(context, query.range.revision).await?;
         let span = query.range.span.clone();
-        let scan = move |reader: &StateReader| Ok(encode(&query, reader.folders(&query)?));
-        self.0.access.scan(context, Request::Range(&span), Cost::Page, scan).await
+        let to_read = query.clone();
+        let read = move |reader: &StateReader| reader.folders(&to_read);
+        let memory = |page: &FolderPage| memory_of(&page.kvs) + page.folders.iter().map(|folder| folder.len() as u64).sum::<u64>();
+        let encode = move |page| encode(&query, page);
+        self.0.access.page(context, Request::Range(&span), read, memory, encode).await
     }
 
     /// Lists the retained changes in a key range, newest first.
@@ -43,7 +46,11 @@ impl Api {
         encode: impl FnOnce(HistoryPage) -> T + Send + 'static,
     ) -> Result<T, FailedRequest> {
         let span = query.span.clone();
-        let scan = move |reader: &StateReader| reader.history_with(&query, prev_values).map(encode);
-        self.0.access.scan(context, Request::Range(&span), Cost::Page, scan).await
+        let read = move |reader: &StateReader| reader.history_with(&query, prev_values);
+        let memory = |page: &HistoryPage| {
+            let events = page.changes.iter().flat_map(|past| past.change.events.iter());
+            memory_of(events.flat_map(|event| event.prev.iter().chain([&event.kv])))
+        };
+        self.0.access.page(context, Request::Range(&span), read, memory, encode).await
     }
 }

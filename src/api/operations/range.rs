@@ -1,5 +1,7 @@
 //! Key ranges: paginated reads, streamed reads and range deletes.
 
+use std::sync::Arc;
+
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
@@ -7,7 +9,7 @@ use super::access::Cost;
 use super::context::{Caller, Context, IdempotencyKey, Written};
 use super::error::FailedRequest;
 use super::request::Request;
-use super::scans::memory_of;
+use super::scans::{Admit, memory_of};
 use super::txn::max_response_bytes;
 use super::{Api, Unavailable};
 use crate::listener::Reservation;
@@ -39,7 +41,11 @@ impl Api {
             return access.scan(context, Request::Range(&span), Cost::FewKeys, scan).await;
         }
         let reader = access.read(context, Request::Range(&span)).await?;
-        let page = Box::pin(access.scans.range(reader, query, encode, context.deadline)).await;
+        let query = Arc::new(query);
+        let (to_read, to_encode) = (query.clone(), query.clone());
+        let read = move |reader: &StateReader, admit: Admit<'_>| reader.range_if(&to_read, admit);
+        let encode = move |page| encode(&to_encode, page);
+        let page = Box::pin(access.scans.page(reader, Some(&query), context.deadline, read, encode)).await;
         access.confirm(&context.caller, Request::Range(&span))?;
         page.map_err(|failed| access.counted(failed))
     }
@@ -85,8 +91,11 @@ impl Api {
         let limits = &self.0.config.limits;
         delete.max_keys = limits.max_range_delete;
         delete.max_response_bytes = if delete.want_prev { max_response_bytes(limits) } else { 0 };
-        self.write(context, Body::DeleteRange(delete), idempotency, Success::into_delete_range)
-            .await
+        let deleted = self
+            .write(context, Body::DeleteRange(delete), idempotency, Success::into_delete_range)
+            .await?;
+        self.0.access.scans.count(memory_of(&deleted.result.prev));
+        Ok(deleted)
     }
 }
 

@@ -12,7 +12,7 @@ use super::error::{FailedRequest, RequestError};
 use crate::listener::{Reservation, ResponseBudget};
 use crate::state::command::SortBy;
 use crate::state::outcome::KeyValue;
-use crate::state::reader::{RangePage, RangeQuery, StateReader};
+use crate::state::reader::{RangeQuery, ReadError, StateReader};
 
 /// The budget is this fraction of `limits.max_store_bytes`. While a response is encoded as JSON, it exists about four times.
 const STORE_FRACTION: u64 = 16;
@@ -35,8 +35,8 @@ pub(super) async fn blocking<T: Send + 'static>(
 }
 
 /// Estimates the memory of key-values in a response.
-pub(super) fn memory_of(kvs: &[KeyValue]) -> u64 {
-    kvs.iter()
+pub(super) fn memory_of<'a>(kvs: impl IntoIterator<Item = &'a KeyValue>) -> u64 {
+    kvs.into_iter()
         .map(|kv| RangeQuery::MEMORY_PER_KEY + (kv.key.len() + kv.value.len()) as u64)
         .sum()
 }
@@ -66,10 +66,13 @@ impl Turn {
 }
 
 /// The result of reading a page whose size was unknown.
-enum Attempt<T, E> {
+enum Attempt<T, R, E> {
     Encoded(T, Option<Reservation>),
-    Postponed { bytes: u64, encode: E },
+    Postponed { bytes: u64, read: R, encode: E },
 }
+
+/// Gets the memory of a page as soon as it is known. If it returns `false`, the page is discarded, and read again later.
+pub(super) type Admit<'a> = &'a mut dyn FnMut(u64) -> bool;
 
 pub(super) struct Scans {
     threads: Arc<Semaphore>,
@@ -109,10 +112,11 @@ impl Scans {
         reserved.map_err(|_elapsed| RequestError::TooManyScans.into())
     }
 
-    async fn turn_for(&self, reader: &StateReader, query: &Arc<RangeQuery>, deadline: Instant) -> Result<Turn, FailedRequest> {
+    async fn turn_for(&self, reader: &StateReader, range: Option<&Arc<RangeQuery>>, deadline: Instant) -> Result<Turn, FailedRequest> {
         if let Ok(permit) = self.threads.clone().try_acquire_owned() {
             return Ok(Turn(permit));
         }
+        let Some(query) = range else { return self.turn(deadline).await };
         let short = Turn::of(&self.short_threads, deadline).await?;
         let stops_at_limit = query.sort_by == SortBy::Key && query.filter.is_none();
         if stops_at_limit && query.limit as u64 <= FEW_KEYS {
@@ -125,32 +129,50 @@ impl Scans {
         }
     }
 
-    /// Reads and encodes a page. The index shows its size before a value is loaded.
-    pub(super) async fn range<T, E>(
+    /// Counts a response that could not wait, so that later lists wait for it and a stuck client loses it.
+    pub(super) fn count(&self, bytes: u64) {
+        if bytes > SMALL_BYTES {
+            self.budget.take(bytes).attach();
+        }
+    }
+
+    /// Reads and encodes a page. `range` is the query if the page is a plain range, which can be recognized as short.
+    pub(super) async fn page<P, T: Send + 'static>(
         &self,
         reader: &StateReader,
-        query: RangeQuery,
-        mut encode: E,
+        range: Option<&Arc<RangeQuery>>,
         deadline: Instant,
-    ) -> Result<T, FailedRequest>
-    where
-        T: Send + 'static,
-        E: FnOnce(&RangeQuery, RangePage) -> T + Send + 'static,
-    {
-        let query = Arc::new(query);
+        mut read: impl Fn(&StateReader, Admit<'_>) -> Result<P, ReadError> + Send + 'static,
+        mut encode: impl FnOnce(P) -> T + Send + 'static,
+    ) -> Result<T, FailedRequest> {
         let mut reserved = None;
         loop {
-            let turn = self.turn_for(reader, &query, deadline).await?;
-            let (reader, query, budget) = (reader.clone(), query.clone(), self.budget.clone());
-            match turn.run(move || read_page(&reader, &query, &budget, reserved, encode)).await? {
+            let turn = self.turn_for(reader, range, deadline).await?;
+            let (reader, budget) = (reader.clone(), self.budget.clone());
+            let attempt = turn.run(move || {
+                let mut lacking = None;
+                let page = read(&reader, &mut |bytes| {
+                    lacking = (!admit(&budget, &mut reserved, bytes)).then_some(bytes);
+                    lacking.is_none()
+                })?;
+                Ok(match lacking {
+                    Some(bytes) => Attempt::Postponed { bytes, read, encode },
+                    None => Attempt::Encoded(encode(page), reserved),
+                })
+            });
+            match attempt.await? {
                 Attempt::Encoded(response, reservation) => {
                     if let Some(reservation) = reservation {
                         reservation.attach();
                     }
                     return Ok(response);
                 }
-                Attempt::Postponed { bytes, encode: unused } => {
-                    encode = unused;
+                Attempt::Postponed {
+                    bytes,
+                    read: same_read,
+                    encode: same_encode,
+                } => {
+                    (read, encode) = (same_read, same_encode);
                     reserved = Some(self.reserve(bytes, deadline).await?);
                 }
             }
@@ -158,26 +180,15 @@ impl Scans {
     }
 }
 
-fn read_page<T, E: FnOnce(&RangeQuery, RangePage) -> T>(
-    reader: &StateReader,
-    query: &RangeQuery,
-    budget: &Arc<ResponseBudget>,
-    mut reserved: Option<Reservation>,
-    encode: E,
-) -> Result<Attempt<T, E>, FailedRequest> {
-    let mut lacking = None;
-    let page = reader.range_if(query, &mut |bytes| {
-        if let Some(reserved) = &reserved {
-            // The range can have grown, but a request waits only once.
-            reserved.resize(bytes);
-        } else if bytes > SMALL_BYTES {
-            reserved = budget.try_reserve(bytes);
-            lacking = reserved.is_none().then_some(bytes);
-        }
-        lacking.is_none()
-    })?;
-    Ok(match lacking {
-        Some(bytes) => Attempt::Postponed { bytes, encode },
-        None => Attempt::Encoded(encode(query, page), reserved),
-    })
+fn admit(budget: &Arc<ResponseBudget>, reserved: &mut Option<Reservation>, bytes: u64) -> bool {
+    // The page can have grown, but a request waits only once.
+    if let Some(reserved) = reserved {
+        reserved.resize(bytes);
+        return true;
+    }
+    if bytes <= SMALL_BYTES {
+        return true;
+    }
+    *reserved = budget.try_reserve(bytes);
+    reserved.is_some()
 }

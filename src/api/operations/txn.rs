@@ -38,20 +38,23 @@ impl Api {
         if idempotency.is_none() && only_reads(&txn) {
             return self.read_txn(context, txn).await;
         }
-        self.write(context, Body::Txn(txn), idempotency, Success::into_txn).await
+        let applied = self.write(context, Body::Txn(txn), idempotency, Success::into_txn).await?;
+        self.0.access.scans.count(memory_of_txn(&applied.result.responses));
+        Ok(applied)
     }
 
     async fn read_txn(&self, context: &Context<'_>, txn: Txn) -> Written<TxnResult> {
         let (is_quick, txn) = (reads_few_keys(&txn), Arc::new(txn));
-        let read = || {
+        let read = || async {
             let requested = txn.clone();
             let scan = move |reader: &StateReader| reader.read_txn(&requested);
-            let cost = if is_quick {
-                Cost::FewKeys
-            } else {
-                Cost::MeasuredPage(memory_of_read)
-            };
-            self.0.access.scan(context, Request::Txn(&txn), cost, scan)
+            let access = &self.0.access;
+            if !is_quick {
+                return access.page(context, Request::Txn(&txn), scan, memory_of_read, |read| read).await;
+            }
+            let read = access.scan(context, Request::Txn(&txn), Cost::FewKeys, scan).await?;
+            access.scans.count(memory_of_read(&read));
+            Ok(read)
         };
         let (mut revision, mut result) = read().await?;
         // Only the branch that runs can need a quorum.
@@ -71,11 +74,16 @@ impl Api {
 
 fn memory_of_read((_, result): &(u64, Result<Success, CommandError>)) -> u64 {
     let Ok(Success::Txn(result)) = result else { return 0 };
-    let of_response = |response: &TxnResponse| {
-        let TxnResponse::Get { kvs, .. } = response else { return 0 };
-        memory_of(kvs)
+    memory_of_txn(&result.responses)
+}
+
+fn memory_of_txn(responses: &[TxnResponse]) -> u64 {
+    let of_response = |response: &TxnResponse| match response {
+        TxnResponse::Get { kvs, .. } | TxnResponse::Delete { prev: kvs, .. } => memory_of(kvs),
+        TxnResponse::Put { prev, .. } => memory_of(prev),
+        TxnResponse::Txn { responses, .. } => memory_of_txn(responses),
     };
-    result.responses.iter().map(of_response).sum()
+    responses.iter().map(of_response).sum()
 }
 
 /// Returns whether all operations are gets. A nested transaction counts as a write.

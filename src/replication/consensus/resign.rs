@@ -61,6 +61,13 @@ impl Consensus {
         self.health.check(vitals, &facts);
     }
 
+    /// Whether a member hangs, or lags and has reported a long wait. The verdict needs several seconds.
+    pub fn may_be_hung(&self, id: u64) -> bool {
+        let due = self.last_index_before(self.options.election_ticks);
+        let lags = self.node.raft.prs().get(id).is_some_and(|progress| progress.matched < due);
+        self.health().of(id).is_some_and(|found| found.is_hung()) || (lags && self.health.reports_long_wait(id))
+    }
+
     fn needs_data_snapshot(&self, id: u64, progress: &Progress) -> bool {
         let lacks_compacted = progress.next_idx <= self.node.store().start().index;
         !self.is_witness(id) && (progress.state == ProgressState::Snapshot || lacks_compacted)
@@ -112,7 +119,9 @@ impl Consensus {
             let known_index = progress.matched.max(self.health.commit_index_of(id));
             // A quorum of data members has all committed entries. A witness can have discarded those that its peer lacks.
             let has_data = !has_witness || known_index >= raft.raft_log.committed || mutant!(ResignToLaggard);
-            if is_data_voter && has_data && is_fit(id) && may_lead(id) {
+            // An older release sends no reports. It can be just as slow, and it would never resign.
+            let is_comparable = reason.stalled || self.health.commit_index_of(id) > 0;
+            if is_data_voter && has_data && is_comparable && is_fit(id) && may_lead(id) {
                 best = best.max(Some((known_index, id)));
             }
         }

@@ -456,7 +456,9 @@ impl<F> Replica<F> {
         }
         let has_responded =
             |voter: &&u64| **voter == self.options.id || self.last_response_ms.get(voter).is_some_and(|&at_ms| at_ms > since_ms);
-        let alive = rest.iter().filter(has_responded).count();
+        // A member whose disk hangs still responds to heartbeats.
+        let works = |voter: &&u64| !self.core.may_be_hung(**voter);
+        let alive = rest.iter().filter(has_responded).filter(works).count();
         let needed = rest.len() / 2 + 1;
         if alive >= needed {
             return Poll::Ready(Ok(rest));

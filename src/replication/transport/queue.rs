@@ -217,6 +217,11 @@ impl Queue {
         }
     }
 
+    /// Returns the size of the queued messages.
+    pub(super) fn bytes(&self) -> usize {
+        self.waiting.lock().bytes
+    }
+
     pub(super) fn has_in_flight(&self) -> bool {
         self.waiting.lock().unanswered_since.is_some()
     }

@@ -70,8 +70,6 @@ pub(super) struct PeerStream {
     reopen_at: Instant,
     /// The last handshake succeeded.
     supports_duplex: bool,
-    /// After a failure, appends wait for the next duplex request. A single request reports no progress, so its timeout is long.
-    awaits_duplex: bool,
     /// The requests with a single batch. Each returns the number of its batch.
     posts: FuturesUnordered<BoxFuture<'static, (u64, SendResult)>>,
     /// All batches in flight, oldest first.
@@ -106,7 +104,6 @@ impl PeerStream {
             duplex: None,
             reopen_at: Instant::now(),
             supports_duplex: false,
-            awaits_duplex: false,
             posts: FuturesUnordered::new(),
             started: VecDeque::new(),
             last_number: 0,
@@ -175,19 +172,25 @@ impl PeerStream {
         }
     }
 
-    /// Returns whether the duplex request can take a batch. Closes an outdated request after its last result.
+    /// Returns whether the duplex request can take a batch. Replaces an outdated request after its last result.
     fn check_duplex(&mut self, route: Route) -> bool {
-        let Some(duplex) = &self.duplex else { return false };
-        if !duplex.is_outdated(route) {
-            return duplex.is_open();
+        if let Some(duplex) = &self.duplex {
+            if !duplex.is_outdated(route) {
+                return duplex.is_open();
+            }
+            if self.started.iter().any(|batch| batch.is_duplex) {
+                return false;
+            }
         }
-        if !self.started.iter().any(|batch| batch.is_duplex) {
-            self.duplex = None;
-            self.reopen_at = Instant::now();
-            // Only a response starts the next handshake, and the waiting appends cause none.
-            self.queue.wants_probe.fetch_or(self.awaits_duplex, Relaxed);
+        self.duplex = None;
+        if self.supports_duplex && !self.queue.down.load(Relaxed) && self.queue.bytes() > 0 {
+            self.open_duplex();
         }
         false
+    }
+
+    fn open_duplex(&mut self) {
+        self.duplex = Some(Duplex::new(self.client.clone(), self.request(), self.route(), &self.limits));
     }
 
     /// Returns `None` if the next batch must wait for a result.
@@ -202,7 +205,8 @@ impl PeerStream {
             if is_busy && !self.link.rides.is_any() {
                 return None;
             }
-        } else if self.awaits_duplex {
+        } else if !is_duplex && self.supports_duplex && self.queue.bytes() > SMALL_BATCH_BYTES {
+            // A single request reports no progress, so a large one would need a long timeout. The next duplex request follows soon.
             return None;
         } else if !is_duplex || !self.posts.is_empty() {
             // Appends on two connections could overtake each other.
@@ -336,7 +340,6 @@ impl PeerStream {
         match event {
             Ok(DuplexEvent::Opened) => {
                 self.supports_duplex = true;
-                self.awaits_duplex = false;
                 self.reopen_at = Instant::now() + MAX_BACKOFF;
             }
             Ok(DuplexEvent::Progress) => {
@@ -352,7 +355,6 @@ impl PeerStream {
                     self.supports_duplex = false;
                     self.reopen_at = Instant::now() + REOPEN_AFTER;
                 }
-                self.awaits_duplex = false;
                 if let Some(&lost) = self.started.iter().find(|batch| batch.is_duplex) {
                     self.handle_result(lost.turn, SendResult::Failed(reason));
                 }
@@ -426,9 +428,8 @@ impl PeerStream {
             if let Some(answer) = answer {
                 self.take_answer(answer);
             }
-            if self.duplex.is_none() && (self.awaits_duplex || Instant::now() >= self.reopen_at) {
-                let route = self.route();
-                self.duplex = Some(Duplex::new(self.client.clone(), self.request(), route, &self.limits));
+            if self.duplex.is_none() && Instant::now() >= self.reopen_at {
+                self.open_duplex();
             }
             return;
         }
@@ -437,7 +438,6 @@ impl PeerStream {
         // Dropping the requests closes their connections.
         if !matches!(outcome, SendResult::Busy) {
             self.duplex = None;
-            self.awaits_duplex = self.supports_duplex;
             self.posts.clear();
             self.started.clear();
             self.silence = Duration::ZERO;
@@ -445,10 +445,7 @@ impl PeerStream {
         match outcome {
             SendResult::Queued { .. } => {}
             // A busy peer is reachable.
-            SendResult::Busy => {
-                self.awaits_duplex &= self.duplex.is_some();
-                self.come_up();
-            }
+            SendResult::Busy => self.come_up(),
             SendResult::Refused { code, detail }
                 if WRONG_SERVER_CODES.contains(&&*code) && !self.link.destination.addresses.is_single() =>
             {

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::{Queue, read_queue};
-use crate::api::operations::access::Cost;
 use crate::api::operations::request::Request;
+use crate::api::operations::scans::memory_of;
 use crate::api::operations::{Api, Context, FailedRequest, KeySpan};
 use crate::state::reader::{ReadError, StateReader};
 use crate::v1::lock_of_entry;
@@ -54,7 +54,8 @@ impl Api {
                 more: names.next().is_some(),
             })
         };
-        self.0.access.scan(context, Request::Range(&span), Cost::Page, scan).await
+        let memory = |page: &LockPage| memory_of(page.queues.iter().flat_map(|queue| &queue.entries));
+        self.0.access.page(context, Request::Range(&span), scan, memory, |page| page).await
     }
 }
 

@@ -117,7 +117,9 @@ pub(super) struct Health {
     links: BTreeMap<u64, Link>,
     own_report: Report,
     reports: BTreeMap<u64, Received>,
-    backoff: Backoff,
+    /// Two, so that a history of slow disks does not keep a leader that commits nothing.
+    local_backoff: Backoff,
+    network_backoff: Backoff,
     verdict: HealthVerdict,
 }
 
@@ -139,7 +141,8 @@ impl Health {
             links: BTreeMap::new(),
             own_report: Report::default(),
             reports: BTreeMap::new(),
-            backoff: Backoff::default(),
+            local_backoff: Backoff::default(),
+            network_backoff: Backoff::default(),
             verdict: HealthVerdict::default(),
         }
     }
@@ -162,7 +165,7 @@ impl Health {
             return;
         }
         if message.get_msg_type() != MessageType::MsgHeartbeatResponse {
-            self.backoff.note_leader(message.term, report.impairment.is_some(), self.now_ms);
+            self.note_leader(message.term, report.impairment);
         }
         let received = Received {
             report,
@@ -178,9 +181,19 @@ impl Health {
         current.map_or_else(Report::default, |received| received.report)
     }
 
-    /// Returns an index up to which the peer has all committed entries.
+    /// Returns an index up to which the peer has all committed entries, or 0 without a report.
     pub(super) fn commit_index_of(&self, id: u64) -> u64 {
         self.report_of(id).commit_index
+    }
+
+    pub(super) fn reports_long_wait(&self, id: u64) -> bool {
+        self.report_of(id).longest_wait_ms >= MIN_PERIOD_MS / 2
+    }
+
+    fn note_leader(&mut self, term: u64, impairment: Option<Impairment>) {
+        let is_local = impairment.map(|found| found.is_local());
+        self.local_backoff.note_leader(term, is_local == Some(true), self.now_ms);
+        self.network_backoff.note_leader(term, is_local == Some(false), self.now_ms);
     }
 
     /// Updates the verdict. Called on every tick.
@@ -208,7 +221,7 @@ impl Health {
             false => self.longest_wait_ms(REPORTED_PERIODS),
         };
         if raft.leader == Some(self.id) {
-            self.backoff.note_leader(raft.term, verdict.of(self.id).is_some(), self.now_ms);
+            self.note_leader(raft.term, verdict.of(self.id));
         }
         self.log_changes(&verdict);
         self.verdict = verdict;
@@ -279,12 +292,14 @@ impl Health {
 
     fn name_culprits(&mut self, local: Option<Impairment>, links: &[Impairment], raft: &RaftFacts<'_>, pace: Pace) -> Vec<Impairment> {
         let link_to = |id: u64| links.iter().copied().find(|link| link.member == id);
-        let mut own = local;
-        // If each quorum needs an impaired link, the fault is probably at their common end.
-        if own.is_none() && !links.is_empty() && !(raft.is_quorum)(&|id| link_to(id).is_none()) {
-            let latest = links.iter().min_by_key(|link| link.seconds);
-            own = latest.map(|link| Impairment { member: self.id, ..*link });
+        let is_silent = |id: u64| raft.peers.iter().any(|peer| peer.id == id && !peer.responds);
+        // If each quorum needs one of several impaired links, the fault is probably at their common end.
+        let mut network = None;
+        if links.len() > 1 && !(raft.is_quorum)(&|id| link_to(id).is_none() && !is_silent(id)) {
+            let mildest = links.iter().min_by_key(|link| (link.stalled, link.seconds));
+            network = mildest.map(|link| Impairment { member: self.id, ..*link });
         }
+        let own = [local, network].into_iter().flatten().min_by_key(|impairment| !impairment.stalled);
         let oldest_ms = self.now_ms.saturating_sub(HUNG_REPORT_PERIODS * pace.period_ms);
         self.reports.retain(|_, received| received.at_ms >= oldest_ms);
         let mut culprits = Vec::from_iter(own);
@@ -365,8 +380,13 @@ impl Health {
         if !own.stalled && mutant!(SlowLeaderStays) {
             return None;
         }
+        let backoff = if own.is_local() {
+            &self.local_backoff
+        } else {
+            &self.network_backoff
+        };
         // A hung member would lose all leases during the backoff, and it cannot be elected again.
-        (own.is_hung() || self.backoff.has_passed(self.now_ms) || mutant!(ResignWithoutBackoff)).then_some(own)
+        (own.is_hung() || backoff.has_passed(self.now_ms) || mutant!(ResignWithoutBackoff)).then_some(own)
     }
 
     /// Whether a peer is free of the fault that this member has.
@@ -379,6 +399,7 @@ impl Health {
             return report.longest_wait_ms.saturating_mul(CLEAR_FACTOR) < self.longest_wait_ms(1);
         }
         // Only a leader uses its links to all peers, so an election must show whether those of this peer are better.
-        report.impairment.is_none() && report.longest_wait_ms < SATURATED_MS
+        let is_usable = report.impairment.is_none_or(|theirs| own.stalled && !theirs.is_hung());
+        is_usable && report.longest_wait_ms < SATURATED_MS
     }
 }

@@ -74,7 +74,7 @@ pub struct EtcdLog {
     pub is_reading: bool,
     /// `None` for a learner, a single voter, an unreadable database, and in 0.3.0.
     pub content: Option<Digests>,
-    /// The registered peer URL, if the member advertises another one and can be a copy.
+    /// The registered peer URL, if the member can be a copy: it advertises another URL, or another server responds there.
     pub unconfirmed_url: Option<String>,
     /// A running cluster keeps the member from joining a conversion. A peer that counted on it would convert again and again.
     #[serde(default)]

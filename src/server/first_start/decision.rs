@@ -219,13 +219,15 @@ impl Own<'_> {
         if self.directory.restored.as_ref().is_none_or(|restored| restored.etcd.is_some()) {
             urls.extend_from_slice(&self.config.cluster.join_peers);
         }
+        let mut unconfirmed_url = None;
         if let Some(log) = self.etcd
             && !self.is_forced_copy()
         {
             urls.extend_from_slice(self.etcd_peers);
-            urls.extend(log.unconfirmed_url.clone());
+            unconfirmed_url = log.unconfirmed_url.clone();
         }
         urls.retain(|url| !self.has_url(url));
+        urls.extend(unconfirmed_url);
         urls.sort();
         urls.dedup();
         urls

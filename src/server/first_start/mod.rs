@@ -162,6 +162,7 @@ impl FirstStart<'_> {
     }
 
     async fn run(&mut self, transport: &Transport, probing_as: u64) -> Result<Settled, ServerError> {
+        self.probe_own_url(transport, probing_as).await;
         let begun = Instant::now();
         let expected = self.own().expected_urls();
         let mut survey = Survey::default();

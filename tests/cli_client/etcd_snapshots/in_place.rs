@@ -783,6 +783,28 @@ fn a_copy_at_another_address_does_not_take_the_place_of_its_original() {
 }
 
 #[test]
+fn a_copy_with_the_url_of_its_running_original_does_not_join() {
+    if !has_etcd("a rehearsal with unchanged flags") {
+        return;
+    }
+    let root = tempfile::tempdir().unwrap();
+    let [mut a, mut b, mut c] = three(root.path(), Etcd);
+    let mut twin = Member::new(root.path(), "twin");
+    c.kill();
+    copy(&c.dir, &twin.dir);
+    c.start(Etcd).put("first");
+    twin.flags.retain(|flag| !flag.starts_with("--initial-advertise-peer-urls"));
+    twin.flags.push(format!("--initial-advertise-peer-urls={}", c.peer_url));
+    twin.start(Metcd).reports("can be a copy");
+
+    kill([&mut a, &mut b, &mut c]);
+    a.start(Metcd);
+    b.start(Metcd).put("second");
+    assert_eq!(c.start(Metcd).keys(), "first second");
+    assert!(twin.is_owned_by_etcd());
+}
+
+#[test]
 fn scripts_can_test_and_delete_the_directory_member() {
     let root = tempfile::tempdir().unwrap();
     let mut a = Member::new(root.path(), "a");

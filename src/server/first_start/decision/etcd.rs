@@ -89,9 +89,12 @@ impl Own<'_> {
         if self.is_forced_copy() {
             return false;
         }
+        let is_own_url_taken = log.unconfirmed_url.as_ref() == Some(&self.config.advertise.peer_url);
         survey.peers.iter().any(|(url, peer)| match &peer.response {
             // The registered URL is another name or a proxy.
             Response::Starting(report) if log.unconfirmed_url.as_ref() == Some(url) => report.incarnation == self.incarnation,
+            // The peers mean the other server at this URL.
+            Response::Starting(_) | Response::Member(_) if is_own_url_taken => false,
             // The registered URL is outdated, and the flags of a registered peer have the current one.
             Response::Starting(report) => self.etcd_peers.contains(url) && report.expects.iter().any(|url| self.has_url(url)),
             // The operator has updated the URL after the conversion.

@@ -29,6 +29,7 @@ mod progress;
 mod quotas;
 mod reach;
 mod read_gate;
+mod renewals;
 mod shared;
 mod stages;
 #[cfg(test)]
@@ -52,6 +53,7 @@ use tokio::task::{AbortHandle, JoinHandle};
 use apply::ApplyWork;
 use checkpoints::CheckpointWork;
 use log::LogWork;
+use renewals::{Renewal, Renewals};
 pub(crate) use shared::Published;
 
 pub use crate::telemetry::{Histogram, HistogramView};
@@ -177,6 +179,7 @@ struct RaftLoop {
     /// Start time of the snapshot transfer to each peer, for metrics.
     sending_since: HashMap<u64, Instant>,
     requests: HashMap<u64, Request>,
+    renewals: Renewals,
     last_ticket: u64,
     peers: Vec<Peer>,
     /// Last published leader, for logging.
@@ -225,6 +228,7 @@ pub fn start(
         announce_at: None,
         sending_since: HashMap::new(),
         requests: HashMap::new(),
+        renewals: Renewals::default(),
         last_ticket: 0,
         peers: Vec::new(),
         led_by: raft::INVALID_ID,
@@ -395,6 +399,7 @@ impl RaftLoop {
             self.transport.probe(leader);
         }
         self.update_peers();
+        self.renewals.send(&self.shared, &self.transport);
         self.check_threads(made);
         self.publish();
     }
@@ -456,6 +461,7 @@ impl RaftLoop {
             self.execute(job);
         }
         self.jobs = jobs;
+        self.renewals.send_if_idle(&self.shared, &self.transport);
         self.publish_leadership();
     }
 
@@ -482,6 +488,16 @@ impl RaftLoop {
                 within_ms,
             } => {
                 let Some(waiting) = self.requests.get_mut(&ticket) else { return };
+                if matches!(request, LeaderRequest::KeepAlive { .. }) && self.shared.reader.feature_level() >= level::FIFTH {
+                    let renewal = Renewal {
+                        ticket,
+                        attempt,
+                        to,
+                        request,
+                        within_ms,
+                    };
+                    return self.renewals.add(renewal, &self.shared, &self.transport);
+                }
                 let (shared, transport) = (self.shared.clone(), self.transport.clone());
                 let relayed = self.side.spawn(async move {
                     let result = transport.call(to, &request, Duration::from_millis(within_ms)).await;

@@ -485,6 +485,13 @@ impl Inner {
         let deadline_ms = wire::number(headers, wire::DEADLINE_MS);
         let deadline = Duration::from_millis(deadline_ms.ok_or_else(|| Problem::invalid("the metcd-deadline-ms header is missing"))?);
         let body = self.read_verified(from, headers, body, MAX_CALL_BYTES).await?;
+        if body.starts_with(b"[") {
+            let renewals: Vec<LeaderRequest> = serde_json::from_slice(&body).map_err(Problem::invalid)?;
+            let calls = renewals
+                .into_iter()
+                .map(|renewal| self.service.call(renewal, deadline.min(MAX_CALL_DEADLINE)));
+            return Ok(json_response(StatusCode::OK, &futures_util::future::join_all(calls).await));
+        }
         let request: LeaderRequest = serde_json::from_slice(&body).map_err(Problem::invalid)?;
         let outcome = self.service.call(request, deadline.min(MAX_CALL_DEADLINE)).await;
         Ok(json_response(StatusCode::OK, &outcome))

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use axum::http::StatusCode;
+use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use raft::eraftpb::{Message, MessageType};
 use reqwest::{Method, Url};
@@ -41,6 +42,23 @@ const MAX_CALLS: usize = 64;
 const MAX_IDLE_CALLS: usize = MAX_CALLS / 2;
 /// Maximum response size for [`Transport::call`] and [`Transport::fetch_members`].
 const MAX_ANSWER_BYTES: usize = 4 << 20;
+
+/// The body of `POST /raft/call`.
+#[derive(serde::Serialize)]
+#[serde(untagged)]
+enum Call<'a> {
+    One(&'a LeaderRequest),
+    Renewals(&'a [LeaderRequest]),
+}
+
+impl Call<'_> {
+    fn is_about_leases(&self) -> bool {
+        matches!(
+            self,
+            Call::Renewals(_) | Call::One(LeaderRequest::KeepAlive { .. } | LeaderRequest::TimeToLive { .. })
+        )
+    }
+}
 
 /// Sends messages to peers. Cheap to clone. The streams close when [`Transport::set_peers`] gets an empty list or the last clone is
 /// dropped.
@@ -313,25 +331,41 @@ impl Transport {
     /// Relays a request to `to`, which executes it if it is the leader. `NoLeader` means that the request was not started. After `Timeout`,
     /// the outcome is unknown.
     pub async fn call(&self, to: u64, request: &LeaderRequest, deadline: Duration) -> Result<LeaderReply, LeaderError> {
+        let body = self.post_call(to, Call::One(request), deadline).await?;
+        serde_json::from_slice(&body).unwrap_or(Err(LeaderError::Timeout))
+    }
+
+    /// Like [`call`](Self::call), for several renewals. Returns one result for each. Needs feature level 5.
+    pub async fn renew(&self, to: u64, renewals: &[LeaderRequest], deadline: Duration) -> Vec<Result<LeaderReply, LeaderError>> {
+        let error = match self.post_call(to, Call::Renewals(renewals), deadline).await {
+            Ok(body) => match serde_json::from_slice::<Vec<_>>(&body) {
+                Ok(results) if results.len() == renewals.len() => return results,
+                Ok(_) | Err(_) => LeaderError::Timeout,
+            },
+            Err(error) => error,
+        };
+        vec![Err(error); renewals.len()]
+    }
+
+    async fn post_call(&self, to: u64, call: Call<'_>, deadline: Duration) -> Result<Bytes, LeaderError> {
         let Some(peer) = self.0.peers.read().get(&to).cloned() else {
             return Err(LeaderError::NoLeader);
         };
         let (_place, deadline) = self.acquire_call_permit(deadline).await.ok_or(LeaderError::NoLeader)?;
         let url = url_of(&peer.link.destination.addresses.base(), "raft/call").map_err(|_| LeaderError::NoLeader)?;
-        let is_about_lease = matches!(request, LeaderRequest::KeepAlive { .. } | LeaderRequest::TimeToLive { .. });
         let client = &peer.link.side_client;
         let request = client
             .request(Method::POST, url)
             .headers(peer.link.destination.headers())
             .header(wire::DEADLINE_MS, deadline.as_millis().to_string())
             .timeout(deadline + CALL_SLACK)
-            .json(request)
+            .json(&call)
             .build()
             .map_err(|_| LeaderError::NoLeader)?;
         let result = tokio::select! {
             result = client.send(request) => result,
             // The caller retries on a new connection before the lease expires. A change of the cluster could conflict with its retry.
-            () = peer.link.timed_out.notified(), if is_about_lease => return Err(LeaderError::Timeout),
+            () = peer.link.timed_out.notified(), if call.is_about_leases() => return Err(LeaderError::Timeout),
         };
         let mut response = match result {
             Ok(response) => response,
@@ -354,10 +388,9 @@ impl Transport {
             status if status.is_client_error() => return Err(LeaderError::NoLeader),
             _ => return Err(LeaderError::Timeout),
         }
-        let Ok(body) = read_verified(&mut response, MAX_ANSWER_BYTES).await else {
-            return Err(LeaderError::Timeout);
-        };
-        serde_json::from_slice(&body).unwrap_or(Err(LeaderError::Timeout))
+        read_verified(&mut response, MAX_ANSWER_BYTES)
+            .await
+            .map_err(|_| LeaderError::Timeout)
     }
 
     /// Sends `GET /raft/members` to any member at `url`. Works before this member has joined.

@@ -183,7 +183,7 @@ class Trial:
         renewed_at = self.now()
         while self.now() + delay < SECONDS:
             time.sleep(delay)
-            renewal = host.request("/v3/lease/keepalive", {"ID": lease}, 2).get("result")
+            renewal = host.request("/v3/lease/keepalive", {"ID": lease}).get("result")
             if (renewal and "TTL" not in renewal) or self.now() > renewed_at + 10:
                 self.result.lost_leases += 1
                 return

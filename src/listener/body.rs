@@ -147,7 +147,8 @@ impl<B: HttpBody<Data = Bytes>> HttpBody for ResponseBody<B> {
         let mut this = self.project();
         let activity = &this.in_flight.0;
         let is_http2 = activity.http2.is_set();
-        let mut polled = match this.rest.is_empty() {
+        let is_new = this.rest.is_empty();
+        let mut polled = match is_new {
             true => this.inner.as_mut().poll_frame(cx),
             false => Poll::Ready(Some(Ok(Frame::data(std::mem::take(this.rest))))),
         };
@@ -157,6 +158,9 @@ impl<B: HttpBody<Data = Bytes>> HttpBody for ResponseBody<B> {
             && let Some(data) = frame.data_mut()
         {
             let length = data.len();
+            if is_new && let Some(reservation) = this.reservation {
+                reservation.note_chunk(length);
+            }
             *this.rest = data.split_off(length.min(if is_http2 { HTTP2_CHUNK } else { HTTP1_CHUNK }));
             sent = Some(data.len());
             // The last chunks outlive the reservation in those buffers. As slices, they would keep the whole response in memory.

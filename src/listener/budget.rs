@@ -5,7 +5,7 @@
 
 use std::cell::Cell;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -90,6 +90,7 @@ impl ResponseBudget {
         Reservation(Arc::new(Share {
             budget: self.clone(),
             bytes: AtomicU64::new(bytes),
+            is_stream: AtomicBool::new(false),
             pace: Mutex::default(),
         }))
     }
@@ -131,6 +132,8 @@ impl ClientPace {
 struct Share {
     budget: Arc<ResponseBudget>,
     bytes: AtomicU64,
+    /// The body is produced on demand, so only its latest chunks are in memory.
+    is_stream: AtomicBool,
     pace: Mutex<ClientPace>,
 }
 
@@ -141,11 +144,14 @@ impl Share {
             .send_modify(|used_bytes| *used_bytes = *used_bytes + bytes - self.bytes.swap(bytes, Relaxed));
     }
 
+    fn used_by_others(&self) -> u64 {
+        self.budget.used_bytes.borrow().saturating_sub(self.bytes.load(Relaxed))
+    }
+
     fn blocks_others(&self) -> bool {
         let budget = &self.budget;
-        let used_by_others = budget.used_bytes.borrow().saturating_sub(self.bytes.load(Relaxed));
         // Responses to writes do not wait, so they can exceed the budget without a waiting request.
-        if !budget.is_awaited() && used_by_others <= 2 * budget.max_bytes {
+        if !budget.is_awaited() && self.used_by_others() <= 2 * budget.max_bytes {
             return false;
         }
         let (pace, now) = (self.pace.lock(), Instant::now());
@@ -160,11 +166,14 @@ impl Drop for Share {
     }
 }
 
-/// A part of the budget. It is released with its last clone.
-#[derive(Debug, Clone)]
+/// A part of the budget. It is released on drop.
+#[derive(Debug)]
 pub(crate) struct Reservation(Arc<Share>);
 
 impl Reservation {
+    /// The end of a chunk of a stream is in the buffer of the connection while the next chunk waits.
+    pub(crate) const CHUNKS_IN_MEMORY: u64 = 2;
+
     /// Replaces an estimate by the size of data that already exists, so it never waits.
     pub(crate) fn resize(&self, bytes: u64) {
         self.0.resize(bytes);
@@ -173,6 +182,24 @@ impl Reservation {
     /// Keeps the reservation until the response of the running handler is sent. Outside of a handler, drops it.
     pub(crate) fn attach(self) {
         let _ = ATTACHED.try_with(|attached| attached.set(Some(self)));
+    }
+
+    /// Like [`attach`](Self::attach), for a body that is produced on demand. Each chunk corrects the size.
+    pub(crate) fn attach_to_stream(self) {
+        self.0.is_stream.store(true, Relaxed);
+        self.attach();
+    }
+
+    /// Records a new chunk of the body.
+    pub(super) fn note_chunk(&self, bytes: usize) {
+        if self.0.is_stream.load(Relaxed) {
+            self.resize(Self::CHUNKS_IN_MEMORY * bytes as u64);
+        }
+    }
+
+    /// Whether other responses have turned out so much larger than their estimates that they alone exceed the budget.
+    pub(crate) fn is_overtaken(&self) -> bool {
+        self.0.used_by_others() > 2 * self.0.budget.max_bytes
     }
 
     /// Records that the connection has asked for data and got `bytes`. `None` means that the next data is not ready.

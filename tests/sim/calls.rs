@@ -198,7 +198,8 @@ impl World {
     /// Completes a request. While faults are enabled, 1% of the responses are lost.
     fn answer(&mut self, id: u64, answer: Answer) {
         let Some(call) = self.calls.open.remove(&id) else { return };
-        let is_lost = self.faults_are_on() && self.rng.chance(10);
+        let is_probe = self.clients.get(call.client).is_some_and(|client| client.is_probe);
+        let is_lost = self.faults_are_on() && self.rng.chance(10) && !is_probe;
         let answer = if is_lost { Answer::Unknown } else { answer };
         let at = self.now + self.rng.skewed(50, 3 * MS);
         let client = call.client;

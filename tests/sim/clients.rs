@@ -36,7 +36,7 @@ pub struct Client {
     /// Finished operations.
     pub done: u64,
     /// The client sends one write and then stops.
-    is_probe: bool,
+    pub is_probe: bool,
     /// A write has returned a result.
     pub has_written: bool,
 }

@@ -134,7 +134,10 @@ fn unfinished(world: &World) -> Option<String> {
     // A witness stays a learner if it would form a majority with other witnesses, or if it replaces a witness while a data member is lost.
     let machine = |id: u64| &world.machines[id as usize - 1];
     let witnesses = view.voters.iter().filter(|id| machine(**id).is_witness).count();
-    let has_lost_data = view.voters.iter().any(|id| machine(*id).is_gone && !machine(*id).is_witness);
+    // A witness that was lost before it published its role counts as a data member.
+    let has_lost_data = members
+        .iter()
+        .any(|member| view.voters.contains(&member.id) && machine(member.id).is_gone && !member.witness);
     let is_unwanted = |member: &MemberRecord| match view.voters.contains(&member.replaces) {
         true => has_lost_data,
         false => 2 * witnesses >= view.voters.len(),

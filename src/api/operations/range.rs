@@ -21,8 +21,6 @@ use crate::state::reader::{Pin, RangePage, RangeQuery, StateReader};
 const CHUNK_KEYS: usize = 512;
 /// Approximate size limit of the keys and values in a chunk of a stream.
 pub const CHUNK_BYTES: usize = 256 << 10;
-/// One chunk of a stream is in the buffer of the connection while the next one waits.
-const CHUNKS_IN_MEMORY: u64 = 2;
 
 impl Api {
     /// Reads a page of a range. Reading and encoding a large page is slow, so both the read and `encode` run on the blocking thread pool,
@@ -62,9 +60,14 @@ impl Api {
         let reader = self.0.access.read(context, Request::Range(&query.span)).await?;
         // A chunk has at least one value. The first chunk corrects the estimate.
         let chunk_bytes = self.0.config.limits.max_value_bytes.max(CHUNK_BYTES as u64);
-        let reserved = self.0.access.scans.reserve(CHUNKS_IN_MEMORY * chunk_bytes, context.deadline).await;
+        let reserved = self
+            .0
+            .access
+            .scans
+            .reserve(Reservation::CHUNKS_IN_MEMORY * chunk_bytes, context.deadline)
+            .await;
         let reservation = reserved.map_err(|failed| self.0.access.counted(failed))?;
-        reservation.clone().attach();
+        reservation.attach_to_stream();
         let pin = reader.pin(query.revision)?;
         let deadline = Instant::now() + self.0.config.limits.max_stream;
         query.revision = Some(pin.revision);
@@ -76,7 +79,6 @@ impl Api {
             query,
             remaining: limit,
             is_over: false,
-            reservation,
             _pinned: hold(pin, deadline),
         })
     }
@@ -108,7 +110,6 @@ pub struct RangeStream {
     /// Number of key-values left to return. `None` is unlimited.
     remaining: Option<u64>,
     is_over: bool,
-    reservation: Reservation,
     /// Unpins the revision on drop.
     _pinned: oneshot::Sender<()>,
 }
@@ -148,7 +149,6 @@ impl RangeStream {
 
     /// Advances the query past a page.
     fn pass(&mut self, page: &RangePage) {
-        self.reservation.resize(CHUNKS_IN_MEMORY * memory_of(&page.kvs));
         if let Some(left) = &mut self.remaining {
             *left = left.saturating_sub(page.kvs.len() as u64);
         }

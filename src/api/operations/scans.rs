@@ -181,7 +181,9 @@ impl Scans {
 }
 
 fn admit(budget: &Arc<ResponseBudget>, reserved: &mut Option<Reservation>, bytes: u64) -> bool {
-    // The page can have grown, but a request waits only once.
+    // The escapes of JSON can multiply the size of earlier pages.
+    reserved.take_if(|reserved| reserved.is_overtaken());
+    // The growth of its own page does not make a request wait again.
     if let Some(reserved) = reserved {
         reserved.resize(bytes);
         return true;

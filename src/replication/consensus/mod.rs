@@ -101,6 +101,8 @@ pub struct Consensus {
     attempt: u64,
     /// Election timeouts for which a candidate waits. Each voter syncs its vote first, so the number doubles after a failure.
     vote_timeouts: u64,
+    /// Duration of the sync of the last vote for this member.
+    vote_sync_ticks: u64,
     health: health::Health,
     resignation: Option<resign::Resignation>,
     /// Messages that are held until the batch with the given number is durable.
@@ -200,6 +202,7 @@ impl Consensus {
             answered: BTreeMap::new(),
             attempt: 0,
             vote_timeouts: 1,
+            vote_sync_ticks: 0,
             resignation: None,
             held: VecDeque::new(),
             unpersisted: VecDeque::new(),
@@ -427,8 +430,12 @@ impl Consensus {
         if raft.leader_id != raft::INVALID_ID {
             self.vote_timeouts = 1;
         }
+        if state_before != StateRole::Candidate {
+            self.vote_sync_ticks = 0;
+        }
         // No peer can respond before this sync, which holds back all messages (rule 3). The time is not their silence.
         if state_before != StateRole::Leader && raft.leader_id == raft::INVALID_ID && !self.is_bound() && !mutant!(FixedElectionTimeout) {
+            self.vote_sync_ticks += 1;
             return;
         }
         if self.is_installing() && raft.election_elapsed + 1 >= raft.randomized_election_timeout() {
@@ -436,6 +443,7 @@ impl Consensus {
             self.node.raft.election_elapsed = self.options.election_ticks.max(raft.election_elapsed);
         } else if self.node.tick() && matches!(self.node.raft.state, StateRole::PreCandidate | StateRole::Candidate) {
             self.attempt += 1;
+            self.vote_sync_ticks = 0;
             // A failed pre-vote does not count. It needs no sync, and the end of a partition must be noticed quickly.
             if state_before == StateRole::Candidate && !mutant!(FixedElectionTimeout) {
                 self.vote_timeouts = MAX_VOTE_TIMEOUTS.min(2 * self.vote_timeouts);
@@ -632,7 +640,8 @@ impl Consensus {
         let base = self.options.election_ticks as u64;
         let draw = mix(&[self.options.seed, self.options.id, self.node.raft.term, self.attempt]) % election_spread(base);
         let timeouts = if self.node.raft.state == StateRole::Candidate {
-            self.vote_timeouts
+            // A voter with an equal disk can need one sync for the term and one for its vote.
+            MAX_VOTE_TIMEOUTS.min(self.vote_timeouts + 2 * self.vote_sync_ticks / base)
         } else if self.abstains() {
             ABSTAINING_TIMEOUTS
         } else {

@@ -11,6 +11,8 @@ use super::witness::is_on_standby;
 
 /// Election timeouts for which a member abstains after its resignation.
 const ABSTENTION_TIMEOUTS: u64 = 30;
+/// Election timeouts after which a failed transfer belongs to an earlier impairment.
+const ATTEMPT_TIMEOUTS: u64 = 10;
 
 /// The last attempt of this member to resign.
 #[derive(Debug, Clone, Copy)]
@@ -40,6 +42,10 @@ impl Consensus {
                 peers.push(PeerFacts {
                     id,
                     responds: self.is_recent(self.answered.get(&id)),
+                    overdue_ticks: self
+                        .answered
+                        .get(&id)
+                        .map_or(0, |tick| (self.tick - tick).saturating_sub(self.options.heartbeat_ticks as u64)),
                     awaited_after: is_due.then_some(progress.matched),
                     is_locked_out: unreached_by.contains(&id),
                 });
@@ -80,7 +86,10 @@ impl Consensus {
             return;
         }
         let term = self.node.raft.term;
-        let has_tried_transfer = self.resignation.take_if(|earlier| earlier.term == term).is_some();
+        let oldest_tick = self.tick.saturating_sub(ATTEMPT_TIMEOUTS * self.options.election_ticks as u64);
+        let has_tried_transfer = self
+            .resignation
+            .is_some_and(|earlier| earlier.term == term && earlier.tick >= oldest_tick);
         let Some(reason) = self.health.reason_to_resign() else { return };
         let Some(to) = self.fitter_successor(reason, may_lead) else {
             return;

@@ -8,6 +8,8 @@ use super::verdict::{Impairment, Resource};
 const WINDOW: usize = 10;
 /// A resource is slow if it was slow in this many of them. A single long wait, as during a snapshot, affects fewer.
 const SLOW_PERIODS: usize = 5;
+/// The same for a link. Its loss also stops renewals, so the verdict must come sooner. The restart of a peer affects at most two.
+const SLOW_LINK_PERIODS: usize = 3;
 /// A resource is stalled if one wait lasts this many periods.
 const STALLED_PERIODS: u64 = 3;
 
@@ -103,7 +105,12 @@ impl Meter {
 
     pub(super) fn impairment(&self, member: u64, pace: Pace) -> Option<Impairment> {
         let stalled = self.wait_ms >= STALLED_PERIODS * pace.period_ms;
-        if !stalled && self.slow_periods() < SLOW_PERIODS {
+        let needed = if self.resource == Resource::Network {
+            SLOW_LINK_PERIODS
+        } else {
+            SLOW_PERIODS
+        };
+        if !stalled && self.slow_periods() < needed {
             return None;
         }
         let duration_ms = if stalled { self.wait_ms } else { self.slow_ms };

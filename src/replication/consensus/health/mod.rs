@@ -77,6 +77,8 @@ pub(super) struct RaftFacts<'a> {
 pub(super) struct PeerFacts {
     pub(super) id: u64,
     pub(super) responds: bool,
+    /// Ticks since the response to a heartbeat was due.
+    pub(super) overdue_ticks: u64,
     /// The match index, if entries are due at the peer. Not while it gets a snapshot of the data, which can take any time.
     pub(super) awaited_after: Option<u64>,
     /// Its requests do not reach the leader.
@@ -268,6 +270,10 @@ impl Health {
                 awaited = None;
             }
             let mut wait_ms = link.outbound.advance(awaited, pace.tick_ms);
+            // Without writes, heartbeats show the loss that delays reads and renewals.
+            if peer.responds && awaited.is_none() {
+                wait_ms = peer.overdue_ticks * pace.tick_ms;
+            }
             // The peer has the entries and is busy with them.
             if report.longest_wait_ms.saturating_mul(CLEAR_FACTOR) >= wait_ms {
                 wait_ms = 0;

@@ -508,6 +508,9 @@ impl Consensus {
             // raft-rs would forward the request under the ID of its sender, which the next receiver rejects. The sender retries (rule 18).
             return;
         }
+        if message.get_msg_type() == MessageType::MsgReadIndex && self.is_confirmed_by(message.from) {
+            return self.return_read_index(message);
+        }
         if message.get_msg_type() == MessageType::MsgTimeoutNow && self.is_installing() {
             return;
         }
@@ -615,6 +618,30 @@ impl Consensus {
     fn takes_reads(&self) -> bool {
         let raft = &self.node.raft;
         raft.leader_id != raft::INVALID_ID && (raft.commit_to_current_term() || mutant!(ReadInAnyTerm))
+    }
+
+    /// Whether this leader and the follower that asks for a read index are a quorum, as in a cluster of three.
+    ///
+    /// The follower accepts the response only if it has no higher term. Both have then been in this term or an earlier one after the read
+    /// arrived, which is all that a round of heartbeats would prove (rule 16).
+    fn is_confirmed_by(&self, follower: u64) -> bool {
+        let raft = &self.node.raft;
+        let is_quorum = raft.prs().has_quorum(&[raft.id, follower].into_iter().collect());
+        (is_quorum || mutant!(ReadWithAnyFollower)) && raft.commit_to_current_term()
+    }
+
+    fn return_read_index(&mut self, mut request: Message) {
+        let raft = &self.node.raft;
+        let mut response = Message {
+            from: raft.id,
+            to: request.from,
+            term: raft.term,
+            index: raft.raft_log.committed,
+            entries: request.take_entries(),
+            ..Message::default()
+        };
+        response.set_msg_type(MessageType::MsgReadIndexResp);
+        self.effects.messages.push(response);
     }
 
     fn begin_read_round(&mut self) {

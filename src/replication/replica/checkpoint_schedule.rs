@@ -6,6 +6,8 @@
 
 /// Log growth that triggers a checkpoint. The size of the last snapshot is used if it is larger.
 const MIN_BYTES_BETWEEN: u64 = 128 << 20;
+/// The same if the log holds little but large live values. A snapshot would free no space, and their replay is about as fast as its load.
+const LIVE_BYTES_BETWEEN: u64 = 512 << 20;
 /// The same for a witness. Its snapshot is tiny, and its disk is often small.
 const WITNESS_BYTES_BETWEEN: u64 = 32 << 20;
 /// Minimum interval between optional checkpoints, for example on a nearly full disk. Ten times the duration of the last checkpoint is used
@@ -119,8 +121,6 @@ impl CheckpointSchedule {
         if self.is_busy() || since.entries == 0 {
             return false;
         }
-        let is_much = self.has_reached(since.entries, self.snapshot_entries)
-            || self.has_reached(since.log_bytes, self.min_bytes_between.max(self.last_bytes));
         // Only a checkpoint frees the disk space of the log and of data deleted from an in-memory store.
         let deleted = self.last_state_bytes.saturating_sub(since.state_bytes);
         let gain = deleted.saturating_add(since.log_bytes);
@@ -130,6 +130,12 @@ impl CheckpointSchedule {
         } else {
             self.last_state_bytes
         };
+        // The state counts 64 bytes per version and the original size of a value, so small or compressed values outgrow their entries.
+        let grown = since.state_bytes.saturating_sub(held);
+        let is_live = grown >= since.log_bytes / 8 * 7 && grown <= since.log_bytes + since.log_bytes / 64;
+        let bytes_between = if is_live { LIVE_BYTES_BETWEEN } else { self.min_bytes_between };
+        let is_much =
+            self.has_reached(since.entries, self.snapshot_entries) || self.has_reached(since.log_bytes, bytes_between.max(self.last_bytes));
         let has_shrunk = held.min(self.last_bytes) >= MIN_SHRUNK_BYTES && since.state_bytes < held / 3 * 2;
         let shortens_start = is_quiet && since.log_bytes >= MIN_BYTES_WHEN_QUIET.max(self.last_bytes / 8);
         let is_worth_it = has_shrunk || shortens_start || (is_disk_full && gain >= MIN_GAIN.max(self.last_bytes / 4));
@@ -317,5 +323,21 @@ mod tests {
         assert!(schedule.is_due(much, false, now + MAX_BACKOFF_MS));
         schedule.installed(0);
         assert!(schedule.is_due(much, false, now));
+    }
+
+    #[test]
+    fn a_log_of_large_live_values_grows_further() {
+        let is_due = |log_mib: u64, state_mib: u64| {
+            let since = Since {
+                entries: 1000,
+                log_bytes: log_mib << 20,
+                state_bytes: state_mib << 20,
+            };
+            CheckpointSchedule::new(100_000, 0).is_due(since, false, 0)
+        };
+        assert!(!is_due(500, 501));
+        assert!(is_due(512, 513));
+        assert!(is_due(128, 100), "a part of the log is compacted history");
+        assert!(is_due(128, 150), "small values are slow to replay");
     }
 }

@@ -135,7 +135,7 @@ class Trial:
         self.name, self.fault, self.result = name, FAULTS[name], Result()
         self.acknowledged: set[str] = set()
         create_network()
-        (directory / "secret").write_text(os.urandom(32).hex())
+        (directory / "secret").write_bytes(subprocess.check_output([options.bin, "cert", "secret"]))
         self.hosts = [Host(number, directory) for number in (1, 2, 3)]
         self.serving = self.hosts[:2] if options.witness else self.hosts
         each(self.hosts, lambda host: host.start(command_of(host, self.hosts, self.fault, options)))
@@ -175,7 +175,7 @@ class Trial:
     def write_bulk(self) -> None:
         value = os.urandom(BULK_BYTES)
         while self.now() < SECONDS:
-            if self.hosts[1].put("bulk", value) and self.now() < SECONDS:
+            if self.serving[-1].put("bulk", value) and self.now() < SECONDS:
                 self.result.bulk_puts += 1
 
     def hold_lease(self, host: Host, lease: str, delay: float) -> None:
@@ -226,16 +226,14 @@ class Trial:
         return self.result
 
 
-def broken_promises(name: str, result: Result, options: argparse.Namespace) -> list[str]:
+def broken_promises(name: str, result: Result) -> list[str]:
     fault = FAULTS[name]
-    # A member of 0.3.0 does not report that it is slow too.
-    max_changes = max(fault.max_changes, 1 if options.old and name == "slow-disks" else 0)
     checks = {
         "acknowledged writes are lost": result.lost_writes > 0,
         "leases are lost": result.lost_leases > 0,
         "puts fail": any(at >= fault.serves_after for at in result.failed_at),
         "the leader is replaced late": fault.replaced_within and min(result.changes_at, default=SECONDS) > fault.replaced_within,
-        "the leader changes without need": len(result.changes_at) > max_changes,
+        "the leader changes without need": len(result.changes_at) > fault.max_changes,
         "the culprit is not named": fault.resource and (result.named_at or SECONDS) > 10,
         "the memory rule is broken": name == "stuck-lists" and result.leader_peak_mib > 2 * STORE_MIB + 512,
         "the link is not used": name == "full-links" and result.bulk_puts * BULK_BYTES * 2 < 0.8 * SECONDS * LINK_MEGABITS * 1e6 / 8,
@@ -290,9 +288,12 @@ def main() -> int:
         return 0
     status = 0
     for name in options.fault or FAULTS:
+        if name == "large-packets-in" and (options.witness or options.old):
+            print(f"!!! NOT TESTED: {name}. The leader resigns only if both followers report that they cannot forward writes", flush=True)
+            continue
         directory = tempfile.mkdtemp(prefix="metcd-impaired-")
         result = isolated(name, sys.argv[1:], directory)
-        problems = broken_promises(name, result, options)
+        problems = broken_promises(name, result)
         print(f"{'FAILED' if problems else 'ok':6} {name:20} {summary(result)}", flush=True)
         if problems:
             print(f"       {', '.join(problems)}. The logs are in {directory}", flush=True)

@@ -99,6 +99,8 @@ pub struct Consensus {
     /// Number of campaigns, which seeds the election timeout. A failed pre-vote does not change the term, so two members could otherwise
     /// keep drawing equal timeouts.
     attempt: u64,
+    /// See [`yields_to`](Self::yields_to).
+    yielded_attempt: Option<u64>,
     /// Election timeouts for which a candidate waits. Each voter syncs its vote first, so the number doubles after a failure.
     vote_timeouts: u64,
     /// Duration of the sync of the last vote for this member.
@@ -201,6 +203,7 @@ impl Consensus {
             heard: BTreeMap::new(),
             answered: BTreeMap::new(),
             attempt: 0,
+            yielded_attempt: None,
             vote_timeouts: 1,
             vote_sync_ticks: 0,
             resignation: None,
@@ -519,6 +522,10 @@ impl Consensus {
         if brings_entries && self.is_apply_behind() {
             return;
         }
+        if self.yields_to(&message) {
+            self.yielded_attempt = Some(self.attempt);
+            self.node.raft.become_follower(self.node.raft.term, raft::INVALID_ID);
+        }
         let (kind, from) = (message.get_msg_type(), message.from);
         if kind == MessageType::MsgPropose {
             return self.queue_forwarded(message);
@@ -527,6 +534,18 @@ impl Consensus {
             tracing::debug!(%error, ?kind, "failed to step a Raft message");
         }
         self.follow_witness(from, kind);
+    }
+
+    /// Whether this member gives up its pre-vote for a simultaneous one of a peer. Both would otherwise become candidates and split the
+    /// vote. That is likely if their requests have waited for slow syncs, which also make the next election expensive.
+    fn yields_to(&self, message: &Message) -> bool {
+        let raft = &self.node.raft;
+        if raft.state != StateRole::PreCandidate || message.get_msg_type() != MessageType::MsgRequestPreVote {
+            return false;
+        }
+        let can_win = message.term > raft.term && raft.raft_log.is_up_to_date(message.index, message.log_term);
+        // A peer that gets no responses keeps repeating its request, so a member never yields twice in a row.
+        can_win && message.from < raft.id && self.yielded_attempt != Some(self.attempt.wrapping_sub(1))
     }
 
     fn handle_persisted(&mut self, number: u64) {

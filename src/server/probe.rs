@@ -129,15 +129,27 @@ pub async fn peer(transport: &Transport, own_cluster: u64, url: &str) -> Option<
 
 /// Probes a peer URL, and identifies any server.
 pub async fn respond(transport: &Transport, own_cluster: u64, url: &str) -> Response {
-    let error = match member(transport, own_cluster, url).await {
-        Ok(remote) => return Response::Member(remote),
-        Err(FetchError::Refused { code, .. }) if code == NO_CLUSTER => match transport.fetch_first_start(url, TIMEOUT).await {
-            Ok(report) => return Report::deserialize(report).map_or_else(|error| Response::Foreign(error.to_string()), Response::Starting),
+    respond_with_cause(transport, own_cluster, url).await.0
+}
+
+/// Like [`respond`], and also returns the error of a failed connection, for the log.
+pub async fn respond_with_cause(transport: &Transport, own_cluster: u64, url: &str) -> (Response, Option<String>) {
+    match member(transport, own_cluster, url).await {
+        Ok(remote) => (Response::Member(remote), None),
+        Err(FetchError::Unreachable(cause)) => (Response::Silent, Some(cause)),
+        Err(error) => (identify(transport, url, error).await, None),
+    }
+}
+
+/// Identifies a server that has returned no member table.
+async fn identify(transport: &Transport, url: &str, error: FetchError) -> Response {
+    if matches!(&error, FetchError::Refused { code, .. } if code == NO_CLUSTER) {
+        return match transport.fetch_first_start(url, TIMEOUT).await {
+            Ok(report) => Report::deserialize(report).map_or_else(|error| Response::Foreign(error.to_string()), Response::Starting),
             // The member has just selected its cluster.
-            Err(_) => return Response::Pending,
-        },
-        Err(error) => error,
-    };
+            Err(_) => Response::Pending,
+        };
+    }
     if matches!(error, FetchError::Refused { status: 400..500, .. })
         && let Ok(versions) = transport.fetch_version(url, TIMEOUT).await
         && let Some(version) = versions["etcdserver"].as_str()

@@ -90,6 +90,15 @@ fn consul_export_is_decoded_and_flags_are_counted() {
 }
 
 #[test]
+fn consul_file_without_flags_causes_a_warning() {
+    let server = Server::start();
+    for (second, warns) in [("c2xvdw==", true), ("slow", false)] {
+        let file = format!(r#"[{{"key":"a","value":"ZmFzdA=="}},{{"key":"b","value":"{second}"}}]"#);
+        assert_eq!(imports(&server, &[], &file, 2).contains("Base64"), warns);
+    }
+}
+
+#[test]
 fn lines_lists_arrays_and_pretty_printed_objects_are_accepted() {
     let (server, other) = (Server::start(), Server::start());
     server.ok(&["put", "a", "1"]);

@@ -58,6 +58,7 @@ fn the_named_request_works() {
         ("GET /v1/watch/config/", "", 404, "GET /v1/watch?prefix=config/"),
         ("GET /watch?prefix=config/", "", 400, "GET /v1/watch?prefix=config/"),
         ("GET /v1/watch?key=config/&recursive", "", 400, "GET /v1/watch?prefix=config/"),
+        ("POST /4", "http://127.0.0.1:1", 405, "POST /members"),
         ("POST /hello", "world", 405, "curl -X PUT /hello -d VALUE"),
         ("PATCH /v1/kv/hello", "world", 405, "curl -X PUT /v1/kv/hello -d VALUE"),
         ("PUT /hello?value=world", "", 400, "curl -X PUT /v1/kv/hello -d VALUE"),

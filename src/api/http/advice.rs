@@ -231,6 +231,10 @@ impl Mistake<'_> {
         let has_id = self.argument.iter().all(u8::is_ascii_digit);
         #[expect(clippy::wildcard_enum_match_arm, reason = "the other routes have general advice")]
         Some(match self.route {
+            // In etcd's raftexample, this request adds a member.
+            Route::ShortKey if has_id && method == Method::POST => {
+                format!("Add a member with `POST /members`, or write the key with `curl -X PUT /{path} -d VALUE`")
+            }
             Route::ShortKey | Route::Key => self.or_endpoint(format!("Write the key with `curl -X PUT /{path} -d VALUE`")),
             Route::Root | Route::Range => "Write a key with `curl -X PUT /v1/kv/KEY -d VALUE`, or several with `POST /v1/txn`".to_owned(),
             Route::Unknown => format!("Use {}", self.similar_request()?),

@@ -35,6 +35,13 @@ impl Entry {
         self.lease = id.parse().or_else(|_| id.parse().map(i64::cast_unsigned)).unwrap_or(0);
     }
 
+    /// Whether the value is Base64 of text, or `None` without a value.
+    pub(super) fn looks_encoded(&self) -> Option<bool> {
+        let value = self.value.as_ref().filter(|value| !value.is_empty())?;
+        let text = STANDARD.decode(value).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+        Some(text.is_some_and(|text| text.chars().all(|c| c.is_whitespace() || !c.is_control())))
+    }
+
     /// Returns an entry without a TTL or attributes.
     pub(super) fn new(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> Entry {
         Entry {

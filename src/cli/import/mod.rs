@@ -189,6 +189,10 @@ pub(crate) async fn run(session: &Session, args: &ImportArgs) -> Result<(), CliE
     if let Some(lost) = import.lost.warning() {
         warn(&lost);
     }
+    // `consul kv import` also accepts objects without `flags`, which cannot be told from those of metcd.
+    if format == FileFormat::Json && import.lost.looks_encoded == Some(true) && !source.needs_an_end(import.read) {
+        warn("warning: all stored values look like Base64. If the file is for Consul, add \"flags\": 0 to each object and import it again");
+    }
     // Fail, so that a script does not mistake a partial restore for a complete one.
     let truncated = import.end.missing(source.needs_an_end(import.read), import.imported);
     let faults: Vec<String> = import
@@ -259,6 +263,8 @@ struct Lost {
     locks: u64,
     flags: u64,
     namespaces: u64,
+    /// All values so far are Base64 of text. `None` before the first value.
+    looks_encoded: Option<bool>,
 }
 
 impl Lost {
@@ -266,6 +272,9 @@ impl Lost {
         self.leases += u64::from(entry.had_lease);
         self.flags += u64::from(entry.had_flags);
         self.namespaces += u64::from(entry.had_namespace);
+        if self.looks_encoded != Some(false) {
+            self.looks_encoded = entry.looks_encoded().or(self.looks_encoded);
+        }
     }
 
     fn parts(&self) -> impl Iterator<Item = (&'static str, u64)> {

@@ -9,7 +9,7 @@ pub(super) mod dry_run;
 mod from_etcd;
 pub(super) mod join;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -168,6 +168,7 @@ impl FirstStart<'_> {
         let mut survey = Survey::default();
         let mut probes = FuturesUnordered::new();
         let mut in_flight = BTreeSet::new();
+        let mut causes = BTreeMap::new();
         let mut logged = None;
         let mut mismatches = 0;
         let expects_users = self.config.auth.root_token_file.is_some() || self.config.cluster.join_token_file.is_some();
@@ -194,7 +195,7 @@ impl FirstStart<'_> {
                     let url = url.clone();
                     probes.push(async move {
                         sleep(delay).await;
-                        let response = probe::respond(transport, probing_as, &url).await;
+                        let response = probe::respond_with_cause(transport, probing_as, &url).await;
                         (url, response)
                     });
                 }
@@ -240,7 +241,7 @@ impl FirstStart<'_> {
             *self.listener.report.lock() = self.own().report(wait.votes.is_some());
             if survey.elapsed > QUIET_FOR && wait.reason != logged {
                 if let Some(reason) = &wait.reason {
-                    tracing::warn!(peers = describe(&survey), "this member has no cluster yet: {reason}");
+                    tracing::warn!(peers = describe(&survey, &causes), "this member has no cluster yet: {reason}");
                 }
                 logged.clone_from(&wait.reason);
             }
@@ -249,8 +250,11 @@ impl FirstStart<'_> {
                 public: public.clone(),
             }));
             tokio::select! {
-                Some((url, response)) = probes.next() => {
+                Some((url, (response, cause))) = probes.next() => {
                     in_flight.remove(&url);
+                    if expected.contains(&url) {
+                        causes.insert(url.clone(), cause);
+                    }
                     if let Some(peer) = survey.peers.get_mut(&url) {
                         if std::mem::discriminant(&response) != std::mem::discriminant(&peer.response) {
                             peer.since = begun.elapsed();
@@ -323,10 +327,10 @@ fn founding_after_etcd(survey: &Survey, cluster_id: u64) -> Option<Founding> {
     })
 }
 
-/// Lists the responses for the log.
-fn describe(survey: &Survey) -> String {
+/// Lists the responses for the log. `causes` has the errors of failed connections by URL.
+fn describe(survey: &Survey, causes: &BTreeMap<String, Option<String>>) -> String {
     let peers = survey.peers.iter().map(|(url, peer)| match &peer.response {
-        Response::Pending | Response::Silent => format!("{url}: no response"),
+        Response::Pending | Response::Silent => format!("{url}: {}", causes.get(url).and_then(Option::as_deref).unwrap_or("no response")),
         Response::Foreign(detail) => format!("{url}: {detail}"),
         Response::Etcd(version) => format!("{url}: etcd {}", version.escape_debug()),
         Response::Starting(Report { etcd: Some(log), .. }) => format!("{url}: data of etcd, term {}, index {}", log.last.0, log.last.1),

@@ -253,8 +253,9 @@ def isolated(name: str, arguments: list[str], directory: str) -> Result:
     """Runs a trial in new namespaces. Their end stops all its processes."""
     if missing := [program for program in PROGRAMS if not shutil.which(program)]:
         raise SystemExit(f"not installed: {', '.join(missing)}")
-    namespaces = "unshare --net --mount --pid --fork --kill-child --mount-proc".split()
-    done = subprocess.run([*namespaces, sys.executable, "-B", __file__, *arguments, "--trial", name, directory], stdout=subprocess.PIPE)
+    namespaces = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
+    command = [*namespaces, sys.executable, "-B", __file__, *arguments, "--trial", name, directory]
+    done = subprocess.run(command, stdout=subprocess.PIPE, check=False)
     if done.returncode:
         raise SystemExit(f"the trial {name} did not complete. It requires root, and its logs are in {directory}")
     return Result(**json.loads(done.stdout))

@@ -52,8 +52,6 @@ mod switch {
         ReadBeforeApplied,
         /// A read is served without confirmation from a quorum.
         ReadWithoutQuorum,
-        /// The follower that asks confirms the leadership, although the two are no quorum.
-        ReadWithAnyFollower,
         /// A new leader serves reads before it has committed an entry in its term.
         ReadInAnyTerm,
         /// A retried proposal gets a new sequence number.

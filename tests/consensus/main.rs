@@ -14,6 +14,7 @@ mod lost_proposals;
 mod member_removal;
 mod one_change_at_a_time;
 mod pre_vote;
+mod round_trips;
 mod slow_disk;
 mod snapshot_install;
 mod startup_checks;

@@ -103,7 +103,7 @@ pub struct Consensus {
     yielded_attempt: Option<u64>,
     /// Election timeouts for which a candidate waits. Each voter syncs its vote first, so the number doubles after a failure.
     vote_timeouts: u64,
-    /// Duration of the sync of the last vote for this member.
+    /// Time that this member has spent on syncs of its term and vote in the current election.
     vote_sync_ticks: u64,
     health: health::Health,
     resignation: Option<resign::Resignation>,
@@ -432,8 +432,6 @@ impl Consensus {
         let state_before = raft.state;
         if raft.leader_id != raft::INVALID_ID {
             self.vote_timeouts = 1;
-        }
-        if state_before != StateRole::Candidate {
             self.vote_sync_ticks = 0;
         }
         // No peer can respond before this sync, which holds back all messages (rule 3). The time is not their silence.
@@ -646,7 +644,7 @@ impl Consensus {
     fn is_confirmed_by(&self, follower: u64) -> bool {
         let raft = &self.node.raft;
         let is_quorum = raft.prs().has_quorum(&[raft.id, follower].into_iter().collect());
-        (is_quorum || mutant!(ReadWithAnyFollower)) && raft.commit_to_current_term()
+        is_quorum && raft.commit_to_current_term()
     }
 
     fn return_read_index(&mut self, mut request: Message) {
@@ -686,13 +684,15 @@ impl Consensus {
         let base = self.options.election_ticks as u64;
         let draw = mix(&[self.options.seed, self.options.id, self.node.raft.term, self.attempt]) % election_spread(base);
         let timeouts = if self.node.raft.state == StateRole::Candidate {
-            // A voter with an equal disk can need one sync for the term and one for its vote.
-            MAX_VOTE_TIMEOUTS.min(self.vote_timeouts + 2 * self.vote_sync_ticks / base)
+            self.vote_timeouts
         } else if self.abstains() {
             ABSTAINING_TIMEOUTS
         } else {
             1
         };
+        // A voter with an equal disk can need one sync for the term and one for its vote. The other voters must wait for it too.
+        let for_syncs = (2 * self.vote_sync_ticks / base).min(MAX_VOTE_TIMEOUTS / 2);
+        let timeouts = MAX_VOTE_TIMEOUTS.min(timeouts + for_syncs);
         self.node.raft.set_randomized_election_timeout((timeouts * (base + draw)) as usize);
     }
 }

@@ -18,6 +18,7 @@ use axum::{
 };
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use reqwest::Url;
 use serde_json::json;
 
@@ -34,6 +35,7 @@ use super::{
 };
 use crate::listener::{ReadBodyError, Remote, read_body};
 use crate::replication::replica::LeaderRequest;
+use crate::replication::replica::{LeaderError, LeaderReply};
 use crate::tls::ClientCertificate;
 
 /// Maximum body size of `POST /raft/call`.
@@ -42,6 +44,8 @@ const MAX_CALL_BYTES: usize = 1 << 20;
 const UNREACHED_AFTER: Duration = Duration::from_millis(500);
 /// Maximum timeout of a relayed request.
 const MAX_CALL_DEADLINE: Duration = Duration::from_secs(600);
+/// Time for which the first result of a batch of renewals waits for the others.
+const WAIT_FOR_BATCH: Duration = Duration::from_millis(250);
 
 pub(super) type PeerResponse = Response<Body>;
 
@@ -490,12 +494,30 @@ impl Inner {
             let calls = renewals
                 .into_iter()
                 .map(|renewal| self.service.call(renewal, deadline.min(MAX_CALL_DEADLINE)));
-            return Ok(json_response(StatusCode::OK, &futures_util::future::join_all(calls).await));
+            return Ok(json_response(StatusCode::OK, &gather(calls).await));
         }
         let request: LeaderRequest = serde_json::from_slice(&body).map_err(Problem::invalid)?;
         let outcome = self.service.call(request, deadline.min(MAX_CALL_DEADLINE)).await;
         Ok(json_response(StatusCode::OK, &outcome))
     }
+}
+
+/// Returns the results of a batch of renewals. One that waits for a commit must not delay the others, so its sender repeats it.
+async fn gather(
+    calls: impl Iterator<Item = impl Future<Output = Result<LeaderReply, LeaderError>>>,
+) -> Vec<Result<LeaderReply, LeaderError>> {
+    let mut pending: FuturesUnordered<_> = calls
+        .enumerate()
+        .map(|(position, call)| async move { (position, call.await) })
+        .collect();
+    let mut results = vec![Err(LeaderError::Timeout); pending.len()];
+    let mut next = pending.next().await;
+    let deadline = tokio::time::Instant::now() + WAIT_FOR_BATCH;
+    while let Some((position, result)) = next {
+        results[position] = result;
+        next = tokio::time::timeout_at(deadline, pending.next()).await.unwrap_or(None);
+    }
+    results
 }
 
 /// Adds the member ID header, as the client listener does. Regular Raft responses omit it.
@@ -544,4 +566,23 @@ pub(super) fn json_response(status: StatusCode, value: &impl serde::Serialize) -
     let mut headers = HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
     checksum::add_for_body(&mut headers, &body);
     (status, headers, Body::from(body)).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_pending_renewal_does_not_hold_back_its_batch() {
+        let call = async |id| match id {
+            1 => std::future::pending().await,
+            id => Err(LeaderError::LeaseNotFound { id }),
+        };
+        let expected = [
+            LeaderError::LeaseNotFound { id: 0 },
+            LeaderError::Timeout,
+            LeaderError::LeaseNotFound { id: 2 },
+        ];
+        assert_eq!(gather((0..3).map(call)).await, expected.map(Err));
+    }
 }

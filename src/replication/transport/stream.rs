@@ -70,6 +70,8 @@ pub(super) struct PeerStream {
     reopen_at: Instant,
     /// The last handshake succeeded.
     supports_duplex: bool,
+    /// The last delivery of at least [`SMALL_BATCH_BYTES`].
+    large_batch: Last,
     /// The requests with a single batch. Each returns the number of its batch.
     posts: FuturesUnordered<BoxFuture<'static, (u64, SendResult)>>,
     /// All batches in flight, oldest first.
@@ -104,6 +106,7 @@ impl PeerStream {
             duplex: None,
             reopen_at: Instant::now(),
             supports_duplex: false,
+            large_batch: Last::default(),
             posts: FuturesUnordered::new(),
             started: VecDeque::new(),
             last_number: 0,
@@ -205,8 +208,7 @@ impl PeerStream {
             if is_busy && !self.link.rides.is_any() {
                 return None;
             }
-        } else if !is_duplex && self.supports_duplex && self.queue.bytes() > SMALL_BATCH_BYTES {
-            // A single request reports no progress, so a large one would need a long timeout. The next duplex request follows soon.
+        } else if !is_duplex && self.awaits_duplex() {
             return None;
         } else if !is_duplex || !self.posts.is_empty() {
             // Appends on two connections could overtake each other.
@@ -221,6 +223,13 @@ impl PeerStream {
             size.min_bytes = SMALL_BATCH_BYTES;
         }
         Some(size)
+    }
+
+    /// Whether appends wait for the next duplex request. A single request reports no progress, so a large one needs a long timeout.
+    fn awaits_duplex(&self) -> bool {
+        // A link that has just carried a large batch continues during the routine replacement of its request.
+        let is_proven = self.large_batch.elapsed().is_some_and(|age| age < self.limits.control_timeout);
+        self.supports_duplex && self.queue.bytes() > SMALL_BATCH_BYTES && !is_proven
     }
 
     fn check_progress(&mut self, interval: Duration) {
@@ -374,6 +383,9 @@ impl PeerStream {
         if self.queue.kind == StreamKind::Control && matches!(result, SendResult::Queued { .. }) {
             self.link.round_trips.observe(batch.at.elapsed());
         }
+        if batch.bytes >= SMALL_BATCH_BYTES && matches!(result, SendResult::Queued { .. }) {
+            self.large_batch.note();
+        }
         self.handle_result(batch.turn, result);
     }
 
@@ -461,6 +473,8 @@ impl PeerStream {
                 }
             }
             SendResult::PortClosed(reason) => {
+                // A handshake with the stopped process says nothing about the next one.
+                self.reopen_at = Instant::now();
                 self.fail(turn, &reason);
                 if self.queue.fails_for().is_some_and(|outage| outage < self.limits.control_timeout) {
                     self.events.connection_refused(peer);

@@ -386,13 +386,9 @@ impl Health {
         if !own.stalled && mutant!(SlowLeaderStays) {
             return None;
         }
-        let backoff = if own.is_local() {
-            &self.local_backoff
-        } else {
-            &self.network_backoff
-        };
+        let has_waited = self.network_backoff.has_passed(self.now_ms) && (own.stalled || self.local_backoff.has_passed(self.now_ms));
         // A hung member would lose all leases during the backoff, and it cannot be elected again.
-        (own.is_hung() || backoff.has_passed(self.now_ms) || mutant!(ResignWithoutBackoff)).then_some(own)
+        (own.is_hung() || has_waited || mutant!(ResignWithoutBackoff)).then_some(own)
     }
 
     /// Whether a peer is free of the fault that this member has.

@@ -80,6 +80,7 @@ const MODULES: &[&str] = &[
     "testing/mutants",
     "testing/random",
     "tls",
+    "storage/linux",
     "storage/disk",
     "config",
     "telemetry",

@@ -10,6 +10,7 @@ use clap::builder::{PossibleValue, StringValueParser, TypedValueParser};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::io::signals::{has_terminal, is_ignored};
+use crate::storage::linux;
 
 use super::CliError;
 use crate::config::{self, Config, ConfigError, Flag, FlagValue, Loaded, Sources, StoreBackend, WalEngine};
@@ -240,6 +241,7 @@ pub(super) fn run_with(Loaded { config, mut warnings, .. }: Loaded, notes: &[Str
     let of_the_machine = [
         descriptors::warning(&config),
         file_system::warning(&config.node.data_dir),
+        file_system::engine_warning(&config, linux::IS_FSYNC_DURABLE),
         nearby::warning(&config),
     ];
     warnings.extend(of_the_machine.into_iter().flatten());

@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::config::{Config, StoreBackend, WalEngine};
+
 /// Returns a warning if the file system of the data directory is known to be unsafe.
 pub fn warning(data_dir: &Path) -> Option<String> {
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").ok()?;
@@ -12,6 +14,23 @@ pub fn warning(data_dir: &Path) -> Option<String> {
     Some(format!(
         "node.data_dir = {:?} is on {weakness}: use a local disk (ext4, XFS) in production",
         data_dir.display()
+    ))
+}
+
+/// Returns a warning if an engine relies on an `fsync` that leaves the data in the cache of the disk.
+pub(crate) fn engine_warning(config: &Config, is_fsync_durable: bool) -> Option<String> {
+    if is_fsync_durable {
+        return None;
+    }
+    let setting = if config.wal.engine != WalEngine::Sled {
+        format!("wal.engine = {:?}", config.wal.engine.name())
+    } else if config.store.backend == StoreBackend::RocksDb {
+        "store.backend = \"rocksdb\"".to_owned()
+    } else {
+        return None;
+    };
+    Some(format!(
+        "{setting} does not flush the cache of the disk on this system, so a power failure can lose acknowledged writes: use sled, or run this member on Linux"
     ))
 }
 
@@ -104,5 +123,16 @@ mod tests {
     fn missing_directory_uses_its_parent() {
         let above = tempfile::tempdir().expect("a directory");
         assert_eq!(warning(&above.path().join("a/b")).is_some(), warning(above.path()).is_some());
+    }
+
+    #[test]
+    fn only_engines_with_a_plain_fsync_cause_a_warning_on_macos() {
+        let mut config = Config::default();
+        assert_eq!(engine_warning(&config, false), None);
+        config.store.backend = StoreBackend::RocksDb;
+        assert!(engine_warning(&config, false).unwrap().starts_with("store.backend"));
+        config.wal.engine = WalEngine::RaftEngine;
+        assert!(engine_warning(&config, false).unwrap().starts_with("wal.engine = \"raft-engine\""));
+        assert_eq!(engine_warning(&config, true), None);
     }
 }

@@ -14,13 +14,12 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-
-use rustix::fs::{AtFlags, CWD, FileType, Statx, StatxAttributes, StatxFlags};
 
 use super::identity::{IDENTITY_NAME, verified, write_verified};
 use super::{DataDir, DataDirError, LOCK_NAME, names, reserve};
-use crate::storage::disk;
+use crate::storage::{disk, linux};
 
 pub(super) const NEXT_NAME: &str = "next";
 pub(super) const MARKER_NAME: &str = "replacing";
@@ -153,20 +152,16 @@ fn mount_point_in(dir: &Path) -> io::Result<Option<PathBuf>> {
 }
 
 pub(super) fn is_mounted(path: &Path) -> io::Result<bool> {
-    Ok(is_mount_point(&status(path)?, &status(&disk::parent_of(path).join("."))?))
-}
-
-fn status(path: &Path) -> io::Result<Statx> {
-    Ok(rustix::fs::statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::TYPE)?)
-}
-
-/// Linux before 5.8 lacks `MOUNT_ROOT`. Comparing devices detects most mount points.
-fn is_mount_point(entry: &Statx, above: &Statx) -> bool {
-    if entry.stx_attributes_mask.contains(StatxAttributes::MOUNT_ROOT) {
-        return entry.stx_attributes.contains(StatxAttributes::MOUNT_ROOT);
+    match linux::is_mount_root(path) {
+        Some(is_mounted) => Ok(is_mounted),
+        None => is_on_another_device(path),
     }
-    let device = |status: &Statx| (status.stx_dev_major, status.stx_dev_minor);
-    FileType::from_raw_mode(entry.stx_mode.into()).is_dir() && device(entry) != device(above)
+}
+
+/// Detects most mount points, but not a bind mount within one file system.
+fn is_on_another_device(path: &Path) -> io::Result<bool> {
+    let entry = path.symlink_metadata()?;
+    Ok(entry.is_dir() && entry.dev() != disk::parent_of(path).metadata()?.dev())
 }
 
 pub(super) fn remove_tree(path: &Path) -> io::Result<()> {
@@ -182,12 +177,9 @@ mod tests {
 
     #[test]
     fn detects_mount_points_without_the_statx_attribute() {
-        let above = status(Path::new("/")).unwrap();
-        for (path, is_mounted) in [("/proc", true), ("/proc/self", false), ("/usr", false)] {
-            let mut entry = status(Path::new(path)).unwrap();
-            assert_eq!(is_mount_point(&entry, &above), is_mounted, "{path}");
-            entry.stx_attributes_mask = StatxAttributes::empty();
-            assert_eq!(is_mount_point(&entry, &above), is_mounted, "{path}");
+        for (path, expected) in [("/proc", true), ("/proc/self", false), ("/usr", false)] {
+            assert_eq!(is_mounted(Path::new(path)).unwrap(), expected, "{path}");
+            assert_eq!(is_on_another_device(Path::new(path)).unwrap(), expected, "{path}");
         }
     }
 }

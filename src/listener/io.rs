@@ -11,7 +11,6 @@ use std::{
 use futures_util::FutureExt as _;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
-use tokio::net::TcpStream;
 
 use super::activity::Activity;
 use super::frames::FrameFilter;
@@ -20,6 +19,7 @@ use super::request_line::RequestLine;
 use super::timeouts::NO_TIMEOUT;
 use super::tls::{Socket, tcp};
 use super::{ServeLimits, problem};
+use crate::storage::linux::set_user_timeout;
 
 /// Size at which a batch of HTTP/2 writes is sent. Clients accept frames of 16 KiB, and a system call for each costs more than a copy.
 const GATHERED_BYTES: usize = 256 << 10;
@@ -29,13 +29,6 @@ const LARGE_BYTES: usize = 32 << 10;
 /// Time after which unacknowledged data closes a connection. Keepalive probes are not sent while data is in flight, such as the
 /// progress notifications of a watch, and the kernel's default is about 15 minutes. Linux also applies it to a full receive window.
 pub(super) const TCP_USER_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// Sets `TCP_USER_TIMEOUT`, which only Linux has.
-#[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
-pub(super) fn set_user_timeout(stream: &TcpStream, timeout: Duration) {
-    #[cfg(target_os = "linux")]
-    let _ = SockRef::from(stream).set_tcp_user_timeout(Some(timeout));
-}
 
 /// A socket that reports its activity.
 pub(super) struct Watched {

@@ -66,12 +66,13 @@ use tokio::{
     time::{sleep, timeout},
 };
 
+use crate::storage::linux::set_user_timeout;
 pub use body::{BodyError, RequestBody, is_body_timeout};
 pub(crate) use budget::{Reservation, ResponseBudget};
 pub use connection::HttpService;
 pub use connection::{Background, OverTls, WriteTimeout};
 use connection::{ConnectionPermit, Protocol, run_connection};
-use io::{TCP_USER_TIMEOUT, set_user_timeout};
+use io::TCP_USER_TIMEOUT;
 use limits::background_turns;
 pub use limits::{OpenFiles, ServeLimits};
 pub use listening::{Listening, LocalListener, SocketFile, bind_dual_stack};

@@ -15,15 +15,18 @@ const PEER_CONNECTIONS: u64 = 128;
 /// Lowest connection limit of the peer listener, so that a low `limits.max_connections` cannot stop replication. Each follower opens up to
 /// 70 connections.
 pub(super) const MIN_PEER_CONNECTIONS: usize = 512;
+/// macOS reports no hard limit of open files, but can reject a soft limit above this one.
+const MACOS_OPEN_MAX: u64 = 10_240;
 
 /// Raises the soft limit of open files to the hard limit.
 pub fn raise_limit() {
     let limit = open_files_limit();
-    if limit.current == limit.maximum {
+    let highest = limit.maximum.unwrap_or(MACOS_OPEN_MAX);
+    if limit.current.is_none_or(|current| current >= highest) {
         return;
     }
     let raised = Rlimit {
-        current: limit.maximum,
+        current: Some(highest),
         ..limit
     };
     if let Err(error) = setrlimit(Resource::Nofile, raised) {

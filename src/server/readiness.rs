@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::api::Api;
 use crate::config::Config;
+use crate::storage::linux;
 
 const INTERVAL: Duration = Duration::from_millis(50);
 /// The socket of the service manager, see sd_notify(3).
@@ -33,10 +34,8 @@ fn notify(address: &OsStr) -> io::Result<usize> {
     const READY: &[u8] = b"READY=1";
     let socket = UnixDatagram::unbound()?;
     socket.set_nonblocking(true)?;
-    #[cfg(target_os = "linux")]
     if let Some(name) = address.as_encoded_bytes().strip_prefix(b"@") {
-        use std::os::linux::net::SocketAddrExt as _;
-        return socket.send_to_addr(READY, &std::os::unix::net::SocketAddr::from_abstract_name(name)?);
+        return socket.send_to_addr(READY, &linux::abstract_address(name)?);
     }
     socket.send_to(READY, address)
 }

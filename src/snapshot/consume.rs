@@ -12,11 +12,10 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use rustix::fs::{FallocateFlags, fallocate};
-
 use super::read::open_for;
 use super::{SnapshotError, files, fill, io_error};
 use crate::state::level;
+use crate::storage::linux;
 use crate::storage::store::KvStore;
 
 /// The store and the rest of the file exceed the complete store by one step.
@@ -59,7 +58,7 @@ fn release(path: &Path, from: u64, to: u64) -> io::Result<()> {
     let file = OpenOptions::new().write(true).open(path)?;
     // Another hard link, for example in a backup, still needs the content.
     if file.metadata()?.nlink() == 1 {
-        fallocate(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, from, to - from)?;
+        linux::punch_hole(&file, from, to - from)?;
     }
     Ok(())
 }

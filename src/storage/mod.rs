@@ -2,5 +2,6 @@
 
 pub mod disk;
 mod engines;
+pub(crate) mod linux;
 pub mod store;
 pub mod wal;

@@ -5,6 +5,8 @@ use std::io::{self, BufReader, IsTerminal as _, Read, Write as _};
 use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::path::{Path, PathBuf};
 
+use tempfile::{NamedTempFile, TempPath};
+
 use crate::cli::CliError;
 use crate::snapshot::etcd::bbolt::Database;
 use crate::snapshot::{self, SnapshotError, SnapshotReader};
@@ -20,8 +22,31 @@ pub struct SnapshotInput {
     pub name: String,
     /// A path that can be opened repeatedly while this value exists.
     pub path: PathBuf,
-    /// Has no directory entry, so that no copy of the data remains if the process is killed.
-    _copy: Option<File>,
+    _copy: Option<TemporaryCopy>,
+}
+
+/// The content of a pipe.
+struct TemporaryCopy {
+    file: File,
+    path: PathBuf,
+    _name: Option<TempPath>,
+}
+
+impl TemporaryCopy {
+    /// A file without a name leaves no data behind if the process is killed, but only `/proc` can open it again.
+    fn create() -> io::Result<TemporaryCopy> {
+        let (file, name) = NamedTempFile::new()?.into_parts();
+        let path = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
+        if path.exists() {
+            name.close()?;
+            return Ok(TemporaryCopy { file, path, _name: None });
+        }
+        Ok(TemporaryCopy {
+            file,
+            path: name.to_path_buf(),
+            _name: Some(name),
+        })
+    }
 }
 
 impl SnapshotInput {
@@ -55,16 +80,19 @@ impl SnapshotInput {
         })?;
         Ok(SnapshotInput {
             name,
-            path: format!("/proc/self/fd/{}", copy.as_raw_fd()).into(),
+            path: copy.path.clone(),
             _copy: Some(copy),
         })
     }
 }
 
 /// Stops shortly after the first invalid byte, so that endless input cannot fill the disk. The reader of the copy reports the error.
-fn copy(source: File) -> io::Result<File> {
-    let copy = tempfile::tempfile()?;
-    let mut tee = Tee { source, copy };
+fn copy(source: File) -> io::Result<TemporaryCopy> {
+    let copy = TemporaryCopy::create()?;
+    let mut tee = Tee {
+        source,
+        copy: copy.file.try_clone()?,
+    };
     let verified = SnapshotReader::new(BufReader::new(&mut tee)).and_then(snapshot::verify);
     if let Err(SnapshotError::Io { source, .. }) = verified {
         return Err(source);
@@ -74,7 +102,7 @@ fn copy(source: File) -> io::Result<File> {
         let rest = bytes.saturating_add(TAIL_BYTES).saturating_sub(tee.copy.metadata()?.len());
         io::copy(&mut tee.source.take(rest), &mut tee.copy)?;
     }
-    Ok(tee.copy)
+    Ok(copy)
 }
 
 struct Tee {

@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 use super::family::{Family, POLL_INTERVAL};
 use super::signals::{is_ignored, is_in_foreground};
 use crate::cli::CliError;
+use crate::storage::linux;
 
 /// A child process, killed on drop.
 pub(crate) struct Running {
@@ -116,8 +117,7 @@ pub(crate) fn adopt_orphans() {
         return;
     }
     // After a failure, only the orphans in the process group of the command are found.
-    #[cfg(target_os = "linux")]
-    let _ = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
+    linux::become_subreaper();
 }
 
 /// Resolves to the signal number on SIGINT, SIGTERM, SIGQUIT or SIGHUP. The first poll disables the default action of these signals.

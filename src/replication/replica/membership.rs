@@ -247,6 +247,16 @@ impl<F> Replica<F> {
                 Some(detail) => Err(conflict(ConflictCode::MemberExists, detail)),
             };
         }
+        // No peer can answer there, and a voter that never answers can cost the quorum.
+        if let Some(there) = members.iter().find(|there| there.client_url == member.peer_url) {
+            return Err(conflict(
+                ConflictCode::MemberExists,
+                format!(
+                    "{} is the client URL of member {}: specify the peer URL of the new member",
+                    member.peer_url, there.id
+                ),
+            ));
+        }
         match member.id {
             Some(id) if self.reader.is_removed(id) => Err(conflict(
                 ConflictCode::MemberIdUsed,

@@ -2,14 +2,14 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _};
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use super::error::{WalError, io_error};
+use crate::storage::linux;
 
 /// Alignment of the buffers, offsets and lengths of direct I/O.
 pub(super) const BLOCK_BYTES: usize = 4096;
-pub(super) const DIRECT: i32 = rustix::fs::OFlags::DIRECT.bits().cast_signed();
 const CHUNK_BYTES: usize = 1 << 20;
 
 /// Evicts the files below `dir` from the page cache and reads them from the disk.
@@ -35,7 +35,7 @@ pub(crate) fn reload_from_disk(dir: &Path, sync: bool) -> Result<(), WalError> {
         if sync {
             file.sync_data().map_err(io_error("fdatasync", &path))?;
         }
-        if let Err(error) = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed) {
+        if let Err(error) = linux::evict_pages(&file) {
             tracing::debug!(
                 path = %path.display(), %error,
                 "cannot evict the file from the page cache, reads may not reflect the disk"
@@ -56,7 +56,7 @@ pub(crate) fn reload_from_disk(dir: &Path, sync: bool) -> Result<(), WalError> {
 /// Eviction is advisory: it skips pages that are mapped or briefly in use. Such a page is overwritten with the content of the disk, because a
 /// direct write always invalidates the cache.
 fn read_and_compare(path: &Path, file: File) -> io::Result<()> {
-    let mut direct = OpenOptions::new().read(true).custom_flags(DIRECT).open(path).ok();
+    let mut direct = linux::open_direct(OpenOptions::new().read(true), path).ok();
     let (mut cached, mut buffer) = (Vec::with_capacity(CHUNK_BYTES), vec![0; CHUNK_BYTES + BLOCK_BYTES]);
     let begin = buffer.as_ptr().align_offset(BLOCK_BYTES);
     for offset in (0..).step_by(CHUNK_BYTES) {
@@ -85,7 +85,7 @@ fn read_and_compare(path: &Path, file: File) -> io::Result<()> {
 
 /// Writes whole blocks directly and durably, without changing the size of the file.
 fn overwrite(path: &Path, blocks: &[u8], offset: u64) -> io::Result<()> {
-    let file = OpenOptions::new().write(true).custom_flags(DIRECT).open(path)?;
+    let file = linux::open_direct(OpenOptions::new().write(true), path)?;
     let bytes = file.metadata()?.len();
     file.write_all_at(blocks, offset)?;
     file.set_len(bytes)?;

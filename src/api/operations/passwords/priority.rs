@@ -5,12 +5,13 @@
 
 use std::time::{Duration, Instant};
 
+use crate::storage::linux;
+
 /// The number of hashes that keep their priority after a quiet period: about one second of processor time.
 const BURST: u32 = 32;
 /// The allowance grows by one hash in this time. A flood gets about 6 % of one core at the priority of the member.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// The increase of the nice value for the other hashes.
-#[cfg(target_os = "linux")]
 const NICE: i32 = 10;
 
 /// Limits the rate of hashes at the priority of the member.
@@ -40,9 +41,7 @@ impl Allowance {
 fn run_at_low_priority(hash: impl FnOnce() + Send) {
     std::thread::scope(|scope| {
         let started = std::thread::Builder::new().name("passwords".into()).spawn_scoped(scope, || {
-            // On Linux this affects only the calling thread. A failure is harmless.
-            #[cfg(target_os = "linux")]
-            let _ = rustix::process::nice(NICE);
+            linux::lower_thread_priority(NICE);
             hash();
         });
         if let Err(cause) = started {

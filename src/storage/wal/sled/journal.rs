@@ -21,7 +21,7 @@
 use std::{
     fs::{File, OpenOptions},
     io::{self, Write as _},
-    os::unix::fs::{FileExt, OpenOptionsExt},
+    os::unix::fs::FileExt,
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
@@ -30,9 +30,10 @@ use super::super::{
     WalError,
     error::io_error,
     files::open_own,
-    page_cache::{BLOCK_BYTES, DIRECT},
+    page_cache::BLOCK_BYTES,
     record::{Fields, Unit},
 };
+use crate::storage::linux;
 
 /// Default size of a half.
 pub(super) const HALF_BYTES: u64 = 8 * 1024 * 1024;
@@ -208,7 +209,7 @@ impl Journal {
 fn open_half(path: &Path, sync: bool) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.read(true).write(true);
-    if sync && let Ok(file) = options.clone().custom_flags(DIRECT).open(path) {
+    if sync && let Ok(file) = linux::open_direct(&options, path) {
         // Some file systems accept the flag and fail on the first I/O.
         let mut block = vec![0; 2 * BLOCK_BYTES];
         let begin = block.as_ptr().align_offset(BLOCK_BYTES);

@@ -223,6 +223,21 @@ async fn existing_voter_cannot_replace_two_members() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn client_url_of_a_member_is_not_a_peer_url() {
+    let cluster = Cluster::start(Setup::of(1)).await;
+    let body = json!({ "peer_url": nowhere(), "client_url": "http://127.0.0.1:9", "role": "learner" });
+    let (status, response) = cluster.call(Method::POST, 1, "/members", Some(body)).await;
+    assert_eq!(status, 201, "{response}");
+    let body = json!({ "peer_url": "http://127.0.0.1:9/" });
+    let (status, response) = cluster.call(Method::POST, 1, "/members", Some(body)).await;
+    assert_eq!(status, 409, "{response}");
+    assert!(
+        response["detail"].as_str().unwrap().contains("is the client URL of member 2"),
+        "{response}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn initial_voter_cannot_be_a_replacement() {
     let cluster = Cluster::start(Setup::of(3)).await;
     let peer_url = cluster.nodes[2].peer_url.clone();

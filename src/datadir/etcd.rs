@@ -19,8 +19,6 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{CWD, RenameFlags, renameat_with};
-use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use super::identity::{IDENTITY_NAME, hex_always, read_toml, write_toml};
@@ -232,7 +230,7 @@ impl DataDir {
         let member = self.path.join(MEMBER_NAME);
         let directory = self.path.join(name);
         remove_durably(&self.path, SEALED_NAME)?;
-        if member.exists() && exchange(&member, &directory)? {
+        if member.exists() && disk::exchange(&member, &directory)? {
             return remove_marker(&directory);
         }
         remove_marker(&member)?;
@@ -341,7 +339,7 @@ fn replace_with_marker(data_dir: &Path, identity: &Identity, moved: &Path, marke
         if member.symlink_metadata().is_ok() {
             fs::rename(&scratch, moved)?;
             disk::sync_dir(data_dir)?;
-            if exchange(&member, moved)? {
+            if disk::exchange(&member, moved)? {
                 return Ok(());
             }
             fs::rename(moved, &scratch)?;
@@ -372,13 +370,4 @@ fn clear_scratch(data_dir: &Path) -> io::Result<()> {
         fs::rename(scratch, unused_name(data_dir, "member.other-files-")?)?;
     }
     Ok(())
-}
-
-/// Exchanges two names in one directory atomically and durably. Returns false if the file system cannot do that.
-fn exchange(one: &Path, other: &Path) -> io::Result<bool> {
-    match renameat_with(CWD, one, CWD, other, RenameFlags::EXCHANGE) {
-        Ok(()) => disk::sync_dir(disk::parent_of(one)).map(|()| true),
-        Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => Ok(false),
-        Err(error) => Err(error.into()),
-    }
 }

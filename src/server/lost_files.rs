@@ -3,6 +3,7 @@
 //! The engines keep writing to their open files, so the member would acknowledge writes that no restart finds. A periodic check of the
 //! paths adds no work to a write.
 
+use std::fs::{File, Metadata, TryLockError};
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -59,11 +60,23 @@ impl Anchor {
     /// Describes the loss of the path. Other errors prove nothing, and a failing disk is noticed by the log.
     fn loss(&self) -> Option<String> {
         let event = match self.path.metadata() {
-            Ok(found) if self.inode.is_some_and(|inode| inode != (found.dev(), found.ino())) => "replaced",
+            Ok(found) if self.inode.is_some_and(|inode| inode != (found.dev(), found.ino())) && self.is_foreign() => "replaced",
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => "deleted or moved",
             Ok(_) | Err(_) => return None,
         };
         Some(format!("{} was {event}", self.path.display()))
+    }
+
+    /// The log itself replaces a journal half that becomes a segment. It locks the new file for as long as that file has this path.
+    fn is_foreign(&self) -> bool {
+        let inode = |found: Metadata| found.ino();
+        let file = match File::open(&self.path) {
+            Ok(file) => file,
+            Err(error) => return error.kind() == ErrorKind::PermissionDenied,
+        };
+        let is_locked = matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
+        let has_the_path = file.metadata().map(inode).ok() == self.path.metadata().map(inode).ok();
+        !is_locked && has_the_path
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use reqwest::Method;
 use serde_json::json;
 
-use crate::harness::{Cluster, SOON, Setup, eventually};
+use crate::harness::{Cluster, SOON, Setup, eventually, nowhere};
 use crate::load::{Writers, check};
 use crate::membership::voters_are;
 
@@ -225,10 +225,11 @@ async fn existing_voter_cannot_replace_two_members() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_url_of_a_member_is_not_a_peer_url() {
     let cluster = Cluster::start(Setup::of(1)).await;
-    let body = json!({ "peer_url": nowhere(), "client_url": "http://127.0.0.1:9", "role": "learner" });
+    let client_url = nowhere();
+    let body = json!({ "peer_url": nowhere(), "client_url": client_url, "role": "learner" });
     let (status, response) = cluster.call(Method::POST, 1, "/members", Some(body)).await;
     assert_eq!(status, 201, "{response}");
-    let body = json!({ "peer_url": "http://127.0.0.1:9/" });
+    let body = json!({ "peer_url": client_url });
     let (status, response) = cluster.call(Method::POST, 1, "/members", Some(body)).await;
     assert_eq!(status, 409, "{response}");
     assert!(

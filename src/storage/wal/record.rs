@@ -18,6 +18,10 @@ use super::{LogStart, WalError};
 pub(crate) const HEADER_BYTES: usize = 32;
 const META_BYTES: usize = 80;
 const META_VERSION: u32 = 1;
+/// Bytes of an encoded unit besides its meta record and its records.
+const UNIT_FIELD_BYTES: usize = 36;
+/// The index and the length in front of each record of a unit.
+const RECORD_FIELD_BYTES: usize = 12;
 
 /// A verified entry record.
 pub(crate) struct Decoded {
@@ -224,6 +228,20 @@ impl Unit {
             out.extend_from_slice(&(record.len() as u32).to_le_bytes());
             out.extend_from_slice(record);
         }
+    }
+
+    /// Returns the position of each record in the encoded unit.
+    pub(crate) fn record_offsets(&self) -> impl Iterator<Item = usize> {
+        let mut end = UNIT_FIELD_BYTES + self.meta.len();
+        self.records.iter().map(move |(_, record)| {
+            end += RECORD_FIELD_BYTES + record.len();
+            end - record.len()
+        })
+    }
+
+    pub(crate) fn encoded_bytes(&self) -> usize {
+        let records = self.records.iter().map(|(_, record)| RECORD_FIELD_BYTES + record.len());
+        UNIT_FIELD_BYTES + self.meta.len() + records.sum::<usize>()
     }
 
     /// `None` unless `raw` is exactly one unit.

@@ -1,6 +1,11 @@
 //! Background thread that copies units from the journal into sled and writes the checkpoints that allow journal reuse.
 
-use std::{collections::VecDeque, io, sync::Arc, thread::JoinHandle};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    io,
+    sync::Arc,
+    thread::JoinHandle,
+};
 
 use parking_lot::{Condvar, Mutex};
 
@@ -10,6 +15,7 @@ use super::{
         record::{Remove, Unit},
     },
     CHECKPOINT_BYTES, removed_at_once,
+    segments::RecordLocation,
     table::{STEP_RECORDS, Table},
 };
 
@@ -20,6 +26,15 @@ const LEAF_BYTES: usize = 4000;
 const BACKLOG_BYTES: u64 = 4 * 1024 * 1024;
 /// Backlog at which the thread wakes. Processing small units in batches is much cheaper.
 const WAKE_BYTES: u64 = 256 * 1024;
+
+/// A unit that is durable in the journal.
+pub(super) struct Journaled {
+    pub unit: Unit,
+    /// The size of its frame.
+    pub bytes: u64,
+    /// The records that need no copy, by index.
+    pub kept: BTreeMap<u64, RecordLocation>,
+}
 
 /// Handle of the checkpoint thread. Unprocessed units remain in the journal.
 pub(super) struct Checkpointer {
@@ -65,16 +80,16 @@ impl Checkpointer {
         Ok(state.put_seq)
     }
 
-    /// Queues a unit that is durable in the journal and occupies `bytes` there.
-    pub(super) fn enqueue(&self, unit: Unit, bytes: u64) {
+    pub(super) fn enqueue(&self, journaled: Journaled) {
+        let unit = &journaled.unit;
         let mut state = self.shared.state.lock();
         let frees_space = matches!(unit.remove, Remove::Prefix { .. } | Remove::All);
         if frees_space {
             // Free the space now. On a full disk, no further append may wake the thread.
             state.wanted_seq = unit.seq;
         }
-        state.queued_bytes += bytes;
-        state.queue.push_back((unit, bytes));
+        state.queued_bytes += journaled.bytes;
+        state.queue.push_back(journaled);
         if frees_space || state.queued_bytes >= self.wake_bytes {
             self.shared.work.notify_all();
         }
@@ -110,8 +125,8 @@ struct CheckpointerShared {
 }
 
 struct State {
-    /// Units and their bytes in the journal. Bounded: [`Checkpointer::wait_for_space`] waits while there are more than [`BACKLOG_BYTES`].
-    queue: VecDeque<(Unit, u64)>,
+    /// Bounded: [`Checkpointer::wait_for_space`] waits while there are more than [`BACKLOG_BYTES`].
+    queue: VecDeque<Journaled>,
     /// Journal bytes of the units in the queue.
     queued_bytes: u64,
     /// Newest unit that sled holds, readable but perhaps not durable.
@@ -155,12 +170,12 @@ impl State {
     }
 
     /// Dequeues units until their size reaches `enough_bytes`.
-    fn take(&mut self, enough_bytes: u64) -> Vec<Unit> {
+    fn take(&mut self, enough_bytes: u64) -> Vec<Journaled> {
         let (mut units, mut taken_bytes) = (Vec::new(), 0);
         while taken_bytes < enough_bytes
-            && let Some((unit, bytes)) = self.queue.pop_front()
+            && let Some(unit) = self.queue.pop_front()
         {
-            taken_bytes += bytes;
+            taken_bytes += unit.bytes;
             units.push(unit);
         }
         self.queued_bytes -= taken_bytes;
@@ -179,7 +194,7 @@ struct Worker {
 }
 
 enum Task {
-    Put(Vec<Unit>),
+    Put(Vec<Journaled>),
     Checkpoint,
     RemoveLeftovers { to: u64 },
     Close,
@@ -230,9 +245,9 @@ impl Worker {
         match task {
             Task::Put(units) => {
                 self.put(&units)?;
-                self.removals_due = 2 * units.iter().map(|unit| unit.records.len()).sum::<usize>();
+                self.removals_due = 2 * units.iter().map(|put| put.unit.records.len()).sum::<usize>();
                 let mut state = self.shared.state.lock();
-                for unit in units {
+                for Journaled { unit, .. } in units {
                     state.put_seq = unit.seq;
                     match unit.remove {
                         Remove::Prefix { to } => state.leftovers_to = to,
@@ -257,8 +272,8 @@ impl Worker {
         Ok(())
     }
 
-    fn put(&mut self, units: &[Unit]) -> Result<(), WalError> {
-        for unit in units {
+    fn put(&mut self, units: &[Journaled]) -> Result<(), WalError> {
+        for Journaled { unit, kept, .. } in units {
             if let Some((from, to)) = removed_at_once(unit.remove) {
                 self.remove(from, to)?;
             }
@@ -268,12 +283,15 @@ impl Worker {
                 Remove::Nothing | Remove::Suffix { .. } => {}
             }
             for (index, record) in &unit.records {
-                let bytes = self.table.put(*index, record)?;
+                let bytes = match kept.get(index) {
+                    Some(place) => self.table.put_location(*index, *place)?,
+                    None => self.table.put(*index, record)?,
+                };
                 self.count(bytes)?;
             }
         }
         match units.last() {
-            Some(newest) => self.table.put_meta(&newest.meta),
+            Some(newest) => self.table.put_meta(&newest.unit.meta),
             None => Ok(()),
         }
     }

@@ -38,7 +38,7 @@ use crate::storage::linux;
 /// Default size of a half.
 pub(super) const HALF_BYTES: u64 = 8 * 1024 * 1024;
 /// Larger frame buffers are freed after use.
-const KEPT_BUFFER_BYTES: usize = 4 * 1024 * 1024;
+const KEPT_BUFFER_BYTES: usize = 8 * 1024 * 1024;
 const HEADER_BYTES: usize = 48;
 const MAGIC: u32 = 0x6d63_6a31;
 
@@ -128,9 +128,29 @@ impl Journal {
         }
     }
 
+    /// Whether the next append starts a generation in the older half.
+    pub(super) fn is_half_full(&self) -> bool {
+        self.offset >= self.half_bytes
+    }
+
+    /// Returns the position that the next unit gets in its half.
+    pub(super) fn next_unit_offset(&self) -> u64 {
+        let frame = if self.is_half_full() { 0 } else { self.offset };
+        frame + HEADER_BYTES as u64
+    }
+
+    pub(super) fn older_path(&self) -> &Path {
+        &self.paths[1 - self.current]
+    }
+
+    /// Uses `file`, which now has the path of the older half.
+    pub(super) fn replace_older(&mut self, file: File) {
+        self.halves[1 - self.current] = file;
+    }
+
     /// Writes one unit and makes it durable; returns the bytes it takes in the journal.
     pub(super) fn append(&mut self, unit: &Unit) -> Result<u64, WalError> {
-        if self.offset >= self.half_bytes {
+        if self.is_half_full() {
             self.turn_over()?;
         }
         self.encode(unit);
@@ -178,35 +198,31 @@ impl Journal {
     }
 
     fn encode(&mut self, unit: &Unit) {
-        loop {
-            let out = &mut self.buffer;
-            let begin = out.as_ptr().align_offset(BLOCK_BYTES);
-            out.clear();
-            out.resize(begin, 0);
-            out.extend_from_slice(&MAGIC.to_le_bytes());
-            out.extend_from_slice(&[0; 4]);
-            for field in [self.id, self.generation, self.number, unit.seq, 0] {
-                out.extend_from_slice(&field.to_le_bytes());
-            }
-            unit.encode(out);
-            let frame = &mut out[begin..];
-            let length = (frame.len() - HEADER_BYTES) as u64;
-            frame[HEADER_BYTES - 8..HEADER_BYTES].copy_from_slice(&length.to_le_bytes());
-            let crc = crc32c::crc32c(&frame[8..]);
-            frame[4..8].copy_from_slice(&crc.to_le_bytes());
-            let whole_blocks = frame.len().next_multiple_of(BLOCK_BYTES);
-            out.resize(begin + whole_blocks, 0);
-            // A reallocation can change the alignment. Encode again in that case.
-            if out.as_ptr().align_offset(BLOCK_BYTES) == begin {
-                self.frame = begin;
-                return;
-            }
+        let length = unit.encoded_bytes();
+        let whole_blocks = (HEADER_BYTES + length).next_multiple_of(BLOCK_BYTES);
+        // A later reallocation would change the alignment.
+        if self.buffer.capacity() < whole_blocks + BLOCK_BYTES {
+            self.buffer = Vec::with_capacity(whole_blocks + BLOCK_BYTES);
         }
+        let out = &mut self.buffer;
+        self.frame = out.as_ptr().align_offset(BLOCK_BYTES);
+        out.clear();
+        out.resize(self.frame, 0);
+        out.extend_from_slice(&MAGIC.to_le_bytes());
+        out.extend_from_slice(&[0; 4]);
+        for field in [self.id, self.generation, self.number, unit.seq, length as u64] {
+            out.extend_from_slice(&field.to_le_bytes());
+        }
+        unit.encode(out);
+        let frame = &mut out[self.frame..];
+        let crc = crc32c::crc32c(&frame[8..]);
+        frame[4..8].copy_from_slice(&crc.to_le_bytes());
+        out.resize(self.frame + whole_blocks, 0);
     }
 }
 
 /// Opens a half with `O_DIRECT` if syncs are enabled and the file system supports it.
-fn open_half(path: &Path, sync: bool) -> io::Result<File> {
+pub(super) fn open_half(path: &Path, sync: bool) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.read(true).write(true);
     if sync && let Ok(file) = linux::open_direct(&options, path) {

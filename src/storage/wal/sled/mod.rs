@@ -9,7 +9,7 @@
 //!    After every [`CHECKPOINT_BYTES`], the thread syncs the segment, flushes sled and calls fdatasync on a separate descriptor of
 //!    `sled/db`. This interval is much smaller than a sled segment (512 KiB), so a freed segment is not reused before its replacement is
 //!    synced.
-//! 3. A journal half is reused only after a checkpoint has covered all its units.
+//! 3. A journal half is reused only after a checkpoint has covered all its units. A half of large units is [kept](kept_halves) as a segment.
 //! 4. On open, units that differ between the journal and sled are rewritten, followed by a checkpoint. This repairs any loss within the
 //!    last one to two halves. The log scan detects older losses, and opening fails.
 //!
@@ -22,6 +22,7 @@
 
 mod checkpointer;
 mod journal;
+mod kept_halves;
 mod segments;
 mod table;
 
@@ -37,8 +38,9 @@ use super::{
     files::{Claim, DirBytes},
     record::{Meta, Remove, Unit},
 };
-use checkpointer::Checkpointer;
+use checkpointer::{Checkpointer, Journaled};
 use journal::Journal;
+use kept_halves::KeptHalves;
 use table::Table;
 
 /// Largest record stored directly in sled. Throughput is equal from 1 to 4 KB, but 1 KB uses less memory and disk space.
@@ -73,6 +75,7 @@ impl Options {
 pub(crate) struct SledBackend {
     checkpointer: Checkpointer,
     journal: Journal,
+    kept: KeptHalves,
     /// Records that sled may not have yet, as ascending (index, unit sequence number, record). They shadow sled from their first index on.
     tail: VecDeque<(u64, u64, Bytes)>,
     meta: Option<Vec<u8>>,
@@ -105,6 +108,7 @@ impl SledBackend {
         Ok(Self {
             checkpointer: checkpointer.map_err(io_error("start the thread for", dir))?,
             journal,
+            kept: KeptHalves::new(table.segments.clone(), options),
             tail: VecDeque::new(),
             meta,
             table,
@@ -157,13 +161,19 @@ impl Backend for SledBackend {
 
     fn commit(&mut self, unit: Unit) -> Result<(), WalError> {
         let put_seq = self.checkpointer.wait_for_space(self.journal.required_checkpoint())?;
-        while self.tail.front().is_some_and(|(_, seq, _)| *seq <= put_seq) {
+        let kept = self.kept.prepare(&mut self.journal, &unit)?;
+        let first_unreadable = self.kept.first_unreadable_seq();
+        while self
+            .tail
+            .front()
+            .is_some_and(|(_, seq, _)| *seq <= put_seq && *seq < first_unreadable)
+        {
             self.tail.pop_front();
         }
         let bytes = self.journal.append(&unit)?;
         self.apply_to_tail(&unit);
         self.meta = None;
-        self.checkpointer.enqueue(unit, bytes);
+        self.checkpointer.enqueue(Journaled { unit, bytes, kept });
         Ok(())
     }
 

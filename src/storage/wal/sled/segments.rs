@@ -4,7 +4,8 @@
 //! therefore appended once to a segment, and sled stores only its [`RecordLocation`].
 //!
 //! ```text
-//! segments/NUMBER    concatenated records (NUMBER has 16 hexadecimal digits)
+//! segments/NUMBER          concatenated records, or a former journal half (NUMBER has 16 hexadecimal digits)
+//! segments/NUMBER.spare    an empty file that will take the place of that half
 //! ```
 //!
 //! *Invariants*
@@ -38,6 +39,7 @@ use super::super::{
     record::Fields,
 };
 
+pub(super) const SPARE_EXTENSION: &str = "spare";
 const BLOCK_BYTES: u64 = 4096;
 /// Larger lengths are checked against the segment size before memory is allocated.
 const MAX_TRUSTED_BYTES: u32 = 1 << 20;
@@ -45,9 +47,9 @@ const MAX_TRUSTED_BYTES: u32 = 1 << 20;
 /// Location of a record in a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RecordLocation {
-    segment: u64,
-    offset: u64,
-    length: u32,
+    pub segment: u64,
+    pub offset: u64,
+    pub length: u32,
 }
 
 impl RecordLocation {
@@ -113,6 +115,10 @@ impl Segments {
         for entry in fs::read_dir(dir).map_err(io_error("list", dir))? {
             let entry = entry.map_err(io_error("list", dir))?;
             let is_file = entry.file_type().map_err(io_error("stat", &entry.path()))?.is_file();
+            // The replay of the journal can need the space of a spare file.
+            if is_file && entry.path().extension().is_some_and(|extension| extension == SPARE_EXTENSION) {
+                fs::remove_file(entry.path()).map_err(io_error("remove", &entry.path()))?;
+            }
             // Ignore unrelated files.
             if let Some(number) = entry.file_name().to_str().and_then(number).filter(|_| is_file) {
                 newest.insert(number, 0);
@@ -168,13 +174,25 @@ impl Segments {
         Ok(place)
     }
 
-    /// Creates the next segment.
-    fn begin(&self) -> Result<Current, WalError> {
+    /// Returns an unused segment number.
+    pub(super) fn take_number(&self) -> Result<u64, WalError> {
         let mut state = self.0.state.lock();
         let number = state.next_number;
         state.next_number = number
             .checked_add(1)
             .ok_or_else(|| WalError::Engine("segment numbers are exhausted".to_owned()))?;
+        Ok(number)
+    }
+
+    /// Adds a durable file at [`Segments::path`], whose highest entry is `newest`.
+    pub(super) fn add(&self, number: u64, newest: u64) {
+        self.0.state.lock().newest.insert(number, newest);
+    }
+
+    /// Creates the next segment.
+    fn begin(&self) -> Result<Current, WalError> {
+        let number = self.take_number()?;
+        let mut state = self.0.state.lock();
         let path = self.path(number);
         let opened = OpenOptions::new().read(true).write(true).create_new(true).open(&path);
         let file = Arc::new(opened.map_err(io_error("create", &path))?);
@@ -297,7 +315,7 @@ impl Segments {
         crate::storage::disk::remove_gradually(&path).map_err(io_error("remove", &path))
     }
 
-    fn path(&self, number: u64) -> PathBuf {
+    pub(super) fn path(&self, number: u64) -> PathBuf {
         self.0.dir.join(format!("{number:016x}"))
     }
 

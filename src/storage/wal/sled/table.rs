@@ -38,7 +38,7 @@ const SEGMENT_SHARE: usize = 16;
 #[derive(Clone)]
 pub(super) struct Table {
     db: Db,
-    segments: Segments,
+    pub(super) segments: Segments,
     file: Arc<File>,
     path: PathBuf,
     sync: bool,
@@ -119,6 +119,12 @@ impl Table {
         let place = self.segments.append(index, record)?;
         self.insert(&key, &place.encode())?;
         Ok(RecordLocation::BYTES + record.len() / SEGMENT_SHARE)
+    }
+
+    /// Like [`Table::put`], for a record that stays in its journal half.
+    pub(super) fn put_location(&self, index: u64, place: RecordLocation) -> Result<usize, WalError> {
+        self.insert(&entry_key(index, 0), &place.encode())?;
+        Ok(RecordLocation::BYTES + SMALL_BYTES / SEGMENT_SHARE)
     }
 
     /// See [`Segments::release`].
@@ -338,7 +344,7 @@ mod tests {
         }
         assert_eq!(log.entries(1, 61, u64::MAX).unwrap(), expected, "while the checkpointer is writing");
         drop(log);
-        assert_eq!(segments(&dir), 4);
+        assert_eq!(segments(&dir), 5, "a copy of the first half, and four former halves");
         let sled_bytes = std::fs::metadata(dir.join("sled/db")).unwrap().len();
         assert!(sled_bytes < 4_000_000, "sled has {sled_bytes} bytes");
 

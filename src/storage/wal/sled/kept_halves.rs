@@ -1,0 +1,323 @@
+//! Writes large records once. Under a load of large units, a journal half is kept as a segment instead of being copied to one.
+//!
+//! 1. When the half is started, it gets a segment number and an empty spare file. sled stores locations in that future segment.
+//! 2. When the half would be reused, the spare file gets the name of the segment, and both files exchange their names atomically.
+//!
+//! Before the exchange, the segment is missing or empty. Reads then use the records in memory, and a restart copies them from the journal,
+//! as it does for each location that does not hold its record. Older releases therefore open the log in each state.
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+};
+
+use rustix::fs::{FallocateFlags, fallocate};
+
+use super::{
+    super::{WalError, error::io_error, record::Unit},
+    Options, SMALL_BYTES,
+    journal::{Journal, open_half},
+    segments::{RecordLocation, SPARE_EXTENSION, Segments},
+};
+use crate::storage::disk;
+
+/// Smallest average of large records per unit. Each sync of a new file also writes metadata, which costs more than the copy of a small unit.
+const MIN_UNIT_BYTES: u64 = 32 * 1024;
+
+/// The halves of the journal that become segments.
+pub(super) struct KeptHalves {
+    segments: Segments,
+    options: Options,
+    older: Option<KeptHalf>,
+    current: Option<KeptHalf>,
+    /// The content of the current half, which predicts that of the next one.
+    load: Load,
+    /// False once the file system has rejected an exchange.
+    can_exchange: bool,
+}
+
+struct KeptHalf {
+    segment: u64,
+    first_seq: u64,
+    /// Highest index of a large record.
+    newest: Option<u64>,
+    spare: Spare,
+}
+
+#[derive(Default)]
+struct Load {
+    units: u64,
+    bytes: u64,
+    large_bytes: u64,
+}
+
+impl Load {
+    /// Small records are also stored in sled, so they would waste the space of a segment.
+    fn is_large(&self) -> bool {
+        self.large_bytes > self.units * MIN_UNIT_BYTES && self.large_bytes > self.bytes / 4 * 3
+    }
+}
+
+impl KeptHalves {
+    pub(super) fn new(segments: Segments, options: Options) -> Self {
+        Self {
+            segments,
+            options,
+            older: None,
+            current: None,
+            load: Load::default(),
+            can_exchange: true,
+        }
+    }
+
+    /// Must precede each append, after the checkpoint that the journal requires. Returns the records of `unit` that need no copy.
+    pub(super) fn prepare(&mut self, journal: &mut Journal, unit: &Unit) -> Result<BTreeMap<u64, RecordLocation>, WalError> {
+        if journal.is_half_full() {
+            if let Some(older) = self.older.take() {
+                self.make_segment(older, journal)?;
+            }
+            self.older = self.current.take();
+            if std::mem::take(&mut self.load).is_large() && self.can_exchange {
+                self.current = self.reserve(unit.seq)?;
+            }
+        }
+        self.load.units += 1;
+        let mut kept = BTreeMap::new();
+        for ((index, record), offset) in unit.records.iter().zip(unit.record_offsets()) {
+            self.load.bytes += record.len() as u64;
+            if record.len() <= SMALL_BYTES {
+                continue;
+            }
+            self.load.large_bytes += record.len() as u64;
+            if let Some(half) = &mut self.current {
+                half.newest = half.newest.max(Some(*index));
+                let place = RecordLocation {
+                    segment: half.segment,
+                    offset: journal.next_unit_offset() + offset as u64,
+                    length: record.len() as u32,
+                };
+                kept.insert(*index, place);
+            }
+        }
+        Ok(kept)
+    }
+
+    /// Returns the first unit whose records cannot be read from a segment yet.
+    pub(super) fn first_unreadable_seq(&self) -> u64 {
+        self.older
+            .as_ref()
+            .or(self.current.as_ref())
+            .map_or(u64::MAX, |half| half.first_seq)
+    }
+
+    fn reserve(&self, first_seq: u64) -> Result<Option<KeptHalf>, WalError> {
+        let segment = self.segments.take_number()?;
+        match Spare::create(self.segments.path(segment).with_extension(SPARE_EXTENSION), self.options) {
+            Ok(spare) => Ok(Some(KeptHalf {
+                segment,
+                first_seq,
+                newest: None,
+                spare,
+            })),
+            Err(error) => {
+                tracing::debug!(%error, "cannot allocate a spare journal file, large entries are copied");
+                Ok(None)
+            }
+        }
+    }
+
+    fn make_segment(&mut self, half: KeptHalf, journal: &mut Journal) -> Result<(), WalError> {
+        let Some(newest) = half.newest else { return Ok(()) };
+        let path = self.segments.path(half.segment);
+        fs::rename(&half.spare.name.0, &path).map_err(io_error("rename a spare file to", &path))?;
+        if self.can_exchange {
+            self.can_exchange =
+                exchange(journal.older_path(), &half.spare.file, &path).map_err(io_error("move a journal half to", &path))?;
+        }
+        if self.can_exchange {
+            journal.replace_older(half.spare.file);
+        } else {
+            copy(journal.older_path(), &path).map_err(io_error("copy a journal half to", &path))?;
+        }
+        self.segments.add(half.segment, newest);
+        Ok(())
+    }
+}
+
+/// The spare file and its name become durable first, so that no power failure leaves the journal without a half.
+fn exchange(half: &Path, spare: &File, segment: &Path) -> io::Result<bool> {
+    spare.sync_all()?;
+    disk::sync_dir(disk::parent_of(segment))?;
+    disk::exchange(half, segment)
+}
+
+fn copy(half: &Path, segment: &Path) -> io::Result<()> {
+    let mut file = File::create(segment)?;
+    io::copy(&mut File::open(half)?, &mut file)?;
+    file.sync_all()?;
+    disk::sync_dir(disk::parent_of(segment))
+}
+
+/// The next file of a half. Its space is allocated, because the journal must accept a compaction on a full disk.
+struct Spare {
+    file: File,
+    name: RemovedOnDrop,
+}
+
+impl Spare {
+    fn create(path: PathBuf, options: Options) -> io::Result<Spare> {
+        let name = RemovedOnDrop(path);
+        fallocate(File::create_new(&name.0)?, FallocateFlags::empty(), 0, options.half_bytes)?;
+        let file = open_half(&name.0, options.sync)?;
+        // The lock tells `server::lost_files` that no other program has replaced the half.
+        file.try_lock()?;
+        Ok(Spare { file, name })
+    }
+}
+
+struct RemovedOnDrop(PathBuf);
+
+impl Drop for RemovedOnDrop {
+    fn drop(&mut self) {
+        // After a failure, the next open removes the file.
+        let _ = fs::remove_file(&self.0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::ControlFlow;
+    use std::os::unix::fs::MetadataExt as _;
+
+    use bytes::Bytes;
+    use raft::eraftpb::{Entry, HardState};
+
+    use super::super::SledBackend;
+    use super::*;
+    use crate::storage::wal::LogStart;
+    use crate::storage::wal::checked::Backend as _;
+    use crate::storage::wal::record::{Meta, Remove, encode_entry};
+
+    const OPTIONS: Options = Options {
+        sync: false,
+        half_bytes: 128 * 1024,
+        segment_bytes: 1 << 20,
+    };
+    /// Three units fill a half.
+    const LARGE: usize = 50_000;
+
+    struct Log {
+        backend: SledBackend,
+        records: Vec<Bytes>,
+    }
+
+    impl Log {
+        fn open(dir: &Path, records: Vec<Bytes>) -> Log {
+            let log = Log {
+                backend: SledBackend::open(dir, OPTIONS).unwrap(),
+                records,
+            };
+            log.check();
+            log
+        }
+
+        /// Appends units that each have a small record and one of `bytes`.
+        fn append(&mut self, units: usize, bytes: usize) {
+            for _ in 0..units {
+                let records = [10, bytes].map(|bytes| {
+                    let index = self.records.len() as u64 + 1;
+                    let entry = Entry {
+                        index,
+                        data: vec![index as u8; bytes].into(),
+                        ..Entry::default()
+                    };
+                    let record = encode_entry(&entry, 0).unwrap().0;
+                    self.records.push(record.clone());
+                    (index, record)
+                });
+                let seq = self.records.len() as u64 / 2;
+                let meta = Meta::empty(seq, LogStart::default(), HardState::default()).encode();
+                self.backend
+                    .commit(Unit {
+                        seq,
+                        meta,
+                        remove: Remove::Nothing,
+                        records: records.into(),
+                    })
+                    .unwrap();
+                self.check();
+            }
+        }
+
+        fn check(&self) {
+            let mut found = Vec::new();
+            let mut visit = |_, record: &[u8]| {
+                found.push(Bytes::copy_from_slice(record));
+                Ok(ControlFlow::Continue(()))
+            };
+            self.backend.read(1, u64::MAX, &mut visit).unwrap();
+            assert!(found == self.records, "{} of {} records", found.len(), self.records.len());
+        }
+
+        fn close(self) -> Vec<Bytes> {
+            self.records
+        }
+    }
+
+    fn inodes(paths: impl IntoIterator<Item = PathBuf>) -> Vec<u64> {
+        paths.into_iter().map(|path| path.metadata().unwrap().ino()).collect()
+    }
+
+    fn halves(dir: &Path) -> Vec<u64> {
+        inodes(super::super::journal::paths(dir))
+    }
+
+    #[test]
+    fn only_halves_of_large_units_become_segments() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = Log::open(dir.path(), Vec::new());
+        let first = halves(dir.path());
+        log.append(40, 12_000);
+        assert_eq!(halves(dir.path()), first);
+        log.append(20, LARGE);
+        let segments = inodes(
+            fs::read_dir(dir.path().join("segments"))
+                .unwrap()
+                .map(|entry| entry.unwrap().path()),
+        );
+        assert!(first.iter().all(|half| segments.contains(half)));
+        log.append(130, 100);
+        assert_eq!(log.backend.kept.first_unreadable_seq(), u64::MAX);
+    }
+
+    #[test]
+    fn the_log_opens_after_each_unit_and_between_the_renames() {
+        for (units, is_renamed) in (3..14).flat_map(|units| [(units, false), (units, true)]) {
+            let dir = tempfile::tempdir().unwrap();
+            let mut log = Log::open(dir.path(), Vec::new());
+            log.append(units, LARGE);
+            if is_renamed && let Some(half) = &log.backend.kept.older {
+                fs::rename(&half.spare.name.0, log.backend.kept.segments.path(half.segment)).unwrap();
+            }
+            let mut log = Log::open(dir.path(), log.close());
+            log.backend.verified().unwrap();
+            log.append(10, LARGE);
+            Log::open(dir.path(), log.close());
+        }
+    }
+
+    #[test]
+    fn halves_are_copied_if_the_file_system_cannot_exchange_names() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = Log::open(dir.path(), Vec::new());
+        let first = halves(dir.path());
+        log.append(8, LARGE);
+        assert!(log.backend.kept.older.is_some() && log.backend.kept.current.is_some());
+        log.backend.kept.can_exchange = false;
+        log.append(12, LARGE);
+        assert_eq!(halves(dir.path()), first);
+        Log::open(dir.path(), log.close());
+    }
+}

@@ -58,7 +58,6 @@ fn the_named_request_works() {
         ("GET /v1/watch/config/", "", 404, "GET /v1/watch?prefix=config/"),
         ("GET /watch?prefix=config/", "", 400, "GET /v1/watch?prefix=config/"),
         ("GET /v1/watch?key=config/&recursive", "", 400, "GET /v1/watch?prefix=config/"),
-        ("POST /4", "http://127.0.0.1:1", 405, "POST /members"),
         ("POST /hello", "world", 405, "curl -X PUT /hello -d VALUE"),
         ("PATCH /v1/kv/hello", "world", 405, "curl -X PUT /v1/kv/hello -d VALUE"),
         ("PUT /hello?value=world", "", 400, "curl -X PUT /v1/kv/hello -d VALUE"),
@@ -92,6 +91,7 @@ fn the_named_request_works() {
         let response = follow(&server, named);
         assert!(response.status < 300, "{named}: {response:?}");
     }
+    assert!(detail(&server, "POST /4", "http://127.0.0.1:1", 405).contains("`POST /members`"));
     for route in [
         "POST /v1/txn",
         "POST /v1/compact",

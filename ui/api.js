@@ -103,6 +103,9 @@ async function send(method, path, options = /** @type {Options} */ ({})) {
 
 const withParameter = (path, parameter) => path + (path.includes('?') ? '&' : '?') + parameter;
 
+/** Reads the member's local state, which needs no leader. Returns the response. */
+export const readLocal = (method, path, options) => send(method, withParameter(path, 'consistency=serializable'), options);
+
 /** Reads JSON. */
 export async function get(path, { signal } = /** @type {Options} */ ({})) {
   const headers = { Accept: 'application/json' };
@@ -116,7 +119,7 @@ export async function get(path, { signal } = /** @type {Options} */ ({})) {
     }
   }
   if (!response) {
-    response = await send('GET', withParameter(path, 'consistency=serializable'), { headers, signal });
+    response = await readLocal('GET', path, { headers, signal });
     connection.stale = { revision: Number(response.headers.get('Metcd-Revision')), member: connection.member };
   }
   return parse(path, await response.text());

@@ -48,6 +48,9 @@ export function readable(path) {
     .replace(/^ | $/g, '␠');
 }
 
+/** Formats the name of a key within its folder. */
+export const nameIn = (path, prefix) => readable(path.slice(prefix.length)) || '(same name as the folder)';
+
 /** Returns the URL of a key. Browsers normalize `.` and `..` segments, and some proxies `//`. In such keys, slashes are sent as `%2F`. */
 export function urlOf(path, route = 'v1/kv/') {
   const folds = /(^|\/)(\.{0,2})(\/|$)/.test(path);

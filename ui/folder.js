@@ -1,8 +1,9 @@
-// Folder view: key count, recent changes and recursive deletion.
+// Folder view: contents, recent changes and recursive deletion.
 
 import { mayList, me, prefixesIn } from './account.js';
 import { get, write } from './api.js';
 import { bytesOf, field, keyOf, number, plural, readable, valueOf } from './bytes.js';
+import { contents } from './contents.js';
 import { ask, button, fill, h, link, notify } from './dom.js';
 import { crumbs, compactionNote, readOnly, when } from './kv.js';
 import { serialized } from './live.js';
@@ -25,6 +26,7 @@ export function restricted(path, view = 'folder') {
 export function folder(path) {
   if (!mayList(path)) return restricted(path);
   const count = h('div', { class: 'facts' });
+  const list = contents(path, keys => fill(count, plural(keys, 'key'), keys > 0 && [' · ', link('Size', `#/usage/${path}`)], keys === 0 && !path && welcome()));
   const updates = h('div');
   const changes = h('ol', { class: 'changes' });
   const more = h('div');
@@ -39,24 +41,24 @@ export function folder(path) {
       else fill(changes, found.map(row));
       fill(updates);
       fill(more, next ? button(`Changes before revision ${number(next)}`, () => read(next)) : compactionNote());
-      const { count: keys } = await get(`v1/kv?prefix=${path}&count_only=true`);
-      fill(count, plural(keys, 'key'), keys > 0 && [' · ', link('Size', `#/usage/${path}`)], keys === 0 && !path && welcome());
     } catch (problem) {
       fill(more, h('p', { class: 'error' }, problem.message));
     }
   }
   const load = serialized(() => read());
+  const loadAll = () => Promise.all([list.load(), load()]);
 
-  load();
+  loadAll();
   return {
     title: path ? readable(path) : 'Keys',
     node: [path ? crumbs(path) : h('h1', { tabindex: '-1' }, 'All keys'), count,
       path && !readOnly && h('div', { class: 'actions' }, link('New key here', `#/new/${path}`, { class: 'button' }),
-        button('Delete folder…', () => remove(path).then(load), { class: 'danger' })),
-      h('h2', {}, 'Recent changes'), updates, changes, more],
+        button('Delete folder…', () => remove(path).then(loadAll), { class: 'danger' })),
+      list.node, h('h2', {}, 'Recent changes'), updates, changes, more],
     path,
     changed: keys => {
       if (keys && ![...keys.keys()].some(key => key.startsWith(path))) return;
+      list.load();
       if (isEarlier) fill(updates, button('Load newer changes', load));
       else load();
     },

@@ -1,7 +1,7 @@
 // Key tree. A folder is loaded when it is opened, in pages of 200 rows, and reloaded when keys are created or deleted in it.
 
 import { get } from './api.js';
-import { keyOf, number, readable, typedPath } from './bytes.js';
+import { keyOf, nameIn, number, readable, typedPath } from './bytes.js';
 import { announce, button, fill, h, link } from './dom.js';
 import { readOnly } from './kv.js';
 import { serialized, on } from './live.js';
@@ -102,8 +102,6 @@ function show(folder, rows) {
     else folder.ul.insertBefore(li ?? (isFolder ? folderRow : keyRow)(path, folder.prefix), at);
   }
 }
-
-const nameIn = (path, prefix) => readable(path.slice(prefix.length)) || '(same name as the folder)';
 
 function keyRow(path, prefix) {
   const row = link(nameIn(path, prefix), `#/value/${path}`, { class: 'row key', tabindex: '-1' });

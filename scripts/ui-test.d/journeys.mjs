@@ -3,6 +3,7 @@
 import assert from 'node:assert/strict';
 
 import { access } from './access.mjs';
+import { folders } from './folders.mjs';
 import { area, button, open, put, read, shows, tree } from './helpers.mjs';
 import { looks } from './looks.mjs';
 import { freePairs, pause, until } from './members.mjs';
@@ -387,6 +388,7 @@ export const journeys = {
     await member.ready();
   },
 
+  ...folders,
   ...states,
   ...sessions,
   ...access,

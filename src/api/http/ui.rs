@@ -50,6 +50,7 @@ const FILES: &[File] = files![
     "backup.js": SCRIPT,
     "bytes.js": SCRIPT,
     "cluster.js": SCRIPT,
+    "contents.js": SCRIPT,
     "diff.js": SCRIPT,
     "dom.js": SCRIPT,
     "edit.js": SCRIPT,

@@ -135,6 +135,12 @@ export async function getTagged(path) {
 export const status = withSamples => send('GET', withSamples ? 'status?samples=true' : 'status', { timeout: 3000 })
   .then(async response => parse('status', await response.text()));
 
+/** Lists the members without a leader. The connected member asks each peer for its version, and a peer that responds counts as healthy. */
+export async function probeMembers() {
+  const found = parse('members', await (await readLocal('GET', 'members?versions=true')).text());
+  return { ...found, isProbed: true, members: found.members.map(member => ({ ...member, healthy: member.version !== null })) };
+}
+
 /** Returns a response whose body is not read yet. */
 export const stream = (path, { signal } = /** @type {Options} */ ({})) => send('GET', path, { signal, timeout: 35000 });
 

@@ -16,6 +16,7 @@ import { readOnly } from './kv.js';
 import { leases } from './leases.js';
 import * as live from './live.js';
 import { locks } from './locks.js';
+import { unreachable } from './quorum.js';
 import { roles } from './roles.js';
 import { showLogin } from './signin.js';
 import { tokens } from './tokens.js';
@@ -142,14 +143,14 @@ function showState() {
   const text = {
     lost: () => `${member} has been unreachable for ${since(lostSince)}. The displayed data may be stale.`,
     quarantined: () => `${member} is quarantined: ${problem.message}.`,
-    leaderless: () => `No leader for ${since(leaderlessSince)}. Writes are delayed. Showing revision ${status.revision} on member ${status.id}.`,
+    leaderless: () => `No leader for ${since(leaderlessSince)}. ${unreachable()}Changes need a leader. Showing revision ${status.revision} on member ${status.id}.`,
     stale: () => `Possibly stale: showing revision ${connection.stale.revision} on member ${connection.stale.member}.`,
   }[kind]?.() ?? '';
   const id = kind + location.hash;
   if (banner.dataset.id !== id) {
     banner.dataset.id = id;
     const others = (now.cluster?.members ?? []).filter(other => other.id !== connection.member && /^https?:/.test(other.client_url));
-    fill(banner, kind && [h('span'), lostSince && others.length > 0 && [' Open this view on ', others.map(other => [link(other.name || `member ${other.id}`, `${other.client_url}/ui${location.hash}`), ' '])]]);
+    fill(banner, kind && [h('span'), lostSince > 0 && others.length > 0 && [' Open this view on ', others.map(other => [link(other.name || `member ${other.id}`, `${other.client_url}/ui${location.hash}`), ' '])]]);
   }
   if (kind) banner.firstChild.textContent = text;
   if (kind !== banner.dataset.kind) announce(text || 'The member is reachable and has a leader.');

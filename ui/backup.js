@@ -1,6 +1,6 @@
 // The backup section of the cluster view: status of the continuous backup, and the download of a snapshot.
 
-import { stream } from './api.js';
+import { connection, stream } from './api.js';
 import { hasRole } from './account.js';
 import { duration, number, plural, size } from './bytes.js';
 import { button, download, fact, fill, h, notify } from './dom.js';
@@ -34,7 +34,9 @@ async function save() {
   start.disabled = true;
   fill(progress, 'Downloading… ', received, ' ', button('Cancel', () => cancelled.abort(), { class: 'quiet' }));
   try {
-    const response = await stream('v1/snapshot', { signal: cancelled.signal });
+    // During quorum loss, the member's own state may be the last copy of the data.
+    const isLocal = connection.leaderless;
+    const response = await stream(`v1/snapshot${isLocal ? '?consistency=serializable' : ''}`, { signal: cancelled.signal });
     const estimate = Number(response.headers.get('Metcd-Snapshot-Bytes-Estimate'));
     let bytes = 0;
     const counter = new TransformStream({
@@ -46,7 +48,7 @@ async function save() {
     });
     const name = `metcd-${response.headers.get('Metcd-Revision')}.snapshot`;
     download(await new Response(response.body.pipeThrough(counter)).blob(), name);
-    fill(progress, `Saved ${name} (${size(bytes)}). It contains all keys and password hashes.`);
+    fill(progress, `Saved ${name} (${size(bytes)}). It contains all keys and password hashes.`, isLocal && ' The member had no leader, so recent writes may be missing.');
   } catch (problem) {
     const reason = problem.status === undefined ? 'the transfer was interrupted, or the browser has too little space. Retry, or run metcd snapshot save.' : problem.message;
     fill(progress, !cancelled.signal.aborted && h('span', { class: 'error' }, `No snapshot was saved: ${reason}`));

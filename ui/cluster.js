@@ -4,11 +4,12 @@ import { administers } from './account.js';
 import { get, status, write } from './api.js';
 import { backupSection } from './backup.js';
 import { duration, number, plural, size } from './bytes.js';
-import { announce, ask, button, fact, fill, h, link, notify, table } from './dom.js';
+import { announce, ask, fact, fill, h, link, notify, table } from './dom.js';
 import { now, on, serialized, setPollInterval } from './live.js';
 import { addMember, commandOf, memberActions } from './members.js';
 import { showMinutes } from './minutes.js';
-import { healthyOf, quorumOf, spare, tolerates, voters } from './quorum.js';
+import { healthyOf, quorumOf, spare, tolerates, unreachable, voters } from './quorum.js';
+import { writeButton } from './writable.js';
 
 /** Milliseconds between requests for the versions, for which the member asks all its peers. */
 const VERSIONS_EVERY = 15000;
@@ -23,7 +24,7 @@ export function cluster() {
   const backup = backupSection();
   const own = h('dl', { class: 'own' });
   const minutes = h('div');
-  const actions = h('div', { class: 'actions', hidden: true }, button('Add member…', addMember), button('Compact history…', compact));
+  const actions = h('div', { class: 'actions', hidden: true }, writeButton('Add member…', addMember), writeButton('Compact history…', compact));
   let leader;
   let [versions, versionsAt, versionsFor] = [{}, 0, ''];
 
@@ -57,7 +58,7 @@ export function cluster() {
       loadVersions();
     }
     // The lag changes constantly. It is updated in place, so that no button is replaced during a click.
-    members.show(cluster.members.map(({ match_index, impairment, ...member }) => ({ ...member, impaired: impairment && `${impairment.stalled ? 'stalled' : 'slow'} ${impairment.resource}`, leader, version: versions[member.id], command: commandOf(member.id) })),
+    members.show(cluster.members.map(({ match_index, impairment, ...member }) => ({ ...member, impaired: impairment && `${impairment.stalled ? 'stalled' : 'slow'} ${impairment.resource}`, leader, isProbed: cluster.isProbed, version: versions[member.id], command: commandOf(member.id) })),
       member => row(member, status.id));
     for (const cell of members.node.querySelectorAll('[data-lag]')) {
       const lag = now.lag[cell.dataset.lag];
@@ -91,11 +92,10 @@ function tolerance() {
   const all = voters();
   const quorum = `A quorum is ${quorumOf(all)} of ${plural(all.length, 'voter')}.`;
   if (now.lostSince) return ['bad', 'Fault tolerance unknown', 'The connected member does not respond.'];
-  if (!now.status.leader) return ['bad', 'No leader', `This member accepts no writes until a quorum has elected a leader. ${quorum}`];
-  if (all.some(member => member.healthy === null)) return ['warn', 'Fault tolerance unknown', `The leader does not report the state of the members. ${quorum}`];
-  const down = all.filter(member => member.healthy === false).map(member => member.name || `member ${member.id}`);
+  if (!now.status.leader) return ['bad', 'No leader', `This member accepts no writes until a quorum has elected a leader. ${unreachable()}${quorum}`];
+  if (now.cluster.isProbed) return ['warn', 'Fault tolerance unknown', `The leader does not report the state of the members. ${unreachable()}${quorum}`];
   const title = tolerates(all).replace(/^./, first => first.toUpperCase());
-  if (down.length) return [spare(all) > 0 ? 'warn' : 'bad', title, `Unreachable: ${down.join(', ')}. ${quorum}`];
+  if (unreachable()) return [spare(all) > 0 ? 'warn' : 'bad', title, unreachable() + quorum];
   if (all.some(member => member.impairment)) return ['warn', title, `A voter is impaired. ${quorum}`];
   if (spare(all) === 0) return ['warn', title, `The cluster has ${plural(all.length, 'voter')}. It needs three to tolerate one failure.`];
   return ['good', title, `All voters are healthy. ${quorum}`];
@@ -117,13 +117,18 @@ function roleOf({ id, leader, role, witness, replaces, wanted_role }) {
   return h('div', {}, name, pending && h('div', { class: 'quiet small' }, pending));
 }
 
+function stateOf({ impaired, healthy, isProbed, role, client_url }) {
+  if (impaired) return impaired;
+  if (healthy) return isProbed ? 'reachable' : 'healthy';
+  return role === 'voter' || client_url ? 'unreachable' : 'not started';
+}
+
 function row(member, ownId) {
-  const state = member.impaired ?? { true: 'healthy', false: member.role === 'voter' || member.client_url ? 'unreachable' : 'not started' }[member.healthy] ?? 'unknown';
   const hasPage = /^https?:/.test(member.client_url) && member.id !== ownId && !member.witness && member.healthy !== false;
   const address = (kind, url) => h('div', { class: 'address' }, h('span', { class: 'quiet small' }, kind), h('span', { class: 'key' }, url));
   return h('tr', {},
     h('th', { scope: 'row' }, `${member.name || 'member'} (${member.id})`, member.id === ownId && h('div', { class: 'quiet small' }, 'connected')),
-    h('td', {}, roleOf(member)), h('td', { class: (member.healthy === false || Boolean(member.impaired)) && 'error' }, state), h('td', { 'data-lag': member.id }, '–'), h('td', {}, member.version ?? '–'),
+    h('td', {}, roleOf(member)), h('td', { class: (member.healthy === false || Boolean(member.impaired)) && 'error' }, stateOf(member)), h('td', { 'data-lag': member.id }, '–'), h('td', {}, member.version ?? '–'),
     h('td', {}, h('div', {}, address('client', hasPage ? link(member.client_url, `${member.client_url}/ui#/cluster`) : member.client_url || '–'), address('peer', member.peer_url))),
     h('td', {}, administers() && memberActions(member, member.leader)));
 }

@@ -7,6 +7,7 @@ import { contents } from './contents.js';
 import { ask, button, fill, h, link, notify } from './dom.js';
 import { crumbs, compactionNote, readOnly, when } from './kv.js';
 import { serialized } from './live.js';
+import { writeButton } from './writable.js';
 
 const PAGE = 30;
 
@@ -53,7 +54,7 @@ export function folder(path) {
     title: path ? readable(path) : 'Keys',
     node: [path ? crumbs(path) : h('h1', { tabindex: '-1' }, 'All keys'), count,
       path && !readOnly && h('div', { class: 'actions' }, link('New key here', `#/new/${path}`, { class: 'button' }),
-        button('Delete folder…', () => remove(path).then(loadAll), { class: 'danger' })),
+        writeButton('Delete folder…', () => remove(path).then(loadAll), { class: 'danger' })),
       list.node, h('h2', {}, 'Recent changes'), updates, changes, more],
     path,
     changed: keys => {

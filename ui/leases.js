@@ -5,6 +5,7 @@ import { duration, fromBase64, pathOf, plural, readable, typedPath } from './byt
 import { ask, button, fill, h, link, notify } from './dom.js';
 import { readOnly } from './kv.js';
 import { serialized } from './live.js';
+import { writeButton } from './writable.js';
 
 /** Leases per page. Each lease needs a request for its keys and remaining TTL. */
 const PAGE = 50;
@@ -43,7 +44,7 @@ export function leases(wanted) {
       h('td', { 'data-ends': ends }, lease.remaining === undefined ? 'unknown (no leader)' : duration(lease.remaining)),
       h('td', {}, duration(lease.ttl), lease.owned && ' (key TTL)'),
       h('td', {}, keys(lease, 5)),
-      h('td', {}, !readOnly && button('Revoke…', () => revoke(lease), { class: 'danger', 'aria-label': `Revoke lease ${lease.id}` })));
+      h('td', {}, !readOnly && writeButton('Revoke…', () => revoke(lease), { class: 'danger', 'aria-label': `Revoke lease ${lease.id}` })));
   }
 
   async function revoke({ id }) {

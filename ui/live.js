@@ -1,7 +1,7 @@
 // Live updates: polls the member's status every two seconds and follows changes with one watch. A hidden tab sends no requests.
 // Above 200 changes per second, the watch is closed and the views reload at each poll.
 
-import { connection, get, lines, pause, status } from './api.js';
+import { connection, get, lines, pause, probeMembers, status } from './api.js';
 import { keyOf } from './bytes.js';
 
 const BUSY = 200;
@@ -98,8 +98,8 @@ async function poll() {
     connection.leaderless = !latest.leader;
     now.status = latest;
     sample(latest);
-    if (Date.now() - membersAt > 30000 || every < 2000) {
-      now.cluster = await get('members');
+    if (Date.now() - membersAt > 30000 || every < 2000 || !latest.leader || now.cluster?.isProbed) {
+      now.cluster = await readMembers();
       membersAt = Date.now();
       now.lag = lags(now.cluster);
       const known = Object.values(now.lag).filter(lag => lag !== undefined);
@@ -113,6 +113,13 @@ async function poll() {
     if (problem.code === 'unreachable' || problem.status >= 500) now.lostSince ||= Date.now();
   }
   emit('state');
+}
+
+/** Only a leader reports the health of the members. The leader can also fail during the request. */
+async function readMembers() {
+  if (connection.leaderless) return probeMembers();
+  const found = await get('members');
+  return found.members.some(member => member.healthy === null) ? probeMembers() : found;
 }
 
 /** Reloads the member list at the next poll. */

@@ -5,6 +5,7 @@ import { plural } from './bytes.js';
 import { ask, button, copyable, h, notify, storage } from './dom.js';
 import { refreshMembers, now } from './live.js';
 import { effect, healthyOf, spare, voters } from './quorum.js';
+import { writeButton } from './writable.js';
 
 /** The start commands of the members that this tab has added. */
 const commands = storage('sessionStorage');
@@ -31,12 +32,12 @@ async function run(what, method, path, body) {
 /** Buttons of a member's row. */
 export function memberActions(member, leader) {
   const name = `${member.name || 'member'} (${member.id})`;
-  const action = (text, onclick, props) => button(text, onclick, { 'aria-label': `${text} ${name}`, ...props });
+  const action = (text, onclick, props) => writeButton(text, onclick, { 'aria-label': `${text} ${name}`, ...props });
   const [isVoter, isUp] = [member.role === 'voter', member.healthy !== false];
   const command = !isVoter && !isUp && member.command;
   return h('div', { class: 'actions' },
     isVoter && isUp && !member.witness && member.id !== leader && action('Transfer leadership', () => transfer(member, name)),
-    command && action('Start command…', () => showCommand(member.id, command)),
+    command && button('Start command…', () => showCommand(member.id, command), { 'aria-label': `Start command… ${name}` }),
     !isVoter && isUp && action('Promote', () => promote(member, name)),
     isVoter && !member.witness && action('Replace…', () => replace(member, name)),
     now.cluster.members.length > 1 && action('Remove…', () => remove(member, name), { class: 'danger' }));

@@ -5,6 +5,7 @@ import { call, get, getTagged } from './api.js';
 import { pathIn, readable } from './bytes.js';
 import { button, h, notify, table } from './dom.js';
 import { accessView, askToChange, nameInput } from './users.js';
+import { writeButton } from './writable.js';
 
 const BUILT_IN = { root: 'everything', monitor: 'metrics', backup: 'backups and hashes, and therefore all data', join: 'joining as a member, and therefore all data' };
 const urlOf = name => `v1/auth/roles/${encodeURIComponent(name)}`;
@@ -27,10 +28,10 @@ export function roles() {
     const [{ roles: all }, { users }] = await Promise.all([get('v1/auth/roles'), get('v1/auth/users')]);
     const withUsers = all.map(role => ({ ...role, users: users.filter(user => user.roles.includes(role.name)).map(user => user.name) }));
     list.show(withUsers.sort((a, b) => Number(Boolean(a.builtin)) - Number(Boolean(b.builtin))), row);
-  }, list.node, administers() && h('div', { class: 'actions' }, button('Add role…', () => run(editRole))));
+  }, list.node, administers() && h('div', { class: 'actions' }, writeButton('Add role…', () => run(editRole))));
 
   const run = (action, role) => action(role).catch(problem => notify(problem.message)).then(view.reload);
-  const action = (text, does, role, props) => button(text, () => run(does, role), { 'aria-label': `${text} ${role.name}`, ...props });
+  const action = (text, does, role, props) => writeButton(text, () => run(does, role), { 'aria-label': `${text} ${role.name}`, ...props });
   const row = role => h('tr', {}, h('th', { scope: 'row', class: 'key' }, role.name),
     h('td', {}, role.builtin ? `Built in: ${BUILT_IN[role.name]}` : role.permissions.length ? permissionList(role.permissions) : 'none'),
     h('td', { class: 'key' }, role.users.join(', ') || 'none'),

@@ -3,10 +3,11 @@
 import { hasRole, me } from './account.js';
 import { call, get, isPasswordLogin, sessionTokenId } from './api.js';
 import { duration } from './bytes.js';
-import { ask, button, copyable, h, link, notify, table } from './dom.js';
+import { ask, copyable, h, link, notify, table } from './dom.js';
 import { readOnly } from './kv.js';
 import { permissionList } from './roles.js';
 import { accessView } from './users.js';
+import { writeButton } from './writable.js';
 
 const LIFETIMES = [['1h', '1 hour'], ['8h', '8 hours'], ['720h', '30 days'], ['8760h', '1 year'], ['', 'no expiry']];
 
@@ -18,12 +19,12 @@ export function tokens(_, query) {
     const found = (await get('v1/auth/tokens')).tokens.filter(({ user }) => only === null || user === only);
     list.show(found.map(({ remaining, ...token }) => ({ ...token, expires: remaining === undefined ? 'never' : `in ${duration(remaining)}` })), row, 'No tokens.');
   }, only !== null && h('p', { class: 'facts' }, 'Tokens of ', h('span', { class: 'key' }, only), ' · ', link('All tokens', '#/tokens')), list.node,
-  !readOnly && h('div', { class: 'actions' }, button('New token…', () => create(only ?? me.user).catch(problem => notify(problem.message)).then(view.reload))),
+  !readOnly && h('div', { class: 'actions' }, writeButton('New token…', () => create(only ?? me.user).catch(problem => notify(problem.message)).then(view.reload))),
   !hasRole('root') && [h('h2', {}, 'Your permissions'), h('p', {}, 'Roles: ', h('span', { class: 'key' }, me.roles.join(', ') || 'none')), permissionList(me.permissions)]);
 
   const row = token => h('tr', {}, h('th', { scope: 'row' }, token.id, token.id === sessionTokenId() && h('span', { class: 'quiet' }, ' (this session)')),
     h('td', { class: 'key' }, token.user), h('td', { class: 'key' }, token.label || '–'), h('td', {}, token.expires),
-    h('td', {}, !readOnly && button('Revoke…', () => revoke(token).then(view.reload), { class: 'danger', 'aria-label': `Revoke… token ${token.id}` })));
+    h('td', {}, !readOnly && writeButton('Revoke…', () => revoke(token).then(view.reload), { class: 'danger', 'aria-label': `Revoke… token ${token.id}` })));
   return view;
 }
 

@@ -3,8 +3,9 @@
 import { administers, hasRole, me } from './account.js';
 import { call, get, getTagged } from './api.js';
 import { plural } from './bytes.js';
-import { ask, button, fill, h, link, notify, table } from './dom.js';
+import { ask, fill, h, link, notify, table } from './dom.js';
 import { serialized } from './live.js';
+import { writeButton } from './writable.js';
 
 /** Returns a view that calls `read` now, every five seconds and on `reload()`. The data has no watch. */
 export function accessView(title, read, ...content) {
@@ -42,10 +43,10 @@ export function users() {
   const view = accessView('Users', async () => {
     const [{ users: all }, { tokens }] = await Promise.all([get('v1/auth/users'), get('v1/auth/tokens')]);
     list.show(all.map(user => ({ ...user, tokens: tokens.filter(token => token.user === user.name).length })), row, 'No users.');
-  }, list.node, administers() && h('div', { class: 'actions' }, button('Add user…', () => run(editUser))));
+  }, list.node, administers() && h('div', { class: 'actions' }, writeButton('Add user…', () => run(editUser))));
 
   const run = (action, name) => action(name).catch(problem => notify(problem.message)).then(view.reload);
-  const action = (text, does, name, props) => button(text, () => run(does, name), { 'aria-label': `${text} ${name}`, ...props });
+  const action = (text, does, name, props) => writeButton(text, () => run(does, name), { 'aria-label': `${text} ${name}`, ...props });
   const row = ({ name, roles, tokens, certificate }) => h('tr', {},
     h('th', { scope: 'row' }, h('span', { class: 'key' }, name), name === me.user && h('span', { class: 'quiet' }, ' (you)')),
     h('td', { class: 'key' }, roles.join(', ') || 'none'),

@@ -6,6 +6,7 @@ import { announce, ask, button, copy, download, fill, h, link, notify } from './
 import { crumbs, readKey, readOnly, when } from './kv.js';
 import { serialized } from './live.js';
 import { coloured, kindOf, formatJson } from './syntax.js';
+import { writeButton } from './writable.js';
 
 /** Longer values are truncated for display. */
 const MAX_SHOWN = 1 << 20;
@@ -77,7 +78,7 @@ export function value(path, query) {
       text !== undefined && button('Copy', () => copy(text, 'the value')),
       button('Download', () => download(bytes, readable(path).split('/').pop() || 'value')),
       button('Copy as curl', () => copy(`curl${sign} '${address}${revision ? `?revision=${revision}` : ''}'`, 'the command')),
-      !readOnly && !revision && button('Delete…', remove, { class: 'danger' }));
+      !readOnly && !revision && writeButton('Delete…', remove, { class: 'danger' }));
   }
 
   const absent = () => [

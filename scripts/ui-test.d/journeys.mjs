@@ -241,7 +241,9 @@ export const journeys = {
     await page.getByRole('button', { name: 'rows/', exact: true }).click();
     const more = button(page, 'Show 200 more');
     const rows = page.locator('.tree li');
-    for (let before = 0; await more.count(); before = await rows.count()) {
+    await more.waitFor();
+    while (await more.count()) {
+      const before = await rows.count();
       await more.click();
       await until('more rows', async () => await rows.count() > before || !await more.count());
     }

@@ -55,6 +55,45 @@ export const operations = {
     await verdict(page, 'Fault tolerance unknown');
   },
 
+  /** During quorum loss, each view names the missing members and disables the actions that need a leader. */
+  async quorumLoss({ page, ownCluster }) {
+    const { members: [member, second, third] } = await ownCluster();
+    for (const [method, path, body] of [['POST', 'locks/job?ttl=1h'], ['PUT', 'auth/users/alice', '{}'], ['PUT', 'auth/roles/app', '{"permissions":[]}'], ['POST', 'auth/tokens', '{"user":"alice"}']]) {
+      assert.ok((await fetch(`${member.url}/v1/${path}`, { method, body })).ok, path);
+    }
+    // The response to this write implies that the member has applied the earlier writes.
+    await put(member, 'shop/currency', 'EUR');
+    const main = page.getByRole('main');
+    const action = (name, disabled) => main.getByRole('button', { name, disabled }).first().waitFor();
+    await open(page, member, '#/folder/shop/');
+    await action('Delete folder', false);
+    await Promise.all([second.kill(), third.kill()]);
+    await page.locator('.banner', { hasText: /^No leader for .* Unreachable: node2, node3\. .* on member 1\.$/ }).waitFor();
+    await action('Delete folder', true);
+    // A new tab has never seen the report of a leader.
+    await page.reload();
+    await page.getByRole('row', { name: 'currency EUR' }).waitFor();
+    const actions = {
+      'value/shop/currency': ['Delete'], locks: ['Release'], leases: ['Revoke lease'], users: ['Add user', 'Edit', 'Remove'], roles: ['Add role', 'Edit', 'Remove'],
+      tokens: ['New token', 'Revoke'], cluster: ['Add member', 'Compact history', 'Transfer leadership', 'Replace', 'Remove'],
+    };
+    for (const [view, names] of Object.entries(actions)) {
+      await open(page, member, `#/${view}`);
+      for (const name of names) await action(name, true);
+    }
+    await verdict(page, /No leader.*Unreachable: node2, node3\./);
+    const state = (node, name) => row(page, node).getByRole('cell', { name, exact: true }).waitFor();
+    await state('node1', 'reachable');
+    for (const node of ['node2', 'node3']) await state(node, 'unreachable');
+    await button(page, 'Download snapshot').click();
+    await shows(page, /Saved metcd-.* recent writes may be missing/);
+    second.start();
+    await state('node2', 'healthy');
+    for (const name of actions.cluster) await action(name, false);
+    await member.kill();
+    await action('Add member', true);
+  },
+
   /** A cluster that was converted from etcd has 64-bit member IDs, which the web UI shows and sends exactly. */
   async largeIds({ page, cluster }) {
     const leader = await cluster.leader();

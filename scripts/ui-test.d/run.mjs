@@ -23,10 +23,22 @@ const args = ['--host-resolver-rules=MAP *.test 127.0.0.1', '--no-proxy-server',
 const browser = await chromium.launch({ executablePath: process.env.CHROMIUM, args });
 let failed = 0;
 
+/** Runs in the browser. `count && element` renders "0" if the count is zero. Intended numbers are formatted as text first. */
+function reportStrayZeros() {
+  for (const method of ['append', 'replaceChildren']) {
+    const original = Element.prototype[method];
+    Element.prototype[method] = function (...children) {
+      if (children.includes(0)) console.error(`a stray 0 in ${this.cloneNode().outerHTML}`);
+      original.apply(this, children);
+    };
+  }
+}
+
 /** Opens a window that records script errors, and writes without a precondition or idempotency key. */
 async function openWindow(fault, options = {}) {
   const context = await browser.newContext({ viewport: { width: 1440, height: 900 }, ignoreHTTPSErrors: true, ...options });
   const wrong = [];
+  await context.addInitScript(reportStrayZeros);
   if (fault) {
     await context.route(`**/ui/${fault.file}`, async route => {
       const response = await route.fetch();

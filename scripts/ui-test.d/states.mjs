@@ -15,7 +15,7 @@ export const states = {
     await open(page, member, '#/edit/leaderless');
     await until('the value', async () => (await area(page).inputValue()) === 'before');
     await Promise.all(others.map(other => other.kill()));
-    await shows(page, /No leader for .*\. Writes are delayed\. Showing revision \d+ on member 1/);
+    await shows(page, /No leader for .*\. Changes need a leader\. Showing revision \d+ on member 1/);
     await area(page).fill('after');
     await page.keyboard.press('Control+Enter');
     await shows(page, /Retrying/);

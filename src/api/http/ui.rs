@@ -73,6 +73,7 @@ const FILES: &[File] = files![
     "usage.js": SCRIPT,
     "users.js": SCRIPT,
     "value.js": SCRIPT,
+    "writable.js": SCRIPT,
 ];
 
 impl File {

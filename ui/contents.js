@@ -1,6 +1,6 @@
 // The subfolders and keys of a folder, with a preview of each value.
 //
-// A list with values can have 16 MiB. The names are therefore listed alone, and only small values that have changed are downloaded.
+// A list with values can have 16 MiB. The names are therefore listed first, and only small values that have changed are downloaded.
 
 import { get, readLocal } from './api.js';
 import { decode, keyOf, nameIn, size, urlOf } from './bytes.js';

@@ -41,7 +41,7 @@ export function folder(path) {
       if (before) changes.append(...found.map(row));
       else fill(changes, found.map(row));
       fill(updates);
-      fill(more, next ? button(`Changes before revision ${number(next)}`, () => read(next)) : compactionNote());
+      fill(more, next ? button(`Changes before revision ${number(next)}`, () => read(next)) : [changes.childElementCount === 0 && h('p', {}, 'The history has no changes here.'), compactionNote()]);
     } catch (problem) {
       fill(more, h('p', { class: 'error' }, problem.message));
     }

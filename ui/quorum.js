@@ -7,7 +7,7 @@ export const voters = () => now.cluster.members.filter(member => member.role ===
 export const quorumOf = members => Math.floor(members.length / 2) + 1;
 export const healthyOf = members => members.filter(member => member.healthy !== false);
 
-/** Returns a sentence that names the unreachable voters, with a trailing space. Empty if none is known. */
+/** Returns a message that names the unreachable voters, with a trailing space. Empty if none is known. */
 export function unreachable() {
   const down = now.cluster ? voters().filter(member => member.healthy === false) : [];
   return down.length ? `Unreachable: ${down.map(member => member.name || `member ${member.id}`).join(', ')}. ` : '';

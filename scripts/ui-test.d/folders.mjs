@@ -24,6 +24,7 @@ export const folders = {
       `${'n'.repeat(200)} ${'v'.repeat(120)}…`];
     for (const name of expected) await row(page, name).waitFor();
     assert.equal(await rows(page).count(), expected.length);
+    await shows(page, 'The history has no changes here.');
     assert.equal(await page.locator('main img, main b').count(), 0);
     assert.ok(await page.evaluate(() => document.scrollingElement.scrollWidth <= innerWidth));
 
@@ -46,8 +47,7 @@ export const folders = {
   async hugeFolder({ page, alone }) {
     const member = await alone();
     for (let first = 1000; first < 1600; first += 100) {
-      const then = Array.from({ length: 100 }, (_, at) => ({ put: { key: `huge/${first + at}`, value: 'small' } }));
-      await fetch(`${member.url}/v1/txn`, { method: 'POST', body: JSON.stringify({ compare: [], then }) });
+      await Promise.all(Array.from({ length: 100 }, (_, at) => put(member, `huge/${first + at}`, 'small')));
     }
     await put(member, 'huge/1000', 'x'.repeat(2 << 20));
     const downloads = [];
@@ -57,7 +57,8 @@ export const folders = {
     });
     await open(page, member, '#/folder/huge/');
     await shows(page, '600 keys');
-    for (const name of ['1000 large value, 2.0 MiB', '1049 small']) await row(page, name).waitFor();
+    await row(page, '1000 large value, 2.0 MiB').waitFor();
+    await until('the values', async () => await contents(page).getByText('small').count() === 49);
     await put(member, 'huge/1001', 'changed');
     await row(page, '1001 changed').waitFor();
     assert.deepEqual(downloads.sort(), [1001, ...Array.from({ length: 49 }, (_, at) => 1001 + at)].map(name => `/v1/kv/huge/${name}`));

@@ -103,6 +103,9 @@ async function send(method, path, options = /** @type {Options} */ ({})) {
 
 const withParameter = (path, parameter) => path + (path.includes('?') ? '&' : '?') + parameter;
 
+/** Reads the member's local state, which needs no leader. Returns the response. */
+export const readLocal = (method, path, options) => send(method, withParameter(path, 'consistency=serializable'), options);
+
 /** Reads JSON. */
 export async function get(path, { signal } = /** @type {Options} */ ({})) {
   const headers = { Accept: 'application/json' };
@@ -116,7 +119,7 @@ export async function get(path, { signal } = /** @type {Options} */ ({})) {
     }
   }
   if (!response) {
-    response = await send('GET', withParameter(path, 'consistency=serializable'), { headers, signal });
+    response = await readLocal('GET', path, { headers, signal });
     connection.stale = { revision: Number(response.headers.get('Metcd-Revision')), member: connection.member };
   }
   return parse(path, await response.text());
@@ -131,6 +134,12 @@ export async function getTagged(path) {
 /** Returns the member's local status. */
 export const status = withSamples => send('GET', withSamples ? 'status?samples=true' : 'status', { timeout: 3000 })
   .then(async response => parse('status', await response.text()));
+
+/** Lists the members without a leader. The connected member asks each peer for its version, and a peer that responds counts as healthy. */
+export async function probeMembers() {
+  const found = parse('members', await (await readLocal('GET', 'members?versions=true')).text());
+  return { ...found, isProbed: true, members: found.members.map(member => ({ ...member, healthy: member.version !== null })) };
+}
 
 /** Returns a response whose body is not read yet. */
 export const stream = (path, { signal } = /** @type {Options} */ ({})) => send('GET', path, { signal, timeout: 35000 });

@@ -3,6 +3,7 @@
 import assert from 'node:assert/strict';
 
 import { access } from './access.mjs';
+import { folders } from './folders.mjs';
 import { area, button, open, put, read, shows, tree } from './helpers.mjs';
 import { looks } from './looks.mjs';
 import { freePairs, pause, until } from './members.mjs';
@@ -240,7 +241,9 @@ export const journeys = {
     await page.getByRole('button', { name: 'rows/', exact: true }).click();
     const more = button(page, 'Show 200 more');
     const rows = page.locator('.tree li');
-    for (let before = 0; await more.count(); before = await rows.count()) {
+    await more.waitFor();
+    while (await more.count()) {
+      const before = await rows.count();
       await more.click();
       await until('more rows', async () => await rows.count() > before || !await more.count());
     }
@@ -387,6 +390,7 @@ export const journeys = {
     await member.ready();
   },
 
+  ...folders,
   ...states,
   ...sessions,
   ...access,

@@ -50,6 +50,7 @@ const FILES: &[File] = files![
     "backup.js": SCRIPT,
     "bytes.js": SCRIPT,
     "cluster.js": SCRIPT,
+    "contents.js": SCRIPT,
     "diff.js": SCRIPT,
     "dom.js": SCRIPT,
     "edit.js": SCRIPT,
@@ -72,6 +73,7 @@ const FILES: &[File] = files![
     "usage.js": SCRIPT,
     "users.js": SCRIPT,
     "value.js": SCRIPT,
+    "writable.js": SCRIPT,
 ];
 
 impl File {

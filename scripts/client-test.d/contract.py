@@ -267,8 +267,8 @@ SCENARIOS = [silence, error_page, revoked_token, hung_member, isolated_member, c
 
 def run(directory: Path) -> None:
     require_programs("nginx", "haproxy", "node", "curl", TOOLS / "bin/python")
-    documented = re.findall(r"^\| `(\w+)` \|", (ROOT / "docs/clients.md").read_text().split("| Scenario |")[1].split("\n\n")[0], re.MULTILINE)
-    assert documented == [scenario.__name__ for scenario in SCENARIOS], "docs/clients.md lists other scenarios"
+    documented = re.findall(r"^\| `(\w+)` \|", (ROOT / "tests/README.md").read_text().split("| Scenario |")[1].split("\n\n")[0], re.MULTILINE)
+    assert documented == [scenario.__name__ for scenario in SCENARIOS], "tests/README.md lists other scenarios"
     with Stage(directory) as stage:
         stage.set_up()
         for scenario in SCENARIOS:

@@ -1,4 +1,4 @@
-//! Explores each order of the first start, the conversion and the claims between clusters (docs/testing.md).
+//! Explores each order of the first start, the conversion and the claims between clusters (tests/README.md).
 //!
 //! The decisions are those of the server: this program compiles their source files, which are private in the library. `world.rs` and
 //! `steps.rs` replace the disks, the network and Raft. `FAULTS` and `SEEDS` set the bounds.

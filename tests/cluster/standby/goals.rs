@@ -1,4 +1,4 @@
-//! Measures the goals of docs/standby-site.md. docs/testing.md has the command.
+//! Measures the goals of docs/standby-site.md. tests/README.md has the command.
 
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -76,7 +76,7 @@ async fn start_and_measure() -> (Cluster, Phase, Phase) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a long run: see docs/testing.md"]
+#[ignore = "a long run: see tests/README.md"]
 async fn goals_under_load() {
     const UNTIL_STOPPED: Duration = Duration::from_secs(120);
     let (mut cluster, alone_1, with_1) = start_and_measure().await;

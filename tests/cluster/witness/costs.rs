@@ -1,4 +1,4 @@
-//! Measures the memory and the disk writes of a witness. docs/testing.md has the command.
+//! Measures the memory and the disk writes of a witness. tests/README.md has the command.
 
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ async fn measure(cluster: &mut Cluster, name: &str, writers: usize, pause: Durat
 }
 
 #[tokio::test]
-#[ignore = "a long run: see docs/testing.md"]
+#[ignore = "a long run: see tests/README.md"]
 async fn memory_and_disk_writes() {
     let mut cluster = start_pair(Setup::default()).await;
     wait_for_standby(&cluster).await;

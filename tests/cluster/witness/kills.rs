@@ -1,4 +1,4 @@
-//! Kills the members of a pair with a witness under write load. docs/testing.md has the command.
+//! Kills the members of a pair with a witness under write load. tests/README.md has the command.
 
 use std::time::{Duration, Instant};
 
@@ -67,7 +67,7 @@ async fn loss_of_any_member_loses_no_acknowledged_write() {
 }
 
 #[tokio::test]
-#[ignore = "a long run: see docs/testing.md"]
+#[ignore = "a long run: see tests/README.md"]
 async fn many_kills() {
     use Failure::{FollowerCrash, FollowerSilence, LeaderCrash, LeaderSilence};
     let kills: usize = std::env::var("METCD_WITNESS_KILLS").map_or(100, |text| text.parse().unwrap());

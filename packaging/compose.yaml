@@ -1,8 +1,13 @@
 # Three members without TLS and authentication. See "Docker Compose" in docs/deployment.md.
+#
+# The members advertise their container names, which other containers and joining members need. The host cannot resolve these names,
+# so its clients need all published ports: METCD_ENDPOINTS=localhost:3379,localhost:4379,localhost:5379
 name: metcd
 
 x-member: &member
   image: metcd
+  # In a public registry, this name could belong to anyone.
+  pull_policy: never
   restart: unless-stopped
   stop_grace_period: 20s
   mem_limit: 1g
@@ -15,6 +20,8 @@ x-cluster: &cluster
 services:
   metcd1:
     <<: *member
+    # Builds the image of all members from a clone, unless it exists.
+    build: ..
     environment: {<<: *cluster, METCD__NODE__ID: 1, METCD__ADVERTISE__CLIENT_URL: "http://metcd1:3379"}
     ports: ["127.0.0.1:3379:3379"]
     volumes: ["data1:/data"]

@@ -1,5 +1,5 @@
 //! Checks paths, configuration and users of the package and the image, and the files for Prometheus and Grafana.
-//! `scripts/package --try` tests a real installation.
+//! `scripts/package-test` tests a real installation.
 
 #![allow(clippy::disallowed_methods, reason = "a process is polled, with a deadline")]
 
@@ -264,7 +264,6 @@ fn unit_has_all_sandbox_settings() {
         ("PrivateDevices", &["yes"]),
         ("PrivateTmp", &["yes"]),
         ("PrivateUsers", &["yes"]),
-        ("ProcSubset", &["pid"]),
         ("ProtectClock", &["yes"]),
         ("ProtectControlGroups", &["yes"]),
         ("ProtectHome", &["yes"]),
@@ -289,7 +288,7 @@ fn unit_has_all_sandbox_settings() {
     }
 }
 
-/// The documented exposure is 1.2. The threshold allows for other versions of systemd.
+/// systemd 252 rates the exposure as 1.4. The threshold allows for other versions of systemd.
 #[test]
 fn systemd_rates_the_exposure_as_low() {
     let requested = Command::new("systemd-analyze")

@@ -8,6 +8,7 @@
 # The image contains all storage engines. `--build-arg FEATURES=` omits RocksDB and shortens the build.
 
 ARG RUST=1
+# `scripts/package --images` replaces this stage with the program of the other release files.
 FROM rust:${RUST}-slim-bookworm AS build
 ARG FEATURES="rocksdb"
 RUN apt-get update \
@@ -17,7 +18,8 @@ RUN apt-get update \
 WORKDIR /src
 COPY . .
 RUN cargo build --profile dist --locked --features "$FEATURES" --bin metcd \
-    && strip target/dist/metcd
+    && install -D --strip target/dist/metcd /out/metcd \
+    && scripts/package.d/notices >/out/THIRD-PARTY-NOTICES
 
 # Health checks, backup jobs and `kubectl exec` expect etcd's tools in its image.
 FROM golang:1.26-bookworm AS etcd-tools
@@ -31,7 +33,8 @@ FROM debian:bookworm-slim AS etcd
 RUN apt-get update \
     && apt-get install -y --no-install-recommends ca-certificates \
     && rm -rf /var/lib/apt/lists/*
-COPY --from=build /src/target/dist/metcd /usr/local/bin/metcd
+COPY --from=build /out/metcd /usr/local/bin/metcd
+COPY --from=build /out/THIRD-PARTY-NOTICES /usr/share/doc/metcd/
 COPY LICENSE /usr/share/doc/metcd/copyright
 COPY --from=etcd-tools /tools/ /usr/local/bin/
 COPY --from=etcd-tools /doc/ /usr/share/doc/etcd/
@@ -41,7 +44,7 @@ WORKDIR /var/lib/etcd
 EXPOSE 2379 2380
 CMD ["/usr/local/bin/etcd"]
 
-FROM debian:bookworm-slim
+FROM debian:bookworm-slim AS metcd
 LABEL org.opencontainers.image.title="metcd" \
       org.opencontainers.image.description="A replicated key-value server with etcd's guarantees and a plain HTTP API" \
       org.opencontainers.image.licenses="Apache-2.0"
@@ -52,8 +55,9 @@ RUN apt-get update \
 RUN groupadd --system --gid 3379 metcd \
     && useradd --system --uid 3379 --gid 3379 --home-dir /data --shell /usr/sbin/nologin metcd \
     && install -d -o metcd -g metcd -m 0750 /data
-COPY --from=build /src/target/dist/metcd /usr/bin/metcd
+COPY --from=build /out/metcd /usr/bin/metcd
 COPY packaging/docker.toml /etc/metcd/metcd.toml
+COPY --from=build /out/THIRD-PARTY-NOTICES /usr/share/doc/metcd/
 COPY LICENSE /usr/share/doc/metcd/copyright
 # A numeric ID lets an orchestrator verify that the user is not root.
 USER 3379:3379

@@ -14,6 +14,12 @@ die() {
     exit 1
 }
 
+as_root() {
+    if [ "$(id -u)" -eq 0 ]; then "$@"; else sudo -n "$@"; fi
+}
+
+metcd_version() { sed -n '/^version = /{s/.*"\(.*\)"/\1/p;q;}' "$root/Cargo.toml"; }
+
 # Prints a process and its descendants, and kills them.
 kill_tree() {
     local pids=("$1") index

@@ -18,38 +18,50 @@ jobs:
     needs: test
     strategy:
       matrix:
-        include:
-          - { runner: ubuntu-22.04, arch: amd64 }
-          - { runner: ubuntu-22.04-arm, arch: arm64 }
-    # The program needs a C library that is at least as new as that of this system.
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 90
-    permissions:
-      contents: read
-      packages: write
+    timeout-minutes: 120
+    env:
+      # The files are tested on Debian 12, which is older than the runner.
+      METCD_SUITE: bookworm
     steps:
       - uses: actions/checkout@v4
       - name: The tag is the version of the crate
         run: grep -qx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
-      - run: sudo apt-get update && sudo apt-get install -y clang libclang-dev
-      - run: CARGO_TARGET_DIR=$PWD/target scripts/package
+      - run: sudo apt-get update && sudo apt-get install -y buildah debian-archive-keyring debootstrap
+      - run: scripts/package-test --prepare
+      # A program needs libraries that are as new as those of its build. This system has those of RHEL 9.
+      - name: Compile once
+        run: |
+          docker run --rm -v "$PWD:/src:ro" -v "$(rustc --print sysroot):/rust:ro" -v "$RUNNER_TEMP/build:/build" -w /src almalinux:9 sh -ec '
+            dnf install -y gcc-c++ clang-devel make
+            PATH=/rust/bin:$PATH cargo build --locked --profile dist --features rocksdb --bin metcd --target-dir /build'
+      - run: scripts/package --program "$RUNNER_TEMP/build/dist/metcd" --glibc 2.34 --images --output release
+      - name: Install and start each file
+        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" scripts/package-test release
+      - name: Start the Compose file and etcdutl with Docker
+        env:
+          COMPOSE_FILE: packaging/compose.yaml
+          METCD_ENDPOINTS: localhost:3379,localhost:4379,localhost:5379
+        run: |
+          docker run --rm "metcd-etcd:${GITHUB_REF_NAME#v}" etcdutl version
+          docker tag "metcd:${GITHUB_REF_NAME#v}" metcd
+          docker compose up --detach --wait --no-build
+          PATH=$RUNNER_TEMP/build/dist:$PATH
+          metcd --timeout 60s put hello world
+          metcd status
+          docker compose kill metcd1
+          test "$(metcd --timeout 60s get hello)" = world
+          docker compose down --volumes
+      - name: Only one job uploads the pure Python package
+        if: runner.arch != 'X64'
+        run: rm release/*-any.whl
       - uses: actions/upload-artifact@v4
         with:
-          name: ${{ matrix.arch }}
+          name: ${{ runner.arch }}
           if-no-files-found: error
-          path: |
-            target/debian/*.deb
-            target/debian/*.tar.gz
-      - name: Image
-        env:
-          TOKEN: ${{ github.token }}
-          ARCH: ${{ matrix.arch }}
-        run: |
-          image=ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}-$ARCH
-          docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
-          docker build --build-arg RUST="$RUSTUP_TOOLCHAIN" --tag "$image" .
-          docker push "$image"
+          path: release
 
   publish:
     needs: build
@@ -66,11 +78,23 @@ jobs:
         with:
           path: release
           merge-multiple: true
-      - name: Image for both architectures
+      - name: The tested images, for both architectures
         run: |
-          image=ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}
+          version=${GITHUB_REF_NAME#v}
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
-          docker buildx imagetools create --tag "$image" "$image-amd64" "$image-arm64"
+          for suffix in "" -etcd; do
+            image=ghcr.io/${GITHUB_REPOSITORY,,}$suffix
+            for pair in x86_64:amd64 aarch64:arm64; do
+              docker load --input "release/metcd$suffix-$version-image-${pair%:*}.tar"
+              docker tag "metcd$suffix:$version" "$image:$version-${pair#*:}"
+              docker push "$image:$version-${pair#*:}"
+            done
+            tags=(--tag "$image:$version")
+            # A version with a hyphen is a prerelease.
+            [[ $version == *-* ]] || tags+=(--tag "$image:latest")
+            docker buildx imagetools create "${tags[@]}" "$image:$version-amd64" "$image:$version-arm64"
+          done
+          gzip release/*-image-*.tar
       - name: Chart with the published image
         run: |
           sed -i "s|^  repository: metcd$|  repository: ghcr.io/${GITHUB_REPOSITORY,,}|" packaging/helm/values.yaml

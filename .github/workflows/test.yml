@@ -37,8 +37,37 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       - run: scripts/test-tools
+      # In a user namespace, root has no special access to the files of other users.
+      - run: chmod o+rx "$HOME"
       # Power failures, full disks and network namespaces need root.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" scripts/test extended
+
+  readme-on-macos:
+    runs-on: macos-15
+    timeout-minutes: 60
+    env:
+      PROTOC: ${{ github.workspace }}/scripts/protoc
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-go@v5
+        with:
+          go-version-file: tests/compat/go.mod
+          cache: false
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: brew install protobuf
+      - name: Quick start
+        run: |
+          cargo build --release --locked
+          cargo run --release -- serve &
+          trap 'kill $!; wait' EXIT
+          curl -fsS --retry 60 --retry-delay 1 --retry-all-errors localhost:3379/readyz
+          curl -fsS -XPUT localhost:3379/hello -d world
+          test "$(curl -fsS localhost:3379/hello)" = world
+      # The test needs timeout. The scripts run with the bash of macOS.
+      - run: brew install coreutils
+      - run: go install github.com/mattn/goreman@v0.3.15
+      - name: The other commands, the Procfile and scripts/cluster
+        run: PAGE=README cargo test --locked --test manual -- commands_of_every_page cluster_script commands::procfile
 
   minimum-rust:
     runs-on: ubuntu-24.04

@@ -31,7 +31,7 @@ jobs:
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - run: sudo apt-get update && sudo apt-get install -y buildah debian-archive-keyring debootstrap
       - run: scripts/package-test --prepare
-      # A program needs libraries that are as new as those of its build. This system has those of RHEL 9.
+      # The program needs the library versions of its build system, here the versions of RHEL 9.
       - name: Compile once
         run: |
           docker run --rm -v "$PWD:/src:ro" -v "$(rustc --print sysroot):/rust:ro" -v "$RUNNER_TEMP/build:/build" -w /src almalinux:9 sh -ec '

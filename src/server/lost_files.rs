@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::datadir::{WAY_OUT, names};
-use crate::replication::raft_loop::NodeShared;
+use crate::replication::raft_loop::{NodeShared, Phase};
 use crate::replication::replica::Fatal;
 
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -28,8 +28,8 @@ const NEEDED: [(&str, Rule); 17] = [
     ("wal", Rule::Exists),
     ("wal/FORMAT", Rule::Exists),
     ("wal/fence", Rule::IsOpen),
-    ("wal/journal-0", Rule::IsOpen),
-    ("wal/journal-1", Rule::IsOpen),
+    ("wal/journal-0", Rule::IsJournal),
+    ("wal/journal-1", Rule::IsJournal),
     ("wal/sled/db", Rule::IsOpen),
     ("wal/segments", Rule::Exists),
     ("wal/raft-engine", Rule::Exists),
@@ -42,25 +42,28 @@ enum Rule {
     Exists,
     /// The member keeps the file open, so its inode number is stable and cannot be reused.
     IsOpen,
+    /// Like `IsOpen`, but the log can exchange the file.
+    IsJournal,
 }
 
 /// A path that existed at the start, with the device and inode of an open file.
 struct Anchor {
     path: PathBuf,
     inode: Option<(u64, u64)>,
+    rule: Rule,
 }
 
 impl Anchor {
     fn new(path: PathBuf, rule: Rule) -> Option<Anchor> {
         let found = path.metadata().ok()?;
-        let inode = (rule == Rule::IsOpen).then(|| (found.dev(), found.ino()));
-        Some(Anchor { path, inode })
+        let inode = (rule != Rule::Exists).then(|| (found.dev(), found.ino()));
+        Some(Anchor { path, inode, rule })
     }
 
     /// Describes the loss of the path. Other errors prove nothing, and a failing disk is noticed by the log.
-    fn loss(&self) -> Option<String> {
+    fn loss(&self, shared: &NodeShared) -> Option<String> {
         let event = match self.path.metadata() {
-            Ok(found) if self.inode.is_some_and(|inode| inode != (found.dev(), found.ino())) && self.is_foreign() => "replaced",
+            Ok(found) if self.inode.is_some_and(|inode| inode != (found.dev(), found.ino())) && self.is_foreign(shared) => "replaced",
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => "deleted or moved",
             Ok(_) | Err(_) => return None,
         };
@@ -68,7 +71,10 @@ impl Anchor {
     }
 
     /// The log itself replaces a journal half that becomes a segment. It locks the new file for as long as that file has this path.
-    fn is_foreign(&self) -> bool {
+    fn is_foreign(&self, shared: &NodeShared) -> bool {
+        if self.rule != Rule::IsJournal {
+            return true;
+        }
         let inode = |found: Metadata| found.ino();
         let file = match File::open(&self.path) {
             Ok(file) => file,
@@ -76,7 +82,8 @@ impl Anchor {
         };
         let is_locked = matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
         let has_the_path = file.metadata().map(inode).ok() == self.path.metadata().map(inode).ok();
-        !is_locked && has_the_path
+        // A member that stops closes its log, which releases the lock.
+        !is_locked && has_the_path && *shared.phases().borrow() == Phase::Running
     }
 }
 
@@ -89,8 +96,8 @@ pub(super) fn watch(data_dir: &Path, is_etcd: bool, shared: Arc<NodeShared>) -> 
     async move {
         loop {
             tokio::time::sleep(INTERVAL).await;
-            let anchors = anchors.clone();
-            if let Ok(Some(loss)) = tokio::task::spawn_blocking(move || anchors.iter().find_map(Anchor::loss)).await {
+            let (anchors, member) = (anchors.clone(), shared.clone());
+            if let Ok(Some(loss)) = tokio::task::spawn_blocking(move || anchors.iter().find_map(|anchor| anchor.loss(&member))).await {
                 return shared.fail_without_directory(Fatal::new(format!(
                     "the data directory is incomplete: {loss} while the member was running. Move the original back and restart the \
                      member. If it is lost, {WAY_OUT}"

@@ -21,7 +21,7 @@
 use std::{
     fs::{File, OpenOptions},
     io::{self, Write as _},
-    os::unix::fs::FileExt,
+    os::unix::fs::{FileExt, MetadataExt as _},
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
@@ -141,6 +141,19 @@ impl Journal {
 
     pub(super) fn older_path(&self) -> &Path {
         &self.paths[1 - self.current]
+    }
+
+    pub(super) fn current_path(&self) -> &Path {
+        &self.paths[self.current]
+    }
+
+    /// Fails if another program has replaced the older half.
+    pub(super) fn check_older(&self) -> io::Result<()> {
+        let (open, named) = (self.halves[1 - self.current].metadata()?, self.older_path().metadata()?);
+        if (open.dev(), open.ino()) != (named.dev(), named.ino()) {
+            return Err(io::Error::other("the file was replaced while the member was running"));
+        }
+        Ok(())
     }
 
     /// Uses `file`, which now has the path of the older half.

@@ -112,6 +112,20 @@ impl KeptHalves {
             .map_or(u64::MAX, |half| half.first_seq)
     }
 
+    /// Copies the pending halves into the space of their spare files, so that the next start also works on a full disk.
+    pub(super) fn close(&mut self, journal: &Journal) {
+        for (half, path) in [
+            (self.older.take(), journal.older_path()),
+            (self.current.take(), journal.current_path()),
+        ] {
+            let Some(half) = half else { continue };
+            let segment = self.segments.path(half.segment);
+            if let Err(error) = fs::rename(&half.spare.name.0, &segment).and_then(|()| copy(path, &segment)) {
+                tracing::warn!(path = %path.display(), %error, "cannot copy a journal half, the next start repeats that");
+            }
+        }
+    }
+
     fn reserve(&self, first_seq: u64) -> Result<Option<KeptHalf>, WalError> {
         let segment = self.segments.take_number()?;
         match Spare::create(self.segments.path(segment).with_extension(SPARE_EXTENSION), self.options) {
@@ -131,6 +145,9 @@ impl KeptHalves {
     fn make_segment(&mut self, half: KeptHalf, journal: &mut Journal) -> Result<(), WalError> {
         let Some(newest) = half.newest else { return Ok(()) };
         let path = self.segments.path(half.segment);
+        journal.check_older().map_err(io_error("keep", journal.older_path()))?;
+        // An exchange would move the link instead of its target.
+        self.can_exchange &= !journal.older_path().is_symlink();
         fs::rename(&half.spare.name.0, &path).map_err(io_error("rename a spare file to", &path))?;
         if self.can_exchange {
             self.can_exchange =
@@ -154,7 +171,7 @@ fn exchange(half: &Path, spare: &File, segment: &Path) -> io::Result<bool> {
 }
 
 fn copy(half: &Path, segment: &Path) -> io::Result<()> {
-    let mut file = File::create(segment)?;
+    let mut file = File::options().write(true).open(segment)?;
     io::copy(&mut File::open(half)?, &mut file)?;
     file.sync_all()?;
     disk::sync_dir(disk::parent_of(segment))

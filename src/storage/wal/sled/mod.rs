@@ -190,6 +190,7 @@ impl Backend for SledBackend {
         self.checkpointer.end();
         let fence = self.fence.close();
         self.checkpointer.check()?;
+        self.kept.close(&self.journal);
         fence
     }
 

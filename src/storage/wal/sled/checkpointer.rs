@@ -14,7 +14,8 @@ use super::{
         WalError,
         record::{Remove, Unit},
     },
-    CHECKPOINT_BYTES, removed_at_once,
+    options::CHECKPOINT_BYTES,
+    removed_at_once,
     segments::RecordLocation,
     table::{STEP_RECORDS, Table},
 };

@@ -17,8 +17,8 @@ use rustix::fs::{FallocateFlags, fallocate};
 
 use super::{
     super::{WalError, error::io_error, record::Unit},
-    Options, SMALL_BYTES,
     journal::{Journal, open_half},
+    options::{Options, SMALL_BYTES},
     segments::{RecordLocation, SPARE_EXTENSION, Segments},
 };
 use crate::storage::disk;

@@ -4,9 +4,9 @@
 //! the replacement is durable, and it never syncs directories. The newest data therefore never depends on sled:
 //!
 //! 1. A unit is written to the [journal] with one fdatasync. It is then durable and `append` returns.
-//! 2. The [checkpointer] thread writes it to sled. Records above [`SMALL_BYTES`] are appended to a [segment](segments), and sled stores
+//! 2. The [checkpointer] thread writes it to sled. Records above `SMALL_BYTES` are appended to a [segment](segments), and sled stores
 //!    only their location. (sled would move large items and leaves to `blobs/`, which it never syncs. That directory must stay empty.)
-//!    After every [`CHECKPOINT_BYTES`], the thread syncs the segment, flushes sled and calls fdatasync on a separate descriptor of
+//!    After every `CHECKPOINT_BYTES`, the thread syncs the segment, flushes sled and calls fdatasync on a separate descriptor of
 //!    `sled/db`. This interval is much smaller than a sled segment (512 KiB), so a freed segment is not reused before its replacement is
 //!    synced.
 //! 3. A journal half is reused only after a checkpoint has covered all its units. A half of large units is [kept](kept_halves) as a segment.
@@ -23,6 +23,7 @@
 mod checkpointer;
 mod journal;
 mod kept_halves;
+mod options;
 mod segments;
 mod table;
 
@@ -41,35 +42,8 @@ use super::{
 use checkpointer::{Checkpointer, Journaled};
 use journal::Journal;
 use kept_halves::KeptHalves;
+pub(crate) use options::Options;
 use table::Table;
-
-/// Largest record stored directly in sled. Throughput is equal from 1 to 4 KB, but 1 KB uses less memory and disk space.
-const SMALL_BYTES: usize = 1024;
-/// Default size of a segment.
-const SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
-/// Bytes put into sled between two checkpoints.
-const CHECKPOINT_BYTES: usize = 64 * 1024;
-
-/// Options of the sled backend.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Options {
-    /// `false`: no fdatasync, for tests.
-    pub sync: bool,
-    /// Size of each journal half. Can change between starts.
-    pub half_bytes: u64,
-    /// Size at which a new segment is started. Can change between starts.
-    pub segment_bytes: u64,
-}
-
-impl Options {
-    pub(crate) fn new(sync: bool) -> Self {
-        Self {
-            sync,
-            half_bytes: journal::HALF_BYTES,
-            segment_bytes: SEGMENT_BYTES,
-        }
-    }
-}
 
 /// The sled [`Backend`]. The field order stops the thread first and releases the lock last.
 pub(crate) struct SledBackend {

@@ -22,7 +22,7 @@ use super::{
         files::{sync_dir, sync_tree},
         record::{Meta, Remove, Unit, record_length},
     },
-    CHECKPOINT_BYTES, SMALL_BYTES,
+    options::{CHECKPOINT_BYTES, SMALL_BYTES},
     segments::{RecordLocation, Segments},
 };
 use crate::storage::engines;

@@ -91,6 +91,7 @@ fn the_named_request_works() {
         let response = follow(&server, named);
         assert!(response.status < 300, "{named}: {response:?}");
     }
+    assert!(detail(&server, "POST /4", "http://127.0.0.1:1", 405).contains("`POST /members`"));
     for route in [
         "POST /v1/txn",
         "POST /v1/compact",

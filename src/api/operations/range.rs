@@ -1,13 +1,18 @@
 //! Key ranges: paginated reads, streamed reads and range deletes.
 
+use std::sync::Arc;
+
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
+use super::access::Cost;
 use super::context::{Caller, Context, IdempotencyKey, Written};
 use super::error::FailedRequest;
 use super::request::Request;
+use super::scans::{Admit, memory_of};
 use super::txn::max_response_bytes;
-use super::{Api, Unavailable, blocking};
+use super::{Api, Unavailable};
+use crate::listener::Reservation;
 use crate::state::command::{Body, DeleteRange};
 use crate::state::outcome::{DeleteRangeResult, Success};
 use crate::state::reader::{Pin, RangePage, RangeQuery, StateReader};
@@ -26,11 +31,21 @@ impl Api {
         query: RangeQuery,
         encode: impl FnOnce(&RangeQuery, RangePage) -> T + Send + 'static,
     ) -> Result<T, FailedRequest> {
-        self.0.access.reach(context, query.revision).await?;
+        let access = &self.0.access;
+        access.reach(context, query.revision).await?;
         let span = query.span.clone();
-        let scan = move |reader: &StateReader| Ok(encode(&query, reader.range(&query)?));
-        // Reading one key is faster than waking a thread.
-        self.0.access.scan(context, Request::Range(&span), span.is_single(), scan).await
+        if span.is_single() {
+            let scan = move |reader: &StateReader| Ok(encode(&query, reader.range(&query)?));
+            return access.scan(context, Request::Range(&span), Cost::FewKeys, scan).await;
+        }
+        let reader = access.read(context, Request::Range(&span)).await?;
+        let query = Arc::new(query);
+        let (to_read, to_encode) = (query.clone(), query.clone());
+        let read = move |reader: &StateReader, admit: Admit<'_>| reader.range_if(&to_read, admit);
+        let encode = move |page| encode(&to_encode, page);
+        let page = Box::pin(access.scans.page(reader, Some(&query), context.deadline, read, encode)).await;
+        access.confirm(&context.caller, Request::Range(&span))?;
+        page.map_err(|failed| access.counted(failed))
     }
 
     /// Streams a range, or its first `limit` keys, at one revision. The revision is protected from compaction for `limits.max_stream`. A
@@ -43,6 +58,16 @@ impl Api {
     ) -> Result<RangeStream, FailedRequest> {
         self.0.access.reach(context, query.revision).await?;
         let reader = self.0.access.read(context, Request::Range(&query.span)).await?;
+        // A chunk has at least one value. The first chunk corrects the estimate.
+        let chunk_bytes = self.0.config.limits.max_value_bytes.max(CHUNK_BYTES as u64);
+        let reserved = self
+            .0
+            .access
+            .scans
+            .reserve(Reservation::CHUNKS_IN_MEMORY * chunk_bytes, context.deadline)
+            .await;
+        let reservation = reserved.map_err(|failed| self.0.access.counted(failed))?;
+        reservation.attach_to_stream();
         let pin = reader.pin(query.revision)?;
         let deadline = Instant::now() + self.0.config.limits.max_stream;
         query.revision = Some(pin.revision);
@@ -68,8 +93,11 @@ impl Api {
         let limits = &self.0.config.limits;
         delete.max_keys = limits.max_range_delete;
         delete.max_response_bytes = if delete.want_prev { max_response_bytes(limits) } else { 0 };
-        self.write(context, Body::DeleteRange(delete), idempotency, Success::into_delete_range)
-            .await
+        let deleted = self
+            .write(context, Body::DeleteRange(delete), idempotency, Success::into_delete_range)
+            .await?;
+        self.0.access.scans.count(memory_of(&deleted.result.prev));
+        Ok(deleted)
     }
 }
 
@@ -112,8 +140,9 @@ impl RangeStream {
         let reader = access.read_on(&self.caller, Request::Range(&self.query.span))?.clone();
         self.query.limit = self.remaining.unwrap_or(u64::MAX).min(CHUNK_KEYS as u64) as usize;
         let query = self.query.clone();
+        let turn = access.scans.turn(Instant::now() + self.api.0.config.limits.max_stream);
         tokio::select! {
-            page = blocking(move || Ok(reader.range(&query)?)) => page,
+            page = async { turn.await?.run(move || Ok(reader.range(&query)?)).await } => page,
             () = access.shutting_down() => Err(Unavailable::ShuttingDown.into()),
         }
     }

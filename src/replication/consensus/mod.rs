@@ -15,6 +15,7 @@
 mod announce;
 mod batching;
 pub(crate) mod fuzzing;
+mod health;
 mod io;
 mod lag;
 mod leader_crash;
@@ -24,12 +25,14 @@ mod log_size;
 pub mod proposals;
 mod reads;
 mod ready;
+mod resign;
 mod status;
 mod unsynced;
 pub mod validate;
 mod witness;
 mod witness_leader;
 
+pub use health::{HealthVerdict, Impairment, Resource, Stall, Vitals, Wait};
 pub use io::{ConfChangeError, Effects, Input, LogImage, Options, Persist, StartError};
 pub use log_size::LogSize;
 pub use status::{CAUGHT_UP_ENTRIES, PeerProgress, Role, View};
@@ -58,6 +61,11 @@ const MAX_WITNESS_CACHED_BYTES: usize = 256 << 10;
 const MAX_UNCOMMITTED_BYTES: u64 = 128 << 20;
 /// Maximum size of the committed entries in one Ready.
 const MAX_COMMITTED_BYTES: u64 = 8 << 20;
+
+/// A candidate waits at most this many election timeouts for votes.
+const MAX_VOTE_TIMEOUTS: u64 = 16;
+/// Election timeouts after which a member that abstains starts an election. Its peers have two attempts in that time.
+const ABSTAINING_TIMEOUTS: u64 = 3;
 
 /// Number of rejected messages that are logged as warnings per process. Later rejections are logged at debug level.
 const MAX_LOGGED_REJECTIONS: usize = 100;
@@ -91,6 +99,14 @@ pub struct Consensus {
     /// Number of campaigns, which seeds the election timeout. A failed pre-vote does not change the term, so two members could otherwise
     /// keep drawing equal timeouts.
     attempt: u64,
+    /// See [`yields_to`](Self::yields_to).
+    yielded_attempt: Option<u64>,
+    /// Election timeouts for which a candidate waits. Each voter syncs its vote first, so the number doubles after a failure.
+    vote_timeouts: u64,
+    /// Time that this member has spent on syncs of its term and vote in the current election.
+    vote_sync_ticks: u64,
+    health: health::Health,
+    resignation: Option<resign::Resignation>,
     /// Messages that are held until the batch with the given number is durable.
     held: VecDeque<(u64, Vec<Message>)>,
     /// Numbers of Readies that await durability: (number, needs the WAL).
@@ -178,6 +194,7 @@ impl Consensus {
         let mut consensus = Consensus {
             proposals: Proposals::new(options.id, options.boot),
             reads: Reads::new(options.id, options.boot),
+            health: health::Health::new(options.id),
             options,
             node,
             tick: 0,
@@ -186,6 +203,10 @@ impl Consensus {
             heard: BTreeMap::new(),
             answered: BTreeMap::new(),
             attempt: 0,
+            yielded_attempt: None,
+            vote_timeouts: 1,
+            vote_sync_ticks: 0,
+            resignation: None,
             held: VecDeque::new(),
             unpersisted: VecDeque::new(),
             term_and_vote,
@@ -354,6 +375,7 @@ impl Consensus {
         self.handle_readies();
         self.draw_election_timeout();
         self.mark_responses();
+        self.effects.messages.iter_mut().for_each(|message| self.health.annotate(message));
         let store = self.node.mut_store();
         self.effects.fetch = store.take_fetch_requests();
         self.effects.snapshot_wanted |= store.take_snapshot_request();
@@ -379,10 +401,8 @@ impl Consensus {
         let expired = self.proposals.expire(self.tick);
         self.effects.expired.extend(expired);
         self.act_on_suspicion();
-        let raft = &self.node.raft;
         if self.resubmission_is_safe() {
-            let timeout = self.options.election_ticks as u64;
-            self.proposals.requeue(raft.term, self.tick, timeout);
+            self.repeat_lost_proposals();
         }
         let heartbeat_ticks = self.options.heartbeat_ticks.max(2) as u64;
         let most = 2 * (self.options.election_ticks as u64).max(heartbeat_ticks);
@@ -392,13 +412,7 @@ impl Consensus {
             // raft-rs asserts that a new leader's log is durable; a sole voter elects itself within one call.
             return;
         }
-        let campaigning = |raft: &raft::Raft<LogCache>| matches!(raft.state, StateRole::PreCandidate | StateRole::Candidate);
-        if self.is_installing() && raft.election_elapsed + 1 >= raft.randomized_election_timeout() {
-            // Keep the election timeout expired, so that this member still grants votes.
-            self.node.raft.election_elapsed = self.options.election_ticks.max(raft.election_elapsed);
-        } else if self.node.tick() && campaigning(&self.node.raft) {
-            self.attempt += 1;
-        }
+        self.tick_raft();
         self.announce_to_all();
         self.replicate_to_departing();
         self.note_growth();
@@ -411,6 +425,31 @@ impl Consensus {
             MAX_CACHED_BYTES
         };
         self.node.mut_store().trim(settled, max_bytes);
+    }
+
+    fn tick_raft(&mut self) {
+        let raft = &self.node.raft;
+        let state_before = raft.state;
+        if raft.leader_id != raft::INVALID_ID {
+            self.vote_timeouts = 1;
+            self.vote_sync_ticks = 0;
+        }
+        // No peer can respond before this sync, which holds back all messages (rule 3). The time is not their silence.
+        if state_before != StateRole::Leader && raft.leader_id == raft::INVALID_ID && !self.is_bound() && !mutant!(FixedElectionTimeout) {
+            self.vote_sync_ticks += 1;
+            return;
+        }
+        if self.is_installing() && raft.election_elapsed + 1 >= raft.randomized_election_timeout() {
+            // Keep the election timeout expired, so that this member still grants votes.
+            self.node.raft.election_elapsed = self.options.election_ticks.max(raft.election_elapsed);
+        } else if self.node.tick() && matches!(self.node.raft.state, StateRole::PreCandidate | StateRole::Candidate) {
+            self.attempt += 1;
+            self.vote_sync_ticks = 0;
+            // A failed pre-vote does not count. It needs no sync, and the end of a partition must be noticed quickly.
+            if state_before == StateRole::Candidate && !mutant!(FixedElectionTimeout) {
+                self.vote_timeouts = MAX_VOTE_TIMEOUTS.min(2 * self.vote_timeouts);
+            }
+        }
     }
 
     /// Whether a snapshot has replaced the log and is not yet durable and applied. Starting an election in this state panics in raft-rs
@@ -426,6 +465,17 @@ impl Consensus {
     /// pending were lost and must be proposed again.
     fn resubmission_is_safe(&self) -> bool {
         self.node.raft.leader_id != raft::INVALID_ID && self.node.raft.apply_to_current_term()
+    }
+
+    fn repeat_lost_proposals(&mut self) {
+        let timeout = self.options.election_ticks as u64;
+        // A witness does not apply markers. Its only command is small.
+        let max_age = if self.options.witness { timeout } else { u64::MAX };
+        self.proposals.requeue(self.node.raft.term, self.tick, max_age);
+        // The commands of a leader are in its log.
+        if !self.is_leader() && !self.options.witness {
+            self.proposals.mark_overdue(self.tick, timeout);
+        }
     }
 
     fn handle_message(&mut self, message: Message) {
@@ -448,6 +498,7 @@ impl Consensus {
         if is_response(&message) {
             self.answered.insert(message.from, self.tick);
         }
+        self.health.note(&message, self.node.raft.term);
         self.note_departing(&message);
         self.note_witness(&message);
         self.note_candidate(&message);
@@ -458,6 +509,9 @@ impl Consensus {
             // raft-rs would forward the request under the ID of its sender, which the next receiver rejects. The sender retries (rule 18).
             return;
         }
+        if message.get_msg_type() == MessageType::MsgReadIndex && self.is_confirmed_by(message.from) {
+            return self.return_read_index(message);
+        }
         if message.get_msg_type() == MessageType::MsgTimeoutNow && self.is_installing() {
             return;
         }
@@ -465,6 +519,10 @@ impl Consensus {
             matches!(message.get_msg_type(), MessageType::MsgAppend | MessageType::MsgPropose) && !message.entries.is_empty();
         if brings_entries && self.is_apply_behind() {
             return;
+        }
+        if self.yields_to(&message) {
+            self.yielded_attempt = Some(self.attempt);
+            self.node.raft.become_follower(self.node.raft.term, raft::INVALID_ID);
         }
         let (kind, from) = (message.get_msg_type(), message.from);
         if kind == MessageType::MsgPropose {
@@ -474,6 +532,18 @@ impl Consensus {
             tracing::debug!(%error, ?kind, "failed to step a Raft message");
         }
         self.follow_witness(from, kind);
+    }
+
+    /// Whether this member gives up its pre-vote for a simultaneous one of a peer. Both would otherwise become candidates and split the
+    /// vote. That is likely if their requests have waited for slow syncs, which also make the next election expensive.
+    fn yields_to(&self, message: &Message) -> bool {
+        let raft = &self.node.raft;
+        if raft.state != StateRole::PreCandidate || message.get_msg_type() != MessageType::MsgRequestPreVote {
+            return false;
+        }
+        let can_win = message.term > raft.term && raft.raft_log.is_up_to_date(message.index, message.log_term);
+        // A peer that gets no responses keeps repeating its request, so a member never yields twice in a row.
+        can_win && message.from < raft.id && self.yielded_attempt != Some(self.attempt.wrapping_sub(1))
     }
 
     fn handle_persisted(&mut self, number: u64) {
@@ -567,6 +637,30 @@ impl Consensus {
         raft.leader_id != raft::INVALID_ID && (raft.commit_to_current_term() || mutant!(ReadInAnyTerm))
     }
 
+    /// Whether this leader and the follower that asks for a read index are a quorum, as in a cluster of three.
+    ///
+    /// The follower accepts the response only if it has no higher term. Both have then been in this term or an earlier one after the read
+    /// arrived, which is all that a round of heartbeats would prove (rule 16).
+    fn is_confirmed_by(&self, follower: u64) -> bool {
+        let raft = &self.node.raft;
+        let is_quorum = raft.prs().has_quorum(&[raft.id, follower].into_iter().collect());
+        is_quorum && raft.commit_to_current_term()
+    }
+
+    fn return_read_index(&mut self, mut request: Message) {
+        let raft = &self.node.raft;
+        let mut response = Message {
+            from: raft.id,
+            to: request.from,
+            term: raft.term,
+            index: raft.raft_log.committed,
+            entries: request.take_entries(),
+            ..Message::default()
+        };
+        response.set_msg_type(MessageType::MsgReadIndexResp);
+        self.effects.messages.push(response);
+    }
+
     fn begin_read_round(&mut self) {
         let raft = &self.node.raft;
         let takes_reads = self.takes_reads();
@@ -589,7 +683,17 @@ impl Consensus {
     fn draw_election_timeout(&mut self) {
         let base = self.options.election_ticks as u64;
         let draw = mix(&[self.options.seed, self.options.id, self.node.raft.term, self.attempt]) % election_spread(base);
-        self.node.raft.set_randomized_election_timeout((base + draw) as usize);
+        let timeouts = if self.node.raft.state == StateRole::Candidate {
+            self.vote_timeouts
+        } else if self.abstains() {
+            ABSTAINING_TIMEOUTS
+        } else {
+            1
+        };
+        // A voter with an equal disk can need one sync for the term and one for its vote. The other voters must wait for it too.
+        let for_syncs = (2 * self.vote_sync_ticks / base).min(MAX_VOTE_TIMEOUTS / 2);
+        let timeouts = MAX_VOTE_TIMEOUTS.min(timeouts + for_syncs);
+        self.node.raft.set_randomized_election_timeout((timeouts * (base + draw)) as usize);
     }
 }
 
@@ -615,7 +719,7 @@ fn raft_config(options: &Options, applied_index: u64) -> raft::Config {
         election_tick: options.election_ticks,
         heartbeat_tick: options.heartbeat_ticks,
         min_election_tick: options.election_ticks,
-        max_election_tick: options.election_ticks + election_spread(options.election_ticks as u64) as usize + 1,
+        max_election_tick: MAX_VOTE_TIMEOUTS as usize * (options.election_ticks + election_spread(options.election_ticks as u64) as usize),
         applied: applied_index,
         max_size_per_msg: options.max_message_bytes,
         max_inflight_msgs: options.max_inflight,

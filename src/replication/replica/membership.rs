@@ -247,6 +247,16 @@ impl<F> Replica<F> {
                 Some(detail) => Err(conflict(ConflictCode::MemberExists, detail)),
             };
         }
+        // No peer can answer there, and a voter that never answers can cost the quorum.
+        if let Some(there) = members.iter().find(|there| there.client_url == member.peer_url) {
+            return Err(conflict(
+                ConflictCode::MemberExists,
+                format!(
+                    "{} is the client URL of member {}: specify the peer URL of the new member",
+                    member.peer_url, there.id
+                ),
+            ));
+        }
         match member.id {
             Some(id) if self.reader.is_removed(id) => Err(conflict(
                 ConflictCode::MemberIdUsed,
@@ -456,7 +466,9 @@ impl<F> Replica<F> {
         }
         let has_responded =
             |voter: &&u64| **voter == self.options.id || self.last_response_ms.get(voter).is_some_and(|&at_ms| at_ms > since_ms);
-        let alive = rest.iter().filter(has_responded).count();
+        // A member whose disk hangs still responds to heartbeats.
+        let works = |voter: &&u64| !self.core.may_be_hung(**voter);
+        let alive = rest.iter().filter(has_responded).filter(works).count();
         let needed = rest.len() / 2 + 1;
         if alive >= needed {
             return Poll::Ready(Ok(rest));

@@ -176,6 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
     fn detects_mount_points_without_the_statx_attribute() {
         for (path, expected) in [("/proc", true), ("/proc/self", false), ("/usr", false)] {
             assert_eq!(is_mounted(Path::new(path)).unwrap(), expected, "{path}");

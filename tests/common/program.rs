@@ -94,7 +94,11 @@ impl Running {
     pub fn pause(&self) {
         self.signal("STOP");
         until("the process does not stop", || {
-            let threads = std::fs::read_dir(format!("/proc/{}/task", self.0.id())).unwrap();
+            let Ok(threads) = std::fs::read_dir(format!("/proc/{}/task", self.0.id())) else {
+                // macOS has no /proc.
+                let state = Command::new("ps").args(["-o", "state=", "-p", &self.0.id().to_string()]).output();
+                return matches!(state.unwrap().stdout.trim_ascii_start(), [b'T' | b'Z', ..]);
+            };
             let mut states = threads.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("stat")).ok());
             states.any(|state| state.contains(") T ") || state.contains(") Z "))
         });

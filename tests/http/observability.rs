@@ -40,6 +40,10 @@ fn every_metric_is_documented_and_nothing_else_is() {
     assert!(documented.remove("metcd_tls_expiry_seconds"), "this server has no certificate");
     // The tests of the continuous backup check these metrics.
     documented.retain(|name| !name.starts_with("metcd_backup_"));
+    if cfg!(not(target_os = "linux")) {
+        // Most of these metrics need /proc.
+        documented.retain(|name| !name.starts_with("process_") || there.contains(name));
+    }
     let missing: Vec<_> = there.difference(&documented).collect();
     let gone: Vec<_> = documented.difference(&there).collect();
     assert!(
@@ -162,6 +166,7 @@ fn metrics_reflect_writes() {
     assert!(sample("metcd_wal_append_duration_seconds_count") >= 1.0);
     assert!(sample("metcd_apply_duration_seconds_count") >= 1.0);
     assert!(sample("metcd_wal_entry_bytes_total") > 1.0);
+    #[cfg(target_os = "linux")]
     assert!(sample("metcd_process_resident_bytes") > 1e6);
     server.send("PUT", "/b", &[("Idempotency-Key", "k")], b"x");
     assert_eq!(sample("metcd_idempotency_entries"), 1.0);

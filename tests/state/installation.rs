@@ -97,7 +97,10 @@ fn installation_continues_after_a_crash_in_any_call_of_the_store() {
         assert!(records_of(&State::open(store.clone()).unwrap()) == node.records(), "{calls}");
 
         let rest = newest(directory.path());
-        assert!(rest.metadata().unwrap().blocks() * 512 < 1 << 20, "{calls}");
+        // Only Linux frees the installed part of the file.
+        if cfg!(target_os = "linux") {
+            assert!(rest.metadata().unwrap().blocks() * 512 < 1 << 20, "{calls}");
+        }
         if is_complete {
             consume(&rest, &Crashing::over(&store, 0)).expect("a later start does not touch the store");
             break;

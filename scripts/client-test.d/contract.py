@@ -103,20 +103,30 @@ class Stage(Deployment):
         routes["direct"] = ",".join(gate.url for gate in self.gates)
         for name, client in _clients().items():
             for route, endpoints in {**routes, "tcp": self.relay(*ports).url}.items():
-                # Without a balancer, such a client can only use a member that stays healthy.
-                if route == "direct" and client.has_one_address:
-                    endpoints = self.spare_gate.url
-                self._start_client(f"{name}-{route}", client, endpoints)
+                self._start_client(f"{name}-{route}", client, partial(self._endpoints_of, client, route, endpoints))
         self.places = self.queues()
         self.expect_current()
 
-    def _start_client(self, name: str, client: Client, endpoints: str) -> None:
-        variables = {"METCD_ENDPOINTS": endpoints, "M": endpoints}
-        variables |= {"METCD_TOKEN_FILE": str(self.directory / "token"), "CURL_HOME": str(self.directory)}
-        follower = self.start(f"{name}-follower", client.follow, **variables)
+    def _endpoints_of(self, client: Client, route: str, shared: str) -> str:
+        if not client.has_one_address or route == "haproxy":
+            return shared
+        # Without a balancer, such a client can only use a member that stays healthy.
+        if route == "direct":
+            return self.spare_gate.url
+        # The shell loops retry at fixed intervals. In a shared rotation without health checks, one loop can always get the same member.
+        ports = [gate.port for gate in self.gates]
+        return self.relay(*ports).url if route == "tcp" else self.start_proxy(route, ports, IDLE, f"-{len(self.proxies)}")
+
+    def _start_client(self, name: str, client: Client, next_endpoints: Callable[[], str]) -> None:
+        def start(role: str, command: Command) -> Program:
+            endpoints = next_endpoints()
+            files = {"METCD_TOKEN_FILE": str(self.directory / "token"), "CURL_HOME": str(self.directory)}
+            return self.start(f"{name}-{role}", command, METCD_ENDPOINTS=endpoints, M=endpoints, **files)
+
+        follower = start("follower", client.follow)
         self.followers[follower] = client
         if client.lead:
-            self.candidates[name] = {value: self.start(f"{name}-{value}", client.lead(name, value), **variables) for value in "ab"}
+            self.candidates[name] = {value: start(value, client.lead(name, value)) for value in "ab"}
             # Starting all programs at once would overload a small machine.
             until(f"both candidates of {name} have queued", lambda: len(self.queues().get(name, [])) == 2)
         follower.expect("first")
@@ -186,7 +196,8 @@ def _tokens(entries: list[dict[str, Any]]) -> list[int]:
 
 def silence(stage: Stage) -> None:
     time.sleep(IDLE + 1)
-    assert "timed out" not in stage.proxies["nginx"].output(), stage.proxies["nginx"].output()
+    log = "".join(proxy.output() for name, proxy in stage.proxies.items() if name.startswith("nginx"))
+    assert "timed out" not in log, log
     stage.expect_current()
     stage.expect_same_places()
 

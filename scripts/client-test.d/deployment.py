@@ -129,19 +129,19 @@ class Deployment(ExitStack):
         self.push(lambda failure, *_: program.kill(shows_output=failure is not None))
         return program
 
-    def start_proxy(self, kind: str, ports: Sequence[int], idle: int = 75) -> str:
+    def start_proxy(self, kind: str, ports: Sequence[int], idle: int = 75, suffix: str = "") -> str:
         """Starts the manual's nginx or HAProxy with a timeout of `idle` seconds. Returns its URL."""
         http_port, grpc_port = free_ports(2)
         replaced = dict(zip(("8080", "2379", "3379", "4379", "5379"), (http_port, grpc_port, *ports)))
         text = block_of("load-balancers.md", f"```{kind}").replace("75s", f"{idle}s")
         text = re.sub(r"[\d.]*:?\b(8080|\d379)\b", lambda found: f"127.0.0.1:{replaced[found[1]]}", text)
-        file = self.directory / f"{kind}.conf"
+        file = self.directory / f"{kind}{suffix}.conf"
         if kind == "nginx":
             paths = "".join(f"{name}_temp_path {name};" for name in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
             text = f"daemon off; master_process off; pid pid; error_log stderr; events {{}} http {{ access_log off; {paths}\n{text}}}"
         file.write_text(text)
         options = ["-p", ".", "-e", "stderr", "-c"] if kind == "nginx" else ["-db", "-n", "400", "-f"]
-        self.proxies[kind] = self.start(kind, [kind, *options, file])
+        self.proxies[kind + suffix] = self.start(kind + suffix, [kind, *options, file])
         url = f"http://127.0.0.1:{http_port}"
         until(f"{kind} is ready", lambda: fetch(f"{url}/readyz"))
         return url

@@ -1,5 +1,6 @@
 //! A ready member completes writes, and all probes agree. A member without its files stops.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use reqwest::Method;
@@ -150,6 +151,28 @@ async fn member_exits_with_a_remedy_when_its_files_are_deleted_moved_or_replaced
             "{log}"
         );
         assert!(!node.data_dir.join("store/CLEAN").exists(), "a copy was marked as cleanly closed");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn journal_half_that_becomes_a_segment_is_not_a_lost_file() {
+    let mut cluster = Cluster::start(Setup::of(1).engines("sled", "memory")).await;
+    let journal = cluster.node(1).data_dir.join("wal/journal-1");
+    let first = journal.metadata().unwrap().ino();
+    let mut random = metcd::testing::random::Random(1);
+    let value: Vec<u8> = (0..125_000).flat_map(|_| random.draw().to_le_bytes()).collect();
+    let (client, url) = (crate::harness::client(), cluster.url(1));
+    for number in 0..40 {
+        let put = client.put(format!("{url}/{number}")).body(value.clone());
+        assert!(put.send().await.unwrap().status().is_success());
+    }
+    assert_ne!(journal.metadata().unwrap().ino(), first);
+    cluster.node(1).terminate();
+    assert!(cluster.node(1).ended(SOON).await.success(), "{}", cluster.node(1).log_text());
+    cluster.node(1).start();
+    cluster.ready(1).await;
+    for number in 0..40 {
+        assert!(client.get(format!("{url}/{number}")).send().await.unwrap().bytes().await.unwrap() == value);
     }
 }
 

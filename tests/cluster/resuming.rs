@@ -315,8 +315,16 @@ async fn event_source_waits_for_a_leader_and_ndjson_watch_fails() {
         assert_eq!(request.send().await.unwrap().status(), status, "{query}");
     }
 
+    // The client of an isolated member must be able to move on, also if it resumes after a later revision.
+    let ends = async |query: &str| {
+        let request = client().get(format!("{url}/v1/watch?key=a{query}")).timeout(SOON * 3);
+        let text = request.send().await.unwrap().text().await.unwrap();
+        assert!(text.starts_with(": ") && text.contains("event: error\n"), "{text}");
+    };
+    tokio::join!(ends(""), ends("&from_revision=1000"), ends("&min_revision=1000"));
+
     let mut watch = client()
-        .get(format!("{url}/v1/watch?key=a"))
+        .get(format!("{url}/v1/watch?key=a&timeout=60s"))
         .timeout(SOON * 10)
         .send()
         .await

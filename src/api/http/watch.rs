@@ -43,6 +43,9 @@ use crate::listener::{Background, WriteTimeout};
 static LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 /// An event stream sends its headers within this time, even without a leader.
 pub(crate) const HEAD_WITHIN: Duration = Duration::from_secs(1);
+/// An event stream that has not started after this time, or after a longer `timeout`, ends with an error. Otherwise its comments would keep
+/// the client on an isolated member.
+pub(crate) const START_WITHIN: Duration = Duration::from_secs(15);
 /// Idle time before a progress notification.
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 /// A change with up to this number of events is encoded once for all watchers. Larger changes are encoded in chunks for each watcher.
@@ -110,7 +113,8 @@ pub(crate) async fn watch(State(api): State<Api>, caller: Reader, Query(options)
         if let RequestError::State(CommandError::Auth(_)) = failed.rejection {
             return Err(failed.into());
         }
-        let response = respond_with(form, patient::body(watch, failed.rejection, format));
+        let deadline = context.deadline.max(Instant::now() + START_WITHIN);
+        let response = respond_with(form, patient::body(watch, failed.rejection, format, deadline));
         return Ok(respond::in_cluster(response, api.cluster_id()));
     }
     let feed = Feed::new(watch.open()?, format);

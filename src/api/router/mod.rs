@@ -198,6 +198,17 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn an_event_stream_ends_if_the_startup_lasts() {
+        let mut starting = starting();
+        let request = Request::get("/v1/watch?key=a").header(header::HOST, "127.0.0.1");
+        let Ok(response) = starting.call(request.body(Body::empty()).unwrap()).await;
+        // Endless comments exceed this limit.
+        let body = to_bytes(response.into_body(), 1000).await.unwrap();
+        let text = String::from_utf8_lossy(&body);
+        assert!(text.contains("event: error\n") && text.contains("not_ready"), "{text}");
+    }
+
+    #[tokio::test]
     async fn an_ndjson_watch_gets_503_during_startup() {
         let request = Request::get("/v1/watch?key=a&timeout=10ms").header(header::HOST, "127.0.0.1");
         let request = request.header(header::ACCEPT, "application/x-ndjson").body(Body::empty());

@@ -211,8 +211,13 @@ impl Pipeline {
         // The headers are sent now. After the start, the request passes the pipeline again, and its response continues the stream.
         let pipeline = self.clone();
         let parts = parts.clone();
+        let patience = self.startup.timeout_of(&parts)?.max(crate::api::http::watch::START_WITHIN);
         Ok(startup::early_event_stream(Box::pin(async move {
-            pipeline.startup.ended().await;
+            if pipeline.startup.wait(patience).await.is_none() {
+                let mut response = pipeline.startup.not_ready().into_response();
+                problem::write_body(&mut response, &parts);
+                return response;
+            }
             let Ok(response) = pipeline.http(parts, Body::empty()).await;
             response
         })))

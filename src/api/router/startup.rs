@@ -71,7 +71,7 @@ impl Startup {
     }
 
     /// Resolves when the start has succeeded or failed.
-    pub(super) async fn ended(&self) {
+    async fn ended(&self) {
         self.result.wait().await;
     }
 
@@ -120,7 +120,7 @@ impl Startup {
         timeout
     }
 
-    fn timeout_of(&self, parts: &Parts) -> Result<Duration, ApiError> {
+    pub(super) fn timeout_of(&self, parts: &Parts) -> Result<Duration, ApiError> {
         let requested = Params::parse(parts.uri.query())?.timeout(self.config.limits.max_timeout)?;
         Ok(requested.unwrap_or(self.config.limits.request_timeout))
     }

@@ -1,4 +1,4 @@
-//! An event stream on a member that has no leader or is not ready. It sends comments until the watch can start.
+//! An event stream on a member that has no leader or is not ready. It sends comments until the watch can start or its time is over.
 //!
 //! The headers are already sent, so errors such as `compacted` and `future_revision` arrive as a final `error` message.
 
@@ -27,13 +27,14 @@ enum Stage {
     Ended,
 }
 
-/// Returns the body of a watch that could not start because of `refusal`.
-pub(super) fn body(watch: NewWatch, rejection: RequestError, format: Format) -> Body {
-    Body::from_stream(stream::unfold(Stage::Refused(watch, format, rejection), Stage::next_chunk))
+/// Returns the body of a watch that could not start because of `rejection`.
+pub(super) fn body(watch: NewWatch, rejection: RequestError, format: Format, deadline: Instant) -> Body {
+    let first = Stage::Refused(watch, format, rejection);
+    Body::from_stream(stream::unfold(first, move |stage| stage.next_chunk(deadline)))
 }
 
 impl Stage {
-    async fn next_chunk(self) -> Option<(Result<Bytes, io::Error>, Stage)> {
+    async fn next_chunk(self, deadline: Instant) -> Option<(Result<Bytes, io::Error>, Stage)> {
         let (watch, format, rejection) = match self {
             Stage::Refused(watch, format, rejection) => (watch, format, rejection),
             Stage::Waiting(watch, format) => match wait(&watch).await {
@@ -46,7 +47,10 @@ impl Stage {
             }
             Stage::Ended => return None,
         };
-        Some(match reason_to_wait(&rejection) {
+        // A revision that does not exist yet is no fault of this member.
+        let awaits_revision = rejection == RequestError::Unavailable(Unavailable::Timeout(TimeoutCause::Behind));
+        let has_time = awaits_revision || Instant::now() < deadline;
+        Some(match reason_to_wait(&rejection).filter(|_| has_time) {
             Some(reason) => (Ok(comment(&reason)), Stage::Waiting(watch, format)),
             // The browser reconnects automatically, possibly to another member.
             None => (Ok(format.error(&Problem::Refused(rejection))), Stage::Ended),

@@ -317,7 +317,7 @@ async fn event_source_waits_for_a_leader_and_ndjson_watch_fails() {
 
     // The client of an isolated member must be able to move on, also if it resumes after a later revision.
     let ends = async |query: &str| {
-        let request = client().get(format!("{url}/v1/watch?key=a{query}")).timeout(SOON * 3);
+        let request = client().get(format!("{url}/v1/watch?key=a&timeout=1s{query}")).timeout(SOON * 3);
         let text = request.send().await.unwrap().text().await.unwrap();
         assert!(text.starts_with(": ") && text.contains("event: error\n"), "{text}");
     };

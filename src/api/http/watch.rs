@@ -114,7 +114,7 @@ pub(crate) async fn watch(State(api): State<Api>, caller: Reader, Query(options)
             return Err(failed.into());
         }
         let deadline = context.deadline.max(Instant::now() + START_WITHIN);
-        let response = respond_with(form, patient::body(watch, failed.rejection, format, deadline));
+        let response = respond_before_start(patient::body(watch, failed.rejection, format, deadline));
         return Ok(respond::in_cluster(response, api.cluster_id()));
     }
     let feed = Feed::new(watch.open()?, format);
@@ -125,6 +125,17 @@ pub(crate) async fn watch(State(api): State<Api>, caller: Reader, Query(options)
     }));
     let response = respond::at_revision(respond_with(form, body), after);
     Ok(respond::in_cluster(response, api.cluster_id()))
+}
+
+/// Marks an event stream that has the status 200 although its member is unavailable.
+#[derive(Clone)]
+pub(crate) struct NotStarted;
+
+/// Builds the response of an event stream that waits for its start.
+pub(crate) fn respond_before_start(body: Body) -> Response {
+    let mut response = respond_with(Form::EventStream, body);
+    response.extensions_mut().insert(NotStarted);
+    response
 }
 
 /// Builds a watch response.

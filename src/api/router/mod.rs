@@ -202,6 +202,7 @@ mod tests {
         let mut starting = starting();
         let request = Request::get("/v1/watch?key=a").header(header::HOST, "127.0.0.1");
         let Ok(response) = starting.call(request.body(Body::empty()).unwrap()).await;
+        assert_eq!(response.headers()[header::CONNECTION], "close");
         // Endless comments exceed this limit.
         let body = to_bytes(response.into_body(), 1000).await.unwrap();
         let text = String::from_utf8_lossy(&body);

@@ -28,6 +28,7 @@ use crate::api::http::error::{ApiError, Problem, Reply};
 use crate::api::http::params::Params;
 use crate::api::http::route::{self, Route, Target};
 use crate::api::http::state::{HandlerState, RequestState};
+use crate::api::http::watch::{NotStarted, START_WITHIN};
 use crate::api::http::{credentials, problem, respond};
 use crate::api::{Caller, ClaimedUser, etcd};
 use crate::config::Config;
@@ -211,7 +212,7 @@ impl Pipeline {
         // The headers are sent now. After the start, the request passes the pipeline again, and its response continues the stream.
         let pipeline = self.clone();
         let parts = parts.clone();
-        let patience = self.startup.timeout_of(&parts)?.max(crate::api::http::watch::START_WITHIN);
+        let patience = self.startup.timeout_of(&parts)?.max(START_WITHIN);
         Ok(startup::early_event_stream(Box::pin(async move {
             if pipeline.startup.wait(patience).await.is_none() {
                 let mut response = pipeline.startup.not_ready().into_response();
@@ -228,6 +229,8 @@ impl Pipeline {
         let Exchange { parts, route, .. } = exchange;
         problem::write_body(response, parts);
         let status = response.status();
+        let is_unavailable = matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT)
+            || response.extensions().get::<NotStarted>().is_some();
         let headers = response.headers_mut();
         if let Some(origin) = cors {
             guard::add_cors(headers, origin, &parts.method, route.allow());
@@ -238,7 +241,6 @@ impl Pipeline {
         // The unread body would block the next request.
         let has_unread_body = exchange.measurements.has_unread_body.load(Ordering::Relaxed);
         // A web page cannot choose a new connection, so a TCP balancer would pass each retry of its copy to this member.
-        let is_unavailable = matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT);
         let must_move = is_unavailable && matches!(route, Route::Range | Route::Watch);
         if (has_unread_body || must_move) && parts.version <= Version::HTTP_11 {
             headers.insert(header::CONNECTION, HeaderValue::from_static("close"));

@@ -1,7 +1,7 @@
 //! The state of the pipeline while the member joins, opens its log and loads its store.
 //!
 //! Liveness probes succeed, so that a supervisor does not kill a member that starts slowly. Data requests wait for the member until their
-//! timeout. An event stream gets its headers and then waits without a limit.
+//! timeout. An event stream gets its headers and then waits longer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -185,7 +185,7 @@ pub(super) fn early_event_stream(response: BoxFuture<'static, Response>) -> Resp
         }
     });
     let chunks = stream::iter([comment()]).chain(later).flat_map(Body::into_data_stream);
-    watch::respond_with(Form::EventStream, Body::from_stream(chunks))
+    watch::respond_before_start(Body::from_stream(chunks))
 }
 
 async fn events_of(response: Response) -> Body {

@@ -130,7 +130,8 @@ async fn renew(client: Client, lease: Lease, ttl: Duration, renewed: watch::Send
                 // Count from before the request, so that the local deadline precedes the server's.
                 valid_until = sent + valid_for;
                 renewed.send_replace(sent);
-                sleep((ttl / 3).max(Duration::from_millis(50))).await;
+                // A slow renewal must not shorten the time for the next one.
+                sleep((ttl / 3).saturating_sub(sent.elapsed()).max(Duration::from_millis(50))).await;
             }
             Ok(Err(error)) if error.is_not_met() || Instant::now() + RETRY >= valid_until => return error.to_string(),
             Ok(Err(_)) => sleep(RETRY).await,

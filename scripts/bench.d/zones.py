@@ -66,7 +66,7 @@ class Apart(Cluster):
         spawn(relay, socket.create_server(("127.0.0.1", public)), own, self.options.round_trip / 2)
         at = 1 + next(at for at, flag in enumerate(command) if flag.startswith("--listen-peer"))
         command[at] = command[at].replace(f":{public}", f":{own}")
-        # Even with the filter, reads need several times their usual CPU time here, so compare only builds of one server.
+        # Even with the filter, reads need more than twice their usual CPU time here, so compare only builds of one server.
         # With -D, the started process is the member.
         calls = "fsync,fdatasync"
         strace = f"strace -D -f -qq --seccomp-bpf -o /dev/null -e trace={calls} -e signal=none -e inject={calls}:delay_exit={FLUSH_MICROSECONDS}"

@@ -102,20 +102,22 @@ class Stage(Deployment):
         routes = {kind: self.start_proxy(kind, ports, IDLE) for kind in ("nginx", "haproxy")}
         routes["direct"] = ",".join(gate.url for gate in self.gates)
         for name, client in _clients().items():
-            for route, endpoints in {**routes, "tcp": self.relay(*ports).url}.items():
-                self._start_client(f"{name}-{route}", client, partial(self._endpoints_of, client, route, endpoints))
+            for route in [*routes, "tcp"]:
+                self._start_client(f"{name}-{route}", client, partial(self._endpoints_of, client, route, routes))
         self.places = self.queues()
         self.expect_current()
 
-    def _endpoints_of(self, client: Client, route: str, shared: str) -> str:
-        if not client.has_one_address or route == "haproxy":
-            return shared
-        # Without a balancer, such a client can only use a member that stays healthy.
-        if route == "direct":
-            return self.spare_gate.url
-        # The shell loops retry at fixed intervals. In a shared rotation without health checks, one loop can always get the same member.
+    def _endpoints_of(self, client: Client, route: str, shared: dict[str, str]) -> str:
+        # In a shared rotation without health checks, a program that retries at fixed intervals can always get the same member.
         ports = [gate.port for gate in self.gates]
-        return self.relay(*ports).url if route == "tcp" else self.start_proxy(route, ports, IDLE, f"-{len(self.proxies)}")
+        if route == "tcp":
+            return self.relay(*ports).url
+        if route == "nginx" and client.has_one_address:
+            return self.start_proxy(route, ports, IDLE, f"-{len(self.proxies)}")
+        # Without a balancer, such a client can only use a member that stays healthy.
+        if route == "direct" and client.has_one_address:
+            return self.spare_gate.url
+        return shared[route]
 
     def _start_client(self, name: str, client: Client, next_endpoints: Callable[[], str]) -> None:
         def start(role: str, command: Command) -> Program:

@@ -1,7 +1,7 @@
 //! A control for the benchmarks: three processes that do only the I/O of a replicated key-value server.
 //!
-//! A write is sent to both followers, flushed by each member, and acknowledged after two flushes. A read waits for one round trip to a
-//! follower. The program has no Raft, validation, authentication, checksums, snapshots or recovery, and member 0 is always the leader.
+//! A write is sent to both followers, flushed by each member, and acknowledged after two flushes. A read or a renewal waits for one
+//! round trip. The program has no Raft, validation, authentication, checksums, snapshots or recovery, and member 0 is always the leader.
 //! Each member has one network thread and one log thread. The difference from metcd is therefore the cost of metcd's own code.
 //!
 //! usage: bare INDEX CLIENT_ADDRESS LEADER_ADDRESS LOG_FILE BATCH_INTERVAL_MS

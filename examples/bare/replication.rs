@@ -42,23 +42,29 @@ struct Packet {
     /// Number of batches that the leader has committed or that a follower has flushed.
     #[prost(uint64)]
     batches: u64,
-    /// Number of a read round, or 0. A follower returns it.
+    /// Number of a read round of the sender, or 0.
     #[prost(uint64)]
     read_round: u64,
+    /// Number of a read round of the receiver, or 0.
+    #[prost(uint64)]
+    confirmed_round: u64,
 }
 
 impl Packet {
-    fn frame(commands: Vec<Command>, batches: u64, read_round: u64) -> (Bytes, Vec<Command>) {
-        let packet = Packet {
+    fn new(commands: Vec<Command>, batches: u64) -> Packet {
+        Packet {
             commands,
             batches,
-            read_round,
-        };
-        let length = packet.encoded_len();
+            ..Packet::default()
+        }
+    }
+
+    fn frame(&self) -> Bytes {
+        let length = self.encoded_len();
         let mut frame = Vec::with_capacity(LENGTH_BYTES + length);
         frame.put_u32(length as u32);
-        packet.encode_raw(&mut frame);
-        (frame.into(), packet.commands)
+        self.encode_raw(&mut frame);
+        frame.into()
     }
 
     async fn read(socket: &mut BufReader<OwnedReadHalf>) -> Result<(Packet, Bytes), Error> {
@@ -69,11 +75,15 @@ impl Packet {
     }
 }
 
+type Watcher = Box<dyn Fn(&KeyValue) + Send>;
+
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) keys: HashMap<Bytes, KeyValue>,
     /// All events in the order of their revisions.
     pub(crate) history: Vec<Event>,
+    /// The watches of single keys.
+    pub(crate) watchers: HashMap<Bytes, Vec<Watcher>>,
     proposals: Vec<Command>,
     /// The callers of this member's commands, in the order of the commands.
     writers: VecDeque<oneshot::Sender<i64>>,
@@ -118,16 +128,16 @@ pub(crate) async fn start(index: u32, leader: &str, log_file: &Path, interval: D
         peers: writers.into(),
         log: log::spawn(log_file, move |count| durable.send_modify(|durable| durable[0] = count))?,
     });
-    for (position, reader) in readers.into_iter().enumerate() {
+    for (peer, reader) in readers.into_iter().enumerate() {
         let reader = BufReader::with_capacity(64 << 10, reader);
         match index {
-            LEADER => spawn(member.clone().receive_from_follower(position + 1, reader)),
+            LEADER => spawn(member.clone().receive_from_follower(peer, reader)),
             _ => spawn(member.clone().receive_from_leader(reader)),
         }
     }
+    spawn(member.clone().confirm_reads());
     if index == LEADER {
         spawn(member.clone().replicate());
-        spawn(member.clone().confirm_reads());
     } else {
         spawn(member.clone().forward());
         spawn(member.clone().acknowledge());
@@ -161,15 +171,53 @@ impl Member {
         Ok(applied.await?)
     }
 
-    /// Waits for the next read round. A follower does not wait, because the benchmarks measure reads only on the leader.
+    /// Waits for the next read round.
     pub(crate) async fn read_barrier(&self) -> Result<(), Error> {
-        if self.index == LEADER {
-            let (reader, confirmed) = oneshot::channel();
-            self.state.lock().readers.push(reader);
-            self.has_readers.notify_one();
-            confirmed.await?;
+        let (reader, confirmed) = oneshot::channel();
+        self.state.lock().readers.push(reader);
+        self.has_readers.notify_one();
+        Ok(confirmed.await?)
+    }
+
+    async fn confirm_reads(self: Arc<Self>) -> Result<(), Error> {
+        let (mut confirmed, mut round) = (self.confirmed_round.subscribe(), 0);
+        loop {
+            self.has_readers.notified().await;
+            let readers = std::mem::take(&mut self.state.lock().readers);
+            if readers.is_empty() {
+                continue;
+            }
+            round += 1;
+            let request = Packet {
+                read_round: round,
+                ..Packet::default()
+            };
+            // This member and one peer are a quorum.
+            self.send_to(0, &request).await?;
+            confirmed.wait_for(|confirmed| *confirmed >= round).await?;
+            for reader in readers {
+                // The client may have disconnected.
+                let _ = reader.send(());
+            }
+        }
+    }
+
+    async fn handle_read_rounds(&self, peer: usize, packet: &Packet) -> Result<(), Error> {
+        if packet.confirmed_round > 0 {
+            self.confirmed_round.send_replace(packet.confirmed_round);
+        }
+        if packet.read_round > 0 {
+            let confirmation = Packet {
+                confirmed_round: packet.read_round,
+                ..Packet::default()
+            };
+            self.send_to(peer, &confirmation).await?;
         }
         Ok(())
+    }
+
+    async fn send_to(&self, peer: usize, packet: &Packet) -> Result<(), Error> {
+        Ok(self.peers.lock().await[peer].write_all(&packet.frame()).await?)
     }
 
     async fn send(&self, frame: &[u8]) -> Result<(), Error> {
@@ -206,6 +254,9 @@ impl Member {
                     lease: 0,
                 };
                 let previous = std::mem::replace(stored, kv.clone());
+                for watcher in state.watchers.get(&kv.key).into_iter().flatten() {
+                    watcher(&kv);
+                }
                 state.history.push(Event {
                     kv: Some(kv),
                     prev_kv: Some(previous).filter(|previous| previous.version > 0),
@@ -229,47 +280,30 @@ impl Member {
         loop {
             if let Ok(commands) = timeout(IDLE_AFTER, self.next_batch(&mut last)).await {
                 let is_local = commands.iter().all(|command| command.origin == LEADER);
-                let (frame, commands) = Packet::frame(commands, committed, 0);
+                let packet = Packet::new(commands, committed);
+                let frame = packet.frame();
                 self.log.send(frame.clone())?;
                 self.send(&frame).await?;
                 committed += 1;
                 let has_quorum = |durable: &[u64; 3]| durable.iter().filter(|count| **count >= committed).count() >= 2;
                 durable.wait_for(has_quorum).await?;
-                self.apply(commands);
+                self.apply(packet.commands);
                 if is_local {
                     // The next batch announces the commit.
                     continue;
                 }
             }
-            self.send(&Packet::frame(Vec::new(), committed, 0).0).await?;
+            self.send(&Packet::new(Vec::new(), committed).frame()).await?;
         }
     }
 
-    async fn confirm_reads(self: Arc<Self>) -> Result<(), Error> {
-        let (mut confirmed, mut round) = (self.confirmed_round.subscribe(), 0);
-        loop {
-            self.has_readers.notified().await;
-            let readers = std::mem::take(&mut self.state.lock().readers);
-            if readers.is_empty() {
-                continue;
-            }
-            round += 1;
-            self.send(&Packet::frame(Vec::new(), 0, round).0).await?;
-            confirmed.wait_for(|confirmed| *confirmed >= round).await?;
-            for reader in readers {
-                // The client may have disconnected.
-                let _ = reader.send(());
-            }
-        }
-    }
-
-    async fn receive_from_follower(self: Arc<Self>, position: usize, mut socket: BufReader<OwnedReadHalf>) -> Result<(), Error> {
+    async fn receive_from_follower(self: Arc<Self>, peer: usize, mut socket: BufReader<OwnedReadHalf>) -> Result<(), Error> {
         loop {
             let (packet, _) = Packet::read(&mut socket).await?;
             if packet.batches > 0 {
-                self.durable.send_modify(|durable| durable[position] = packet.batches);
+                self.durable.send_modify(|durable| durable[1 + peer] = packet.batches);
             } else if packet.commands.is_empty() {
-                self.confirmed_round.send_modify(|round| *round = packet.read_round.max(*round));
+                self.handle_read_rounds(peer, &packet).await?;
             } else {
                 self.state.lock().proposals.extend(packet.commands);
                 self.has_proposals.notify_one();
@@ -283,7 +317,7 @@ impl Member {
         let mut last = Instant::now();
         loop {
             let commands = self.next_batch(&mut last).await;
-            self.send(&Packet::frame(commands, 0, 0).0).await?;
+            self.send(&Packet::new(commands, 0).frame()).await?;
         }
     }
 
@@ -292,7 +326,7 @@ impl Member {
         loop {
             durable.changed().await?;
             let batches = durable.borrow_and_update()[0];
-            self.send(&Packet::frame(Vec::new(), batches, 0).0).await?;
+            self.send(&Packet::new(Vec::new(), batches).frame()).await?;
         }
     }
 
@@ -300,9 +334,7 @@ impl Member {
         let (mut uncommitted, mut applied) = (VecDeque::new(), 0);
         loop {
             let (packet, body) = Packet::read(&mut socket).await?;
-            if packet.read_round > 0 {
-                self.send(&Packet::frame(Vec::new(), 0, packet.read_round).0).await?;
-            }
+            self.handle_read_rounds(0, &packet).await?;
             if !packet.commands.is_empty() {
                 self.log.send(body)?;
                 uncommitted.push_back(packet.commands);

@@ -66,11 +66,10 @@ class Apart(Cluster):
         spawn(relay, socket.create_server(("127.0.0.1", public)), own, self.options.round_trip / 2)
         at = 1 + next(at for at, flag in enumerate(command) if flag.startswith("--listen-peer"))
         command[at] = command[at].replace(f":{public}", f":{own}")
-        # Even with the filter, reads need more than twice their usual CPU time here, so compare only builds of one server.
+        # strace stops a thread at each call until the thread has made a traced one. Rust and Go start each thread with sigaltstack.
         # With -D, the started process is the member.
-        calls = "fsync,fdatasync"
-        strace = f"strace -D -f -qq --seccomp-bpf -o /dev/null -e trace={calls} -e signal=none -e inject={calls}:delay_exit={FLUSH_MICROSECONDS}"
-        super().run(index, [*strace.split(), *command])
+        strace = "strace -D -f -qq --seccomp-bpf -o /dev/null -e trace=fsync,fdatasync,sigaltstack -e signal=none"
+        super().run(index, [*strace.split(), f"--inject=fsync,fdatasync:delay_exit={FLUSH_MICROSECONDS}", *command])
 
 
 class MetcdApart(Apart, Metcd):

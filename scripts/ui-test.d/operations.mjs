@@ -94,6 +94,25 @@ export const operations = {
     await action('Add member', true);
   },
 
+  /** A click removes the Undo button of a folder, so the button is disabled until the restore can succeed. */
+  async undoWithoutQuorum({ page, ownCluster }) {
+    const { members: [member, second, third] } = await ownCluster();
+    await put(member, 'shop/currency', 'EUR');
+    await open(page, member, '#/folder/shop/');
+    await button(page, 'Delete folder').click();
+    const dialog = page.getByRole('dialog');
+    await dialog.getByRole('textbox').fill('shop/');
+    await button(dialog, 'Delete').click();
+    const undo = disabled => page.getByRole('button', { name: 'Undo', disabled });
+    await undo(false).waitFor();
+    await Promise.all([second.kill(), third.kill()]);
+    await undo(true).waitFor();
+    second.start();
+    await undo(false).click();
+    await shows(page, 'Restored 1 key without leases.');
+    assert.equal((await read(member, 'shop/currency')).value, 'EUR');
+  },
+
   /** A cluster that was converted from etcd has 64-bit member IDs, which the web UI shows and sends exactly. */
   async largeIds({ page, cluster }) {
     const leader = await cluster.leader();

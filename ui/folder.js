@@ -94,7 +94,7 @@ async function remove(prefix) {
     const key = field('key', bytesOf(keyOf(kv)));
     return [{ ...key, target: 'mod_revision', op: '=', value: kv.mod_revision }, { delete: key }];
   }, 'Deleted');
-  const undo = button('Undo', () => restore(prefix, revision));
+  const undo = writeButton('Undo', () => restore(prefix, revision));
   notify(`Deleted ${number(deleted)} of ${plural(count, 'key')}.`, undo);
 }
 

@@ -39,6 +39,18 @@ fn links_and_anchors_resolve() {
     assert!(broken.is_empty(), "{broken:#?}");
 }
 
+/// The release archive contains the manual, but has its own README.
+#[test]
+fn links_to_the_readme_resolve_in_the_archive() {
+    let known = anchors(&Page::open("packaging/archive/README.md"));
+    for page in Page::all() {
+        for rest in page.prose().split("](../README.md#").skip(1) {
+            let anchor = rest.split(')').next().unwrap();
+            assert!(known.iter().any(|other| other == anchor), "{}: README.md#{anchor}", page.name);
+        }
+    }
+}
+
 #[test]
 fn missing_files_and_anchors_are_detected() {
     let page = Page::parse("docs/cli.md", "[a](absent.md) [b](#absent) [c](../README.md#metcd)");

@@ -1,11 +1,11 @@
 //! Hints for the conventions of other tools, credentials from files, and messages of blocked locks.
 
-use std::io::{BufRead as _, BufReader, Read};
+use std::io::{BufRead as _, BufReader, Read, Write as _};
 use std::process::Stdio;
 
 use serde_json::Value;
 
-use crate::program::{METCD, program};
+use crate::program::{METCD, program, signal};
 use crate::support::{Running, Server, free_port, metcd, run};
 
 fn first_line(pipe: &mut Option<impl Read>) -> String {
@@ -299,6 +299,37 @@ fn blocked_lock_reports_holder_acquisition_time_and_release_command() {
     let acquired = value_of(&second);
     assert_ne!(acquired["since"], queued["since"]);
     assert!(server.fails(3, &try_once).contains(&description(&acquired)));
+}
+
+/// Like macOS, the mount namespace of the holder has no `/proc`.
+#[test]
+fn lock_without_proc_names_its_host_and_respects_nohup() {
+    const SCRIPT: &str = r#"mount -t tmpfs empty /proc && exec "$@""#;
+    let without_proc = |launcher: &str| {
+        let mut command = program("unshare");
+        command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
+        command.args(["--map-root-user", "--mount", "sh", "-c", SCRIPT, "sh", launcher]);
+        command
+    };
+    let host = run(without_proc("uname").arg("-n"), b"");
+    if host.code != 0 {
+        let _ = writeln!(std::io::stderr(), "!!! NOT TESTED: a lock without /proc. It needs `unshare -rm`");
+        return;
+    }
+    let server = Server::start();
+    // SIGHUP releases the lock, except under `nohup`.
+    for (launcher, wait, code) in [("env", "30s", 0), ("nohup", "1s", 3)] {
+        let mut command = without_proc(launcher);
+        command.args([METCD, "--timeout=60s", "lock", "l", "--ttl", "1h"]);
+        command.env("METCD_ENDPOINTS", &server.url).stdin(Stdio::null());
+        let mut holder = Running(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
+        first_line(&mut holder.0.stdout);
+        let error = server.fails(3, &["lock", "l", "--wait", "0s", "--", "true"]);
+        assert!(error.contains(&format!("on host {} since", host.text().trim())), "{error}");
+        assert!(signal(holder.0.id(), "HUP"));
+        let waiter = server.metcd(&["lock", "l", "--wait", wait, "--", "true"]);
+        assert_eq!(waiter.code, code, "{launcher}: {}", waiter.stderr);
+    }
 }
 
 #[test]

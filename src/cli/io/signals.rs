@@ -1,13 +1,22 @@
 //! Inherited signal dispositions and the terminal of the process.
 
 use std::io::{IsTerminal as _, stderr, stdin, stdout};
+use std::process::Command;
 
 use tokio::signal::unix::SignalKind;
 
 /// Returns whether the signal is ignored, as SIGHUP is under `nohup`. Installing a handler overrides that. Returns false if unknown.
 pub fn is_ignored(kind: SignalKind) -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    holds(&status, kind)
+    match std::fs::read_to_string("/proc/self/status") {
+        Ok(status) => holds(&status, kind),
+        Err(_) => kind == SignalKind::hangup() && child_ignores_hangup(),
+    }
+}
+
+/// Replaces `sigaction`, which needs unsafe code: a child inherits ignored signals. Shells treat SIGINT and SIGQUIT specially.
+fn child_ignores_hangup() -> bool {
+    let output = Command::new("/bin/sh").args(["-c", "kill -HUP $$"]).env_clear().output();
+    output.is_ok_and(|output| output.status.success())
 }
 
 fn holds(status: &str, kind: SignalKind) -> bool {

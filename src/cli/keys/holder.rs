@@ -1,5 +1,6 @@
 //! Identifies the holder of a lock or the leader of an election for blocked candidates.
 
+use std::process::Command;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -25,7 +26,7 @@ struct Process {
 
 /// Returns the key value that identifies this process, with the current time.
 pub(crate) fn this_process() -> Vec<u8> {
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").or_else(|_| std::env::var("HOSTNAME"));
+    let host = host_name();
     let now = OffsetDateTime::now_utc();
     let process = Process {
         host: host.as_deref().map_or("unknown", str::trim).to_owned(),
@@ -33,6 +34,18 @@ pub(crate) fn this_process() -> Vec<u8> {
         since: now.replace_nanosecond(0).unwrap_or(now).format(&Rfc3339).unwrap_or_default(),
     };
     serde_json::to_vec(&process).unwrap_or_default()
+}
+
+fn host_name() -> Option<String> {
+    if let Ok(name) = std::fs::read_to_string("/proc/sys/kernel/hostname").or_else(|_| std::env::var("HOSTNAME")) {
+        return Some(name);
+    }
+    // macOS has no `/proc`, and its shells do not export the variable.
+    let output = Command::new("uname").arg("-n").output().ok()?;
+    if !output.status.success() {
+        return None;
+    }
+    String::from_utf8(output.stdout).ok()
 }
 
 /// Describes the owner of the first key in a queue, and the command that releases the key.

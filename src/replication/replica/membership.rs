@@ -247,7 +247,8 @@ impl<F> Replica<F> {
                 Some(detail) => Err(conflict(ConflictCode::MemberExists, detail)),
             };
         }
-        // No peer can answer there, and a voter that never answers can cost the quorum.
+        // No peer can respond there, and an unreachable voter can cause a quorum loss. The comparison is literal, because `localhost`
+        // can be `::1`, where another process can listen on the same port as on 127.0.0.1.
         if let Some(there) = members.iter().find(|there| there.client_url == member.peer_url) {
             return Err(conflict(
                 ConflictCode::MemberExists,

@@ -48,7 +48,7 @@ fn each_safety_rule_has_a_test() {
 
 #[test]
 fn documents_name_existing_files() {
-    for page in ["../ARCHITECTURE.md", "../docs/development.md", "lib.rs"] {
+    for page in ["../ARCHITECTURE.md", "../CONTRIBUTING.md", "../docs/development.md", "lib.rs"] {
         let text = std::fs::read_to_string(source().join(page)).unwrap();
         let spans = text.split("```").step_by(2).flat_map(|prose| prose.split('`').skip(1).step_by(2));
         let paths: Vec<&str> = spans

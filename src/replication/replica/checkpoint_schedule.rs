@@ -6,8 +6,9 @@
 
 /// Log growth that triggers a checkpoint. The size of the last snapshot is used if it is larger.
 const MIN_BYTES_BETWEEN: u64 = 128 << 20;
-/// The same if the log holds little but large live values. A snapshot would free no space, and their replay is about as fast as its load.
-const LIVE_BYTES_BETWEEN: u64 = 512 << 20;
+/// The same if the log holds little but large live values. A snapshot would free no space. It would only halve the restart time,
+/// which is a few seconds at this size.
+const LIVE_BYTES_BETWEEN: u64 = 1 << 30;
 /// The same for a witness. Its snapshot is tiny, and its disk is often small.
 const WITNESS_BYTES_BETWEEN: u64 = 32 << 20;
 /// Minimum interval between optional checkpoints, for example on a nearly full disk. Ten times the duration of the last checkpoint is used
@@ -335,8 +336,8 @@ mod tests {
             };
             CheckpointSchedule::new(100_000, 0).is_due(since, false, 0)
         };
-        assert!(!is_due(500, 501));
-        assert!(is_due(512, 513));
+        assert!(!is_due(1000, 1001));
+        assert!(is_due(1024, 1025));
         assert!(is_due(128, 100), "a part of the log is compacted history");
         assert!(is_due(128, 150), "small values are slow to replay");
     }

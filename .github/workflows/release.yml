@@ -26,6 +26,9 @@ jobs:
       METCD_SUITE: bookworm
     steps:
       - uses: actions/checkout@v4
+        with:
+          # The Debian package is upgraded from the previous release.
+          fetch-depth: 0
       - name: The tag is the version of the crate
         run: grep -qx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
@@ -38,6 +41,16 @@ jobs:
             dnf install -y gcc-c++ clang-devel make
             PATH=/rust/bin:$PATH cargo build --locked --profile dist --features rocksdb --bin metcd --target-dir /build'
       - run: scripts/package --program "$RUNNER_TEMP/build/dist/metcd" --glibc 2.34 --images --output release
+      - name: Compile the previous release for the upgrade of the package
+        run: |
+          mkdir "$RUNNER_TEMP/previous"
+          git archive "$(sed -n 's/^previous_release=//p' scripts/lib.sh)" | tar -xC "$RUNNER_TEMP/previous"
+          # scripts/package-test packages that release without a network.
+          cargo fetch --locked --manifest-path "$RUNNER_TEMP/previous/Cargo.toml"
+          docker run --rm -v "$RUNNER_TEMP/previous:/src" -v "$(rustc --print sysroot):/rust:ro" -w /src almalinux:9 sh -ec '
+            dnf install -y gcc-c++ make
+            PATH=/rust/bin:$PATH cargo build --locked --bin metcd'
+          echo "METCD_OLD=$RUNNER_TEMP/previous/target/debug/metcd" >>"$GITHUB_ENV"
       - name: Install and start each file
         run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" scripts/package-test release
       - name: Start the Compose file and etcdutl with Docker

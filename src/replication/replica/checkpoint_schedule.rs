@@ -44,6 +44,7 @@ pub(super) struct Since {
 pub(super) struct CheckpointSchedule {
     snapshot_entries: u64,
     min_bytes_between: u64,
+    live_bytes_between: u64,
     /// See [`stagger`](Self::stagger).
     threshold_percent: u64,
     begun_ms: Option<u64>,
@@ -64,6 +65,7 @@ impl CheckpointSchedule {
         CheckpointSchedule {
             snapshot_entries,
             min_bytes_between: MIN_BYTES_BETWEEN,
+            live_bytes_between: LIVE_BYTES_BETWEEN,
             threshold_percent: 100,
             begun_ms: None,
             ended_ms: None,
@@ -80,10 +82,16 @@ impl CheckpointSchedule {
         self.min_bytes_between = WITNESS_BYTES_BETWEEN;
     }
 
+    /// Adapts the schedule to a store that only needs a sync. Its checkpoint frees the log even if all values in it are live.
+    pub(super) fn shorten_for_durable_store(&mut self) {
+        self.live_bytes_between = self.min_bytes_between;
+    }
+
     /// Resets the schedule after a snapshot installation. See [`CheckpointSchedule::new`] for `snapshot_bytes`.
     pub(super) fn installed(&mut self, snapshot_bytes: u64) {
         *self = CheckpointSchedule {
             min_bytes_between: self.min_bytes_between,
+            live_bytes_between: self.live_bytes_between,
             begun_ms: self.begun_ms,
             quiet_since: self.quiet_since,
             ..CheckpointSchedule::new(self.snapshot_entries, snapshot_bytes)
@@ -134,7 +142,7 @@ impl CheckpointSchedule {
         // The state counts 64 bytes per version and the original size of a value, so small or compressed values outgrow their entries.
         let grown = since.state_bytes.saturating_sub(held);
         let is_live = grown >= since.log_bytes / 8 * 7 && grown <= since.log_bytes + since.log_bytes / 64;
-        let bytes_between = if is_live { LIVE_BYTES_BETWEEN } else { self.min_bytes_between };
+        let bytes_between = if is_live { self.live_bytes_between } else { self.min_bytes_between };
         let is_much =
             self.has_reached(since.entries, self.snapshot_entries) || self.has_reached(since.log_bytes, bytes_between.max(self.last_bytes));
         let has_shrunk = held.min(self.last_bytes) >= MIN_SHRUNK_BYTES && since.state_bytes < held / 3 * 2;
@@ -340,5 +348,15 @@ mod tests {
         assert!(is_due(1024, 1025));
         assert!(is_due(128, 100), "a part of the log is compacted history");
         assert!(is_due(128, 150), "small values are slow to replay");
+    }
+
+    #[test]
+    fn a_durable_store_keeps_no_long_log_of_live_values() {
+        let mut schedule = CheckpointSchedule::new(100_000, 0);
+        schedule.shorten_for_durable_store();
+        assert!(!schedule.is_due(since(1000, 127 * MIB, 128 * MIB), false, 0));
+        assert!(schedule.is_due(since(1000, 128 * MIB, 129 * MIB), false, 0));
+        schedule.installed(0);
+        assert!(schedule.is_due(since(1000, 128 * MIB, 129 * MIB), false, 0));
     }
 }

@@ -227,7 +227,7 @@ impl<F> Replica<F> {
         } else {
             reader.logical_bytes()
         };
-        let snapshots = snapshots::Snapshots::new(durable_index, log_size, options.snapshot_entries, state_bytes, reader.is_witness());
+        let snapshots = snapshots::Snapshots::new(durable_index, log_size, &options, state_bytes, reader.is_witness());
         Replica {
             leadership: core.leadership(),
             core,

@@ -6,7 +6,7 @@ use raft::eraftpb::{Message, MessageType, Snapshot};
 
 use super::catch_up::CatchUp;
 use super::checkpoint_schedule::{CheckpointSchedule, Since};
-use super::{ApplyJob, Checkpoint, CheckpointJob, Fatal, Job, LogJob, Replica};
+use super::{ApplyJob, Checkpoint, CheckpointJob, Fatal, Job, LogJob, Options, Replica};
 use crate::replication::consensus::log::compaction_point;
 use crate::replication::consensus::{Input, LogSize, Persist};
 use crate::state::SnapshotView;
@@ -50,10 +50,13 @@ pub(super) struct Snapshots<F> {
 }
 
 impl<F> Snapshots<F> {
-    pub(super) fn new(durable_index: u64, log_size: LogSize, snapshot_entries: u64, state_bytes: u64, is_witness: bool) -> Snapshots<F> {
-        let mut schedule = CheckpointSchedule::new(snapshot_entries, state_bytes);
+    pub(super) fn new(durable_index: u64, log_size: LogSize, options: &Options, state_bytes: u64, is_witness: bool) -> Snapshots<F> {
+        let mut schedule = CheckpointSchedule::new(options.snapshot_entries, state_bytes);
         if is_witness {
             schedule.shorten_for_witness();
+        }
+        if options.store_survives_crashes {
+            schedule.shorten_for_durable_store();
         }
         Snapshots {
             offer: None,
@@ -383,7 +386,7 @@ mod tests {
     use super::*;
     use crate::datadir::advertised::{Advertised, AdvertisedInfo};
     use crate::replication::consensus::{self, Consensus, LogImage};
-    use crate::replication::replica::{ApplyProgress, Event, Options};
+    use crate::replication::replica::{ApplyProgress, Event};
     use crate::state::auth::command::AuthCommand;
     use crate::state::command::{Body, Command, EntryPayload};
     use crate::state::{self, State};

@@ -21,8 +21,8 @@ use crate::{Error, log};
 
 const LEADER: u32 = 0;
 const LENGTH_BYTES: usize = 4;
-/// Idle time after which the leader announces its last commit.
-const IDLE_AFTER: Duration = Duration::from_millis(100);
+/// Idle time after which the leader announces its last commit. It is longer than the batch intervals of the benchmarks.
+const IDLE_AFTER: Duration = Duration::from_millis(10);
 
 /// The puts of one revision.
 #[derive(Message)]

@@ -85,7 +85,7 @@ class Cluster:
         """Returns the path of an example that was built with metcd."""
         program = os.path.join(os.path.dirname(self.options.bin), "examples", name)
         if not os.path.exists(program):
-            raise SystemExit(f"{program} is not built: cargo build --profile dist --example {name}")
+            raise SystemExit(f"{program} is not built: add --example {name} to the cargo build of metcd")
         return program
 
     def run(self, index, command):

@@ -20,7 +20,7 @@ jobs:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 120
+    timeout-minutes: 180
     env:
       # The files are tested on Debian 12, which is older than the runner.
       METCD_SUITE: bookworm
@@ -31,16 +31,27 @@ jobs:
           fetch-depth: 0
       - name: The tag is the version of the crate
         run: grep -qx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
-      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
-      - run: sudo apt-get update && sudo apt-get install -y buildah debian-archive-keyring debootstrap
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component llvm-tools
+      - run: sudo apt-get update && sudo apt-get install -y buildah debian-archive-keyring debootstrap nghttp2-client
       - run: scripts/package-test --prepare
       # The program needs the library versions of its build system, here the versions of RHEL 9.
-      - name: Compile once
+      # The first build only records a profile. Both need the same features, because the names in the profile depend on them.
+      - name: Compile the program of all files, with profile-guided optimization
         run: |
-          docker run --rm -v "$PWD:/src:ro" -v "$(rustc --print sysroot):/rust:ro" -v "$RUNNER_TEMP/build:/build" -w /src almalinux:9 sh -ec '
-            dnf install -y gcc-c++ clang-devel make
-            PATH=/rust/bin:$PATH cargo build --locked --profile dist --features rocksdb --bin metcd --target-dir /build'
-      - run: scripts/package --program "$RUNNER_TEMP/build/dist/metcd" --glibc 2.34 --images --output release
+          host=$(rustc --print host-tuple)
+          mkdir -p "$RUNNER_TEMP/build/bin"
+          compile() {
+            docker run --rm -v "$PWD:/src:ro" -v "$(rustc --print sysroot):/rust:ro" -v "$RUNNER_TEMP/build:/build" -w /src \
+              -e "RUSTFLAGS=$1" -e "CARGO_BUILD_TARGET=$host" almalinux:9 sh -ec '
+              dnf install -y gcc-c++ clang-devel make
+              PATH=/rust/bin:$PATH cargo build --locked --profile dist --features rocksdb --bin metcd --target-dir /build/target'
+            cp "$RUNNER_TEMP/build/target/$host/dist/metcd" "$RUNNER_TEMP/build/bin/"
+            sudo rm -r "$RUNNER_TEMP/build/target"
+          }
+          compile -Cprofile-generate
+          scripts/package.d/train "$RUNNER_TEMP/build/bin/metcd" "$RUNNER_TEMP/build/metcd.profdata"
+          compile -Cprofile-use=/build/metcd.profdata
+      - run: scripts/package --program "$RUNNER_TEMP/build/bin/metcd" --glibc 2.34 --images --output release
       - name: Compile the previous release for the upgrade of the package
         run: |
           mkdir "$RUNNER_TEMP/previous"
@@ -61,7 +72,7 @@ jobs:
           docker run --rm "metcd-etcd:${GITHUB_REF_NAME#v}" etcdutl version
           docker tag "metcd:${GITHUB_REF_NAME#v}" metcd
           docker compose up --detach --wait --no-build
-          PATH=$RUNNER_TEMP/build/dist:$PATH
+          PATH=$RUNNER_TEMP/build/bin:$PATH
           metcd --timeout 60s put hello world
           metcd status
           docker compose kill metcd1

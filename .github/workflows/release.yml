@@ -49,7 +49,7 @@ jobs:
             sudo rm -r "$RUNNER_TEMP/build/target"
           }
           compile -Cprofile-generate
-          scripts/package.d/train "$RUNNER_TEMP/build/bin/metcd" "$RUNNER_TEMP/build/metcd.profdata"
+          timeout 15m scripts/package.d/train "$RUNNER_TEMP/build/bin/metcd" "$RUNNER_TEMP/build/metcd.profdata"
           compile -Cprofile-use=/build/metcd.profdata
       - run: scripts/package --program "$RUNNER_TEMP/build/bin/metcd" --glibc 2.34 --images --output release
       - name: Compile the previous release for the upgrade of the package

@@ -106,3 +106,17 @@ async fn older_peers_and_proxies_without_duplex_requests_lose_no_batch() {
         assert_eq!(duplex_batches(&transport), 0, "{response}");
     }
 }
+
+#[tokio::test]
+async fn rule_9_boot_is_checked_again_for_each_batch() {
+    let node = Node::start(2).await;
+    let (transport, events) = transport(1, long_timeouts(), vec![Peer { boot: 1, ..node.peer() }]);
+    keep_busy(&transport, "a duplex request", || duplex_batches(&transport) > 0).await;
+    transport.send(vec![append(1, 2, 1 << 40, 10)]);
+    eventually("the last append", || node.recorder.indexes().last() == Some(&(1 << 40))).await;
+    *node.recorder.boot.lock() = 2;
+    transport.send(vec![append(1, 2, 1 << 41, 10)]);
+    eventually("the rejection", || !events.refused.lock().is_empty()).await;
+    assert_eq!(events.refused.lock()[0], (2, "member_outdated".to_owned()));
+    assert_eq!(node.recorder.indexes().last(), Some(&(1 << 40)));
+}

@@ -29,13 +29,14 @@ pub struct FirstStartServer(pub Arc<dyn FirstStartService>);
 
 impl FirstStartServer {
     fn answer(&self, head: &Parts) -> Result<PeerResponse, Problem> {
-        let Addressing { sender, to } = Addressing::parse(&head.headers).ok_or_else(Problem::unknown_route)?;
+        let addressing = Addressing::parse(&head.headers).ok_or_else(Problem::unknown_route)?;
+        let sender = addressing.sender();
         let certificate = certificate_with_names(&head.extensions);
         if certificate.is_some_and(|certificate| !is_valid_for_sender(certificate, &sender)) {
             let detail = "the certificate of the sender is not valid for its peer URL";
             return Err(Problem::new(StatusCode::PRECONDITION_FAILED, "certificate_mismatch", detail));
         }
-        self.0.request(&sender, to);
+        self.0.request(&sender, addressing.to);
         if head.uri.path().strip_prefix('/') == Some(FIRST_START_PATH) {
             return Ok(json_response(StatusCode::OK, &self.0.report()));
         }

@@ -71,7 +71,7 @@ pub(crate) fn headers(headers: &HeaderMap) {
     if let Some(addressing) = Addressing::parse(headers) {
         let again = HeaderMap::from_iter([(wire::PEER, addressing.header())]);
         // The sender's URL is in a separate header.
-        let named = |it: &Addressing<'_>| (it.sender.cluster_id, it.sender.member, it.sender.incarnation, it.to);
+        let named = |it: &Addressing| (it.cluster_id, it.from, it.incarnation, it.to);
         assert_eq!(Addressing::parse(&again).as_ref().map(named), Some(named(&addressing)));
     }
     // Checks only for panics.

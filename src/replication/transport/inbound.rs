@@ -224,36 +224,47 @@ where
     }
 }
 
-/// The ID of a member that can send messages to this member (rule 27).
-struct Sender(u64);
+/// A member that can send messages to this member (rule 27).
+struct Sender(Addressing);
 
 impl FromRequestParts<Arc<Inner>> for Sender {
     type Rejection = Problem;
 
     async fn from_request_parts(head: &mut Parts, inner: &Arc<Inner>) -> Result<Sender, Problem> {
-        inner.admit(head).map(Sender)
+        let addressing = addressing_of(head)?;
+        inner.admit(&addressing, head)?;
+        Ok(Sender(addressing))
     }
 }
 
+fn addressing_of(head: &Parts) -> Result<Addressing, Problem> {
+    Addressing::parse(&head.headers).ok_or_else(|| Problem::invalid("the metcd-peer header is missing, malformed or corrupted"))
+}
+
 /// `POST /raft`
-async fn messages(State(inner): State<Arc<Inner>>, Sender(from): Sender, request: Request<Body>) -> Result<PeerResponse, Problem> {
+async fn messages(State(inner): State<Arc<Inner>>, Sender(addressing): Sender, request: Request<Body>) -> Result<PeerResponse, Problem> {
     let (head, body) = request.into_parts();
-    inner.take_messages(from, &head.headers, body).await
+    inner.take_messages(addressing.from, &head.headers, body).await
 }
 
 /// `POST /raft/stream`
-async fn message_stream(State(inner): State<Arc<Inner>>, Sender(from): Sender, head: Parts, body: Body) -> PeerResponse {
-    inner.take_duplex(from, head, body)
+async fn message_stream(State(inner): State<Arc<Inner>>, Sender(addressing): Sender, head: Parts, body: Body) -> PeerResponse {
+    inner.take_duplex(addressing, head, body)
 }
 
 /// `POST /raft/call`
-async fn call(State(inner): State<Arc<Inner>>, Sender(from): Sender, headers: HeaderMap, body: Body) -> Result<PeerResponse, Problem> {
-    inner.relay(from, &headers, body).await
+async fn call(
+    State(inner): State<Arc<Inner>>,
+    Sender(addressing): Sender,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<PeerResponse, Problem> {
+    inner.relay(addressing.from, &headers, body).await
 }
 
 /// `POST /raft/snapshot`
-async fn snapshot(State(inner): State<Arc<Inner>>, Sender(from): Sender, headers: HeaderMap, body: Body) -> Result<(), Problem> {
-    let ends = (from, inner.identity.member);
+async fn snapshot(State(inner): State<Arc<Inner>>, Sender(addressing): Sender, headers: HeaderMap, body: Body) -> Result<(), Problem> {
+    let ends = (addressing.from, inner.identity.member);
     let idle_timeout = inner.limits.snapshot_idle_timeout;
     Ok(inner.snapshots.receive(&inner.service, ends, &headers, body, idle_timeout).await?)
 }
@@ -261,7 +272,8 @@ async fn snapshot(State(inner): State<Arc<Inner>>, Sender(from): Sender, headers
 /// `GET /raft/members`
 async fn members(State(inner): State<Arc<Inner>>, head: Parts) -> Result<PeerResponse, Problem> {
     // The cluster ID is sufficient: an initial member with an empty data directory uses this route to check whether its ID is taken.
-    let addressing = inner.check_origin(&head)?;
+    let addressing = addressing_of(&head)?;
+    inner.check_origin(&addressing, &head)?;
     // Receiver 0 matches any member.
     if addressing.to != 0 {
         inner.check_receiver(&addressing)?;
@@ -274,28 +286,24 @@ async fn members(State(inner): State<Arc<Inner>>, head: Parts) -> Result<PeerRes
 
 impl Inner {
     /// Checks the certificate and the cluster of the sender.
-    fn check_origin<'a>(&self, head: &'a Parts) -> Result<Addressing<'a>, Problem> {
-        let addressing =
-            Addressing::parse(&head.headers).ok_or_else(|| Problem::invalid("the metcd-peer header is missing, malformed or corrupted"))?;
+    fn check_origin(&self, addressing: &Addressing, head: &Parts) -> Result<(), PeerRejection> {
         if let Some(certificate) = certificate_with_names(&head.extensions) {
-            self.check_certificate(&addressing, certificate)?;
+            self.check_certificate(addressing, certificate)?;
         }
-        self.check_cluster(&addressing)?;
-        Ok(addressing)
+        self.check_cluster(addressing)
     }
 
-    /// Returns the ID of the sender if it can send messages to this member.
-    fn admit(&self, head: &Parts) -> Result<u64, Problem> {
-        let addressing = self.check_origin(head)?;
-        self.check_sender(&addressing)?;
-        self.check_own_boot(&addressing, &head.headers)?;
-        Ok(addressing.sender.member)
+    /// Checks that the sender can send messages to this member.
+    fn admit(&self, addressing: &Addressing, head: &Parts) -> Result<(), Problem> {
+        self.check_origin(addressing, head)?;
+        self.check_sender(addressing)?;
+        Ok(self.check_own_boot(addressing, &head.headers)?)
     }
 
     /// A CA can also sign certificates of clients and of other members. The certificate must therefore be valid for the registered or the
     /// configured host of the sender. Only a sender without a known address can use the URL that it advertises.
-    fn check_certificate(&self, addressing: &Addressing<'_>, certificate: &ClientCertificate) -> Result<(), PeerRejection> {
-        let sender = &addressing.sender;
+    fn check_certificate(&self, addressing: &Addressing, certificate: &ClientCertificate) -> Result<(), PeerRejection> {
+        let sender = &addressing.sender();
         let is_valid = |url: &Url| url.host_str().is_some_and(|host| certificate.identifies_peer(host));
         let mut known = None;
         // The same ID in another cluster is another member.
@@ -315,8 +323,8 @@ impl Inner {
         self.note(addressing, PeerRejection { code, detail })
     }
 
-    fn check_cluster(&self, addressing: &Addressing<'_>) -> Result<(), PeerRejection> {
-        let (theirs, own) = (addressing.sender.cluster_id, self.identity.cluster_id);
+    fn check_cluster(&self, addressing: &Addressing) -> Result<(), PeerRejection> {
+        let (theirs, own) = (addressing.cluster_id, self.identity.cluster_id);
         if theirs == own {
             return Ok(());
         }
@@ -324,7 +332,7 @@ impl Inner {
             "member {} belongs to cluster {own:016x}, the sender to {theirs:016x}",
             self.identity.member
         );
-        self.service.foreign_request(&addressing.sender, addressing.to);
+        self.service.foreign_request(&addressing.sender(), addressing.to);
         let code = "cluster_mismatch";
         match addressing.to {
             // The rejection tells a probing member the cluster ID, so it is no sign of a fault.
@@ -333,7 +341,7 @@ impl Inner {
         }
     }
 
-    fn check_receiver(&self, addressing: &Addressing<'_>) -> Result<(), PeerRejection> {
+    fn check_receiver(&self, addressing: &Addressing) -> Result<(), PeerRejection> {
         if addressing.to == self.identity.member {
             return Ok(());
         }
@@ -350,10 +358,10 @@ impl Inner {
         )
     }
 
-    fn check_sender(&self, addressing: &Addressing<'_>) -> Result<(), PeerRejection> {
+    fn check_sender(&self, addressing: &Addressing) -> Result<(), PeerRejection> {
         self.check_receiver(addressing)?;
-        if addressing.sender.member == self.identity.member {
-            let detail = format!("the sender uses this member's ID {}", addressing.sender.member);
+        if addressing.from == self.identity.member {
+            let detail = format!("the sender uses this member's ID {}", addressing.from);
             return self.note(
                 addressing,
                 PeerRejection {
@@ -363,16 +371,16 @@ impl Inner {
             );
         }
         self.service
-            .admit(&addressing.sender)
+            .admit(&addressing.sender())
             .or_else(|rejection| self.note(addressing, rejection))?;
         if let Some(transport) = &self.transport {
-            transport.note_request(&addressing.sender);
+            transport.note_request(&addressing.sender());
         }
         Ok(())
     }
 
     /// Rejects the request and stops this member if the sender has seen a later boot, or a different boot with the same count.
-    fn check_own_boot(&self, addressing: &Addressing<'_>, headers: &HeaderMap) -> Result<(), PeerRejection> {
+    fn check_own_boot(&self, addressing: &Addressing, headers: &HeaderMap) -> Result<(), PeerRejection> {
         if !wire::number(headers, wire::RECEIVER_BOOT).is_some_and(|known| self.service.end_if_outdated(known)) {
             return Ok(());
         }
@@ -383,8 +391,8 @@ impl Inner {
         self.note(addressing, PeerRejection { code: OUTDATED, detail })
     }
 
-    fn note(&self, addressing: &Addressing<'_>, rejection: PeerRejection) -> Result<(), PeerRejection> {
-        self.rejections.note(addressing.sender.member, rejection.code, &rejection.detail);
+    fn note(&self, addressing: &Addressing, rejection: PeerRejection) -> Result<(), PeerRejection> {
+        self.rejections.note(addressing.from, rejection.code, &rejection.detail);
         Err(rejection)
     }
 
@@ -408,12 +416,13 @@ impl Inner {
     }
 
     /// Admits the sender again for each batch, because it can be removed during the request.
-    fn take_duplex(self: &Arc<Self>, from: u64, head: Parts, body: Body) -> PeerResponse {
+    fn take_duplex(self: &Arc<Self>, addressing: Addressing, head: Parts, body: Body) -> PeerResponse {
+        let from = addressing.from;
         let inner = self.clone();
         let kind = stream_of(&head.headers);
         let take = move |frame: Result<Frame, FrameError>| {
             let Frame { number, body, .. } = frame.inspect_err(|error| inner.note_invalid_frame(from, error)).ok()?;
-            let taken = inner.admit(&head).and_then(|from| inner.take_batch(from, &body));
+            let taken = inner.admit(&addressing, &head).and_then(|()| inner.take_batch(from, &body));
             let inner = inner.clone();
             Some(async move {
                 match taken {

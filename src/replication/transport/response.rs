@@ -3,20 +3,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::StatusCode;
 use bytes::Bytes;
 use reqwest::Request;
 
+use super::checksum;
 use super::duplex::Frame;
 use super::error::with_sources;
 use super::http::Client;
-use super::{checksum, wire};
+use super::wire::{self, Addressing};
 
 const MAX_PROBLEM_BYTES: usize = 64 << 10;
 
-/// Piggybacked messages and the response headers that identify their sender.
+/// Piggybacked messages and their sender.
 pub(super) struct PeerResponse {
-    pub(super) headers: Arc<HeaderMap>,
+    /// `None` if the response headers do not identify the sender.
+    pub(super) addressing: Option<Arc<Addressing>>,
     pub(super) body: Bytes,
 }
 
@@ -47,15 +49,15 @@ impl SendResult {
         }
     }
 
-    /// Converts a frame of the duplex response with these headers.
-    pub(super) fn of_frame(frame: Frame, headers: &Arc<HeaderMap>) -> SendResult {
+    /// Converts a frame of a duplex response.
+    pub(super) fn of_frame(frame: Frame, addressing: Option<&Arc<Addressing>>) -> SendResult {
         if frame.status != StatusCode::OK {
             return SendResult::of_problem(frame.status, parse_problem(&frame.body));
         }
         SendResult::Queued {
             unreached: (frame.unreached_ms > 0).then(|| Duration::from_millis(frame.unreached_ms.into())),
             answer: (!frame.body.is_empty()).then(|| PeerResponse {
-                headers: headers.clone(),
+                addressing: addressing.cloned(),
                 body: frame.body,
             }),
         }
@@ -81,8 +83,8 @@ async fn read_messages(mut response: reqwest::Response, max_bytes: usize) -> Sen
     let unreached = wire::unreached(response.headers());
     let mut answer = None;
     if !body.is_empty() {
-        let headers = Arc::new(std::mem::take(response.headers_mut()));
-        answer = Some(PeerResponse { headers, body });
+        let addressing = Addressing::parse(response.headers()).map(Arc::new);
+        answer = Some(PeerResponse { addressing, body });
     }
     SendResult::Queued { answer, unreached }
 }

@@ -28,7 +28,7 @@ use super::{
     response::{PeerResponse, SendResult, post},
     ride::probes_reachability,
     validate,
-    wire::{self, Addressing, decode_batch, encode_into},
+    wire::{self, decode_batch, encode_into},
 };
 
 const FIRST_BACKOFF: Duration = Duration::from_millis(50);
@@ -393,14 +393,15 @@ impl PeerStream {
     fn take_answer(&self, answer: PeerResponse) {
         let Destination { peer, identity, .. } = &self.link.destination;
         self.link.note_received(answer.body.len());
-        let sender = Addressing::parse(&answer.headers).filter(|addressing| {
-            (addressing.sender.cluster_id, addressing.sender.member, addressing.to) == (identity.cluster_id, *peer, identity.member)
-        });
+        let sender = answer
+            .addressing
+            .as_deref()
+            .filter(|addressing| (addressing.cluster_id, addressing.from, addressing.to) == (identity.cluster_id, *peer, identity.member));
         let checked = sender
             .ok_or_else(|| "the response is not addressed from the expected peer to this member".to_owned())
             .and_then(|addressing| {
                 let messages = decode_batch(&answer.body).map_err(|err| err.to_string())?;
-                Ok((addressing.sender, validate::check_batch(messages, *peer, identity.member)?))
+                Ok((addressing.sender(), validate::check_batch(messages, *peer, identity.member)?))
             });
         match checked {
             Ok((sender, messages)) => {

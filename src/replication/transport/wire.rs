@@ -4,6 +4,7 @@
 //! the input, because the library allocates first. Groups are rejected, because the schema has none. Entries and unknown fields are
 //! limited, because they need far more space in memory than on the wire.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -40,10 +41,14 @@ const MAX_UNKNOWN_FIELDS: usize = 1 << 16;
 
 pub(super) const FIRST_START_PATH: &str = "raft/first-start";
 
-/// Sender and intended receiver of a request. Receiver 0 matches any member.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Addressing<'a> {
-    pub(super) sender: SenderIdentity<'a>,
+/// Sender and intended receiver of a request. It owns its data, so that a duplex request parses it once for all batches.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Addressing {
+    pub(super) cluster_id: u64,
+    pub(super) from: u64,
+    pub(super) incarnation: u64,
+    peer_url: Option<Arc<str>>,
+    /// 0 matches any member.
     pub(super) to: u64,
 }
 
@@ -67,49 +72,50 @@ pub(super) fn unreached(headers: &HeaderMap) -> Option<Duration> {
     number(headers, UNREACHED_MS).map(Duration::from_millis)
 }
 
-impl<'a> Addressing<'a> {
-    fn new(own: &Identity, to: u64) -> Addressing<'_> {
+impl Addressing {
+    fn new(own: &Identity, to: u64) -> Addressing {
         Addressing {
-            sender: SenderIdentity {
-                cluster_id: own.cluster_id,
-                member: own.member,
-                incarnation: own.incarnation,
-                peer_url: Some(&own.peer_url),
-            },
+            cluster_id: own.cluster_id,
+            from: own.member,
+            incarnation: own.incarnation,
+            peer_url: Some(own.peer_url.clone()),
             to,
         }
     }
 
+    pub(super) fn sender(&self) -> SenderIdentity<'_> {
+        SenderIdentity {
+            cluster_id: self.cluster_id,
+            member: self.from,
+            incarnation: self.incarnation,
+            peer_url: self.peer_url.as_deref(),
+        }
+    }
+
     pub(super) fn header(&self) -> HeaderValue {
-        let SenderIdentity {
-            cluster_id,
-            member,
-            incarnation,
-            peer_url: _,
-        } = self.sender;
         let text = format!(
-            "cluster={cluster_id:016x};from={member};incarnation={incarnation:016x};to={}",
-            self.to
+            "cluster={:016x};from={};incarnation={:016x};to={}",
+            self.cluster_id, self.from, self.incarnation, self.to
         );
         // Hexadecimal and decimal digits are always a valid header value.
         HeaderValue::try_from(text).unwrap_or(HeaderValue::from_static(""))
     }
 
     /// Returns `None` if the headers are missing, malformed or corrupted.
-    pub(super) fn parse(headers: &'a HeaderMap) -> Option<Addressing<'a>> {
+    pub(super) fn parse(headers: &HeaderMap) -> Option<Addressing> {
         checksum::verify_headers(headers).ok()?;
         let text = headers.get(PEER)?.to_str().ok()?;
         let mut parts = text.split(';');
         let mut part = |name: &str| parts.next()?.strip_prefix(name)?.strip_prefix('=');
         let hex = |text: &str| u64::from_str_radix(text, 16).ok();
-        let sender = SenderIdentity {
+        let addressing = Addressing {
             cluster_id: hex(part("cluster")?)?,
-            member: part("from")?.parse().ok()?,
+            from: part("from")?.parse().ok()?,
             incarnation: hex(part("incarnation")?)?,
-            peer_url: headers.get(PEER_URL).and_then(|url| url.to_str().ok()),
+            peer_url: headers.get(PEER_URL).and_then(|url| url.to_str().ok()).map(Arc::from),
+            to: part("to")?.parse().ok()?,
         };
-        let to = part("to")?.parse().ok()?;
-        parts.next().is_none().then_some(Addressing { sender, to })
+        parts.next().is_none().then_some(addressing)
     }
 }
 

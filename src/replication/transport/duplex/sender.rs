@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::StatusCode;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream;
@@ -16,6 +16,7 @@ use super::super::addresses::Turn;
 use super::super::error::with_sources;
 use super::super::http::{Client, IDLE_TIMEOUT};
 use super::super::response::SendResult;
+use super::super::wire::Addressing;
 use super::super::{TransportLimits, checksum};
 use super::frame::{Frame, Frames, PROGRESS};
 
@@ -119,7 +120,7 @@ impl Duplex {
 
 /// Proves that frames pass in both directions.
 async fn handshake(client: Client, request: Request, body: UnboundedSender<Bytes>, max_body_bytes: usize) -> Result<Results, String> {
-    let mut response = client.send(request).await.map_err(|error| with_sources(&error))?;
+    let response = client.send(request).await.map_err(|error| with_sources(&error))?;
     if response.status() != StatusCode::OK {
         return Err(response.status().to_string());
     }
@@ -127,7 +128,7 @@ async fn handshake(client: Client, request: Request, body: UnboundedSender<Bytes
     // A proxy can end the request body when the response starts, so the first frame follows the response headers.
     let _ = body.send(Frame::default().encode());
     let mut results = Results {
-        headers: Arc::new(std::mem::take(response.headers_mut())),
+        addressing: Addressing::parse(response.headers()).map(Arc::new),
         frames: Frames::new(max_body_bytes),
         response,
     };
@@ -138,7 +139,7 @@ async fn handshake(client: Client, request: Request, body: UnboundedSender<Bytes
 /// The response to a duplex request.
 struct Results {
     response: Response,
-    headers: Arc<HeaderMap>,
+    addressing: Option<Arc<Addressing>>,
     frames: Frames,
 }
 
@@ -150,7 +151,7 @@ impl Results {
                 if number == PROGRESS {
                     return Ok(DuplexEvent::Progress);
                 }
-                let result = SendResult::of_frame(frame, &self.headers);
+                let result = SendResult::of_frame(frame, self.addressing.as_ref());
                 return Ok(DuplexEvent::Result { number, result });
             }
             let chunk = self.response.chunk().await.map_err(|error| with_sources(&error))?;

@@ -1,6 +1,7 @@
 //! Dispatches calls to their handlers.
 
 use std::future::Future;
+use std::pin::pin;
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
@@ -27,12 +28,13 @@ impl Etcd {
         let counted = self.calls.start(name);
         let answer = match Bounds::of(&handlers.api, head.headers) {
             Ok(bounds) => {
-                let served = async {
+                // The future is large. Pinning avoids copies in `bound`.
+                let served = pin!(async {
                     if !name.starts_with("grpc.health.") {
                         handlers.api.settle().await;
                     }
                     handlers.serve(name, bounds, messages, counted.as_ref()).await
-                };
+                });
                 bounds.bound(&handlers.api, served).await
             }
             Err(status) => Err(status),

@@ -1,6 +1,9 @@
 //! A follower relays renewals in batches. A request for each would cost both members more than the renewal itself.
 //!
 //! A renewal waits for the batch in flight, but only until the next tick, because that batch can wait for a commit or a dead leader.
+//!
+//! The batches use the pooled connections of calls instead of a Raft stream. On a slow link, a batch would delay the heartbeats of the
+//! control stream, or wait behind the large writes of the append stream.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -39,14 +39,18 @@ pub(in crate::state) fn escaped(key: &[u8]) -> Vec<u8> {
 /// Decodes an escaped and terminated user key.
 pub(in crate::state) fn unescape(escaped: &[u8]) -> Option<Vec<u8>> {
     let body = escaped.strip_suffix(&[ZERO, END])?;
-    let mut out = Vec::with_capacity(body.len());
-    let mut rest = body;
-    while let Some(zero) = rest.iter().position(|byte| *byte == ZERO) {
-        out.extend_from_slice(&rest[..zero]);
-        out.push(ZERO);
-        rest = rest[zero + 1..].strip_prefix(&[ESCAPED_ZERO])?;
+    // Most keys contain no zero byte.
+    if !body.contains(&ZERO) {
+        return Some(body.to_vec());
     }
-    out.extend_from_slice(rest);
+    let mut out = Vec::with_capacity(body.len());
+    let mut bytes = body.iter();
+    while let Some(&byte) = bytes.next() {
+        if byte == ZERO && bytes.next() != Some(&ESCAPED_ZERO) {
+            return None;
+        }
+        out.push(byte);
+    }
     Some(out)
 }
 
@@ -128,6 +132,13 @@ mod tests {
         let mut out = escaped(key);
         out.extend_from_slice(&descending(revision));
         out
+    }
+
+    #[test]
+    fn malformed_escapes_are_rejected() {
+        for body in [&[ZERO][..], &[ZERO, 2], &[ZERO, ESCAPED_ZERO, ZERO]] {
+            assert_eq!(unescape(&[body, &[ZERO, END]].concat()), None, "{body:?}");
+        }
     }
 
     fn small_key() -> impl Strategy<Value = Vec<u8>> {

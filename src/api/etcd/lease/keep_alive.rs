@@ -86,12 +86,15 @@ impl Session {
             }
             if self.batch.is_empty() {
                 self.renewed = HashMap::new();
-                if self.next_batch.is_empty()
-                    && let Some(end) = self.end.take()
-                {
+                if !self.next_batch.is_empty() {
+                    self.start_batch();
+                } else if let Some(end) = self.end.take() {
                     return end.map(|()| None);
+                } else {
+                    // Free the buffers of the last batch.
+                    self.batch = VecDeque::new();
+                    self.renewals = stream::empty().boxed();
                 }
-                self.start_batch();
             }
             tokio::select! {
                 biased;

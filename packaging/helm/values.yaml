@@ -7,7 +7,7 @@ enabled: true
 nameOverride: ""
 fullnameOverride: ""
 
-# Number of members. `kubectl scale` also works. Members are added and removed automatically.
+# Number of members. Members are added and removed automatically.
 replicas: 3
 
 # The image of the Dockerfile.
@@ -46,9 +46,20 @@ spread:
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
+# For the pods of the members, of the Job and of `helm test`. The label `app` is reserved.
+podLabels: {}
 podAnnotations: {}
 
-# For the members and the Job. `null` omits a field.
+# For the pods of the Job and of `helm test`. They must end, so disable any sidecar that does not end with them.
+jobs:
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+    limits: {memory: 128Mi}
+  # These entries replace those of all pods.
+  podLabels: {}
+  podAnnotations: {}
+
+# For all pods. `null` omits a field.
 podSecurityContext:
   runAsUser: 3379
   runAsGroup: 3379

@@ -6,7 +6,9 @@ spread: {nodes: preferred, zones: required}
 nodeSelector: {disk: ssd}
 tolerations: [{key: storage, operator: Exists}]
 priorityClassName: high
+podLabels: {team: storage}
 podAnnotations: {team: storage}
+jobs: {podAnnotations: {sidecar: "false"}, resources: {limits: {cpu: 1}}}
 tls: {source: cert-manager, issuerRef: {name: ca, kind: ClusterIssuer}, extraNames: [kv.example.com]}
 auth:
   rootTokenSecret: root

@@ -21,7 +21,7 @@ Object = dict[str, Any]
 NAME, NAMESPACE = "metcd", "test"
 CHART = Path(__file__).resolve().parents[2] / "packaging/helm"
 KINDS = {
-    "v1": ["ConfigMap", "PersistentVolumeClaim", "Secret", "Service", "ServiceAccount"],
+    "v1": ["ConfigMap", "PersistentVolumeClaim", "Pod", "Secret", "Service", "ServiceAccount"],
     "apps/v1": ["StatefulSet"],
     "batch/v1": ["Job"],
     "networking.k8s.io/v1": ["NetworkPolicy"],

@@ -209,6 +209,9 @@ class Operator(Cluster):
             self.wait_for_log([self.successor(pod)], "belongs to the WAL engine")
             self.remove(member)
 
+    def helm_test(self) -> None:
+        self.control.test()
+
     def name_added(self) -> None:
         """A pod with the new certificate must work with the others."""
         self.values += ["tls.extraNames={kv.example.com}"]

@@ -38,6 +38,9 @@ class Control(Protocol):
     def install(self, replicas: int, *values: str) -> None:
         """Installs or upgrades the release, and waits for its Job."""
 
+    def test(self) -> None:
+        """Runs `helm test`."""
+
     def uninstall(self) -> None: ...
 
     def get(self, kind: str, name: str) -> Object:
@@ -100,9 +103,15 @@ class Simulated:
             self.api.apply(objects)
             self.scale(replicas)
         for job in (item for item in objects if item["kind"] == "Job"):
-            self.job_has_succeeded.clear()
-            self.job = job["spec"]["template"] | {"metadata": {"name": job["metadata"]["name"], "uid": str(uuid.uuid4())}}
-            assert self.job_has_succeeded.wait(180), "the Job did not succeed"
+            self.complete(job["metadata"]["name"], job["spec"]["template"])
+
+    def test(self) -> None:
+        self.complete(f"{NAME}-test", self.api.release["pods", f"{NAME}-test"])
+
+    def complete(self, name: str, pod: Object) -> None:
+        self.job_has_succeeded.clear()
+        self.job = pod | {"metadata": {"name": name, "uid": str(uuid.uuid4())}}
+        assert self.job_has_succeeded.wait(180), f"the pod {name} did not succeed"
 
     def uninstall(self) -> None:
         self.api.apply([])
@@ -259,6 +268,9 @@ class Real:
     def install(self, replicas: int, *values: str) -> None:
         self.values = list(values)
         self.helm("upgrade", "--install", NAME, self.source, "--set", ",".join([*VALUES, f"replicas={replicas}", *values]))
+
+    def test(self) -> None:
+        self.helm("test", NAME)
 
     def uninstall(self) -> None:
         self.helm("uninstall", NAME)

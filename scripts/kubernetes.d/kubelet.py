@@ -66,7 +66,7 @@ class Pod:
         mounts = self.create_root()
         self.control.report(self.manifest, self.ip, "Running", False)
         while not self.terminating.is_set() and not self.is_orphan:
-            if self.run_container(mounts) == 0 and self.spec.get("restartPolicy") == "OnFailure":
+            if self.run_container(mounts) == 0 and self.spec.get("restartPolicy") in ("OnFailure", "Never"):
                 self.control.report(self.manifest, self.ip, "Succeeded", False)
                 break
             self.terminating.wait(0.5)

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import yaml  # type: ignore[import-untyped]
 
-from api import CHART, NAME, Api, Object, key_of, run
+from api import CHART, NAME, NAMESPACE, Api, Object, key_of, run
 
 CA = "config.tls.client.ca=/run/metcd/tls/ca.crt"
 ALICE = "auth.users[0].name=alice"
@@ -40,6 +40,8 @@ INVALID = {
     "tls.secretName=own": "tls.secretName",
     "tls.source=secret,tls.secretName=own,tls.extraNames={a}": "tls.extraNames",
     "tls.extraNames={10.0.0.1}": "extraNames",
+    "podLabels.app=other": "podLabels",
+    "jobs.podLabels.app=metcd": "podLabels",
     "backup.url=s3://a,config.backup.url=s3://b": "backup.url",
 }
 
@@ -209,6 +211,23 @@ def pod_fields(release: Release) -> None:
     assert "own" in [volume["name"] for volume in job["spec"]["template"]["spec"]["volumes"]] and "tls.key" not in json.dumps(job)
 
 
+def each_pod_has_resources_labels_and_annotations(release: Release) -> None:
+    release.install()
+    objects = release.render(ALICE, "podLabels.team=a,podAnnotations.inject=yes,podAnnotations.note=b,jobs.podAnnotations.inject=no")
+    member, job = (objects[key]["spec"]["template"] for key in [("statefulsets", NAME), ("jobs", f"{NAME}-users")])
+    for pod, inject, labels in [(member, "yes", {"app": NAME}), (job, "no", {}), (objects["pods", f"{NAME}-test"], "no", {})]:
+        assert pod["metadata"]["labels"] == {"team": "a", **labels}
+        assert pod["metadata"]["annotations"].items() >= {"inject": inject, "note": "b"}.items()
+        assert all("memory" in pod["spec"]["containers"][0]["resources"][kind] for kind in ["requests", "limits"])
+
+
+def certificate_has_each_form_of_each_name(release: Release) -> None:
+    release.install()
+    for host in [f"{NAME}-1.{NAME}", f"{NAME}-client"]:
+        for suffix in ["", ".svc", ".svc.cluster.local"]:
+            release.verify_certificate(release.secret(f"{NAME}-tls")["ca.crt"], f"{host}.{NAMESPACE}{suffix}")
+
+
 def subcharts(release: Release) -> None:
     parent = release.work / "shop"
     shutil.copytree(CHART, parent / "charts/metcd")
@@ -229,7 +248,7 @@ def reused_values(release: Release, released: Path) -> None:
     shutil.copy(released / "values.yaml", chart)
     assert "podSecurityContext" not in yaml.safe_load((chart / "values.yaml").read_text())
     release.install(chart=released)
-    assert pod_specs(release.render(chart=chart)) == pod_specs(release.render())
+    assert pod_specs(release.render(ALICE, chart=chart)) == pod_specs(release.render(ALICE))
 
 
 def main() -> None:
@@ -237,6 +256,8 @@ def main() -> None:
         release = Release(Path(work))
         for test in [invalid_values, additional_names, changes_of_other_installations, pod_fields, subcharts]:
             test(release)
+        each_pod_has_resources_labels_and_annotations(release)
+        certificate_has_each_form_of_each_name(release)
         upgrades(release, CHART)
         for released in map(Path, sys.argv[1:]):
             upgrades(release, released)

@@ -79,13 +79,13 @@ async fn reinstallation_without_the_first_volume_gives_one_cluster() {
 
 #[tokio::test]
 async fn released_chart_is_upgraded_and_its_backup_restored_into_a_new_installation() {
-    acts("--chart --upgrade released --first restore-into-new-installation --count 0").await;
+    acts("--chart --upgrade released --first helm-test,restore-into-new-installation --count 0").await;
 }
 
 #[tokio::test]
 async fn chart_works_on_openshift_with_ipv6_and_client_certificates() {
     acts(
-        "--chart --openshift --ipv6 --users --count 0 --first name-added,root-token-revoked,scale-down-during-api-outage \
+        "--chart --openshift --ipv6 --users --count 0 --first name-added,root-token-revoked,helm-test,scale-down-during-api-outage \
          --set config.tls.client.ca=/run/metcd/tls/ca.crt,config.tls.client.require_cert=true",
     )
     .await;

@@ -50,9 +50,25 @@
 {{/* The DNS names of the certificate, as a JSON array. */}}
 {{- define "metcd.dnsNames" -}}
 {{- $client := printf "%s-client" (include "metcd.name" .) -}}
-{{- $long := printf "%s%s" $client (include "metcd.suffix" .) -}}
-{{- $names := list (printf "*.%s" (include "metcd.domain" .)) $client (trimSuffix ".svc" $long) $long (printf "%s.cluster.local" $long) "localhost" -}}
-{{ concat $names .Values.tls.extraNames | toJson }}
+{{- /* Clients reject a wildcard with only one further label, so the pods have no name without the namespace. */ -}}
+{{- $names := list $client -}}
+{{- range list (printf "*.%s" (include "metcd.name" .)) $client -}}
+{{- $short := printf "%s.%s" . $.Release.Namespace -}}
+{{- $names = concat $names (list $short (printf "%s.svc" $short) (printf "%s.svc.cluster.local" $short)) -}}
+{{- end -}}
+{{- /* secrets.yaml finds the additional names after localhost. */ -}}
+{{ concat $names (list "localhost") .Values.tls.extraNames | toJson }}
+{{- end }}
+
+{{/* Merges a list of labels or annotations into a JSON object. A later value replaces an earlier one, and `null` deletes it. */}}
+{{- define "metcd.entries" -}}
+{{- $merged := dict -}}
+{{- range compact . -}}
+{{- range $key, $value := . -}}
+{{- if kindIs "invalid" $value }}{{ $_ := unset $merged $key }}{{ else }}{{ $_ := set $merged $key $value }}{{ end -}}
+{{- end -}}
+{{- end -}}
+{{ toJson $merged }}
 {{- end }}
 
 {{/* The security context of the pods, as JSON. OpenShift assigns the IDs and rejects pods with other IDs. */}}
@@ -77,7 +93,7 @@
 {{ ternary 288 292 (hasKey (include "metcd.podSecurity" . | fromJson) "fsGroup") }}
 {{- end }}
 
-{{/* The fields that the members and the Job share, as YAML. */}}
+{{/* The fields that all pods share, as YAML. */}}
 {{- define "metcd.podFields" -}}
 securityContext: {{ include "metcd.podSecurity" . }}
 {{- $secrets := list }}

@@ -36,6 +36,9 @@ spec:
     metadata:
       labels:
         app: {{ $name }}
+        {{- with include "metcd.entries" (list .Values.podLabels) | fromJson }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       annotations:
         {{- /* Webhooks for workload identity read the annotations of the ServiceAccount only when a pod is created. */}}
         checksum/config: {{ print (include (print .Template.BasePath "/config.yaml") .) (toJson .Values.serviceAccountAnnotations) | sha256sum }}

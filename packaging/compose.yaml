@@ -5,7 +5,7 @@
 name: metcd
 
 x-member: &member
-  image: metcd
+  image: metcd:0.5.0
   # In a public registry, this name could belong to anyone.
   pull_policy: never
   restart: unless-stopped
@@ -15,6 +15,8 @@ x-member: &member
 x-cluster: &cluster
   METCD__LISTEN__PEER: 0.0.0.0:3380
   METCD__CLUSTER__MEMBERS: 1=http://metcd1:3380,2=http://metcd2:3380,3=http://metcd3:3380
+  # A member whose volume is lost joins again with a new ID.
+  METCD__CLUSTER__REPLACE_LOST_MEMBERS: "true"
   METCD__LIMITS__MAX_STORE_BYTES: 256MiB
 
 services:

@@ -579,7 +579,7 @@ spec:
               app: metcd
       containers:
         - name: metcd
-          image: "metcd:0.4.0"
+          image: "metcd:0.5.0"
           imagePullPolicy: IfNotPresent
           command: [bash, /etc/metcd/member.sh, start]
           lifecycle:

@@ -46,6 +46,21 @@ fn assets() -> Vec<(String, String)> {
     assets.iter().map(|asset| (part(asset, 0), part(asset, 1))).collect()
 }
 
+/// With another tag, Docker would ask a public registry for the image, and Compose would compile it.
+#[test]
+fn each_file_names_the_image_as_docker_load_does() {
+    let image = concat!("metcd:", env!("CARGO_PKG_VERSION"));
+    for (file, before) in [
+        ("packaging/compose.yaml", "image: "),
+        ("Dockerfile", "docker build -t "),
+        ("Dockerfile", "metcd-data:/data "),
+        ("docs/deployment.md", "docker build -t "),
+        ("docs/deployment.md", "metcd-data:/data "),
+    ] {
+        assert!(read(file).contains(&format!("{before}{image}")), "{file} lacks `{before}{image}`");
+    }
+}
+
 #[test]
 fn the_packaged_configurations_are_accepted() {
     for file in ["packaging/metcd.toml", "packaging/docker.toml"] {

@@ -70,6 +70,12 @@ fn step_reports_its_status_its_output_and_skipped_tests() {
 }
 
 #[test]
+fn step_reports_repeated_tests() {
+    let finished = run("step engine sh -c 'echo \"!!! REPEATED: a test\" >&2'");
+    assert_eq!(finished.read("not-tested"), "!!! REPEATED: a test\n");
+}
+
+#[test]
 fn step_ends_although_its_command_left_a_process() {
     let finished = run("step leak sh -c 'sleep 300 & echo $! >pid'");
     assert!(signal(finished.pid(), "KILL"));

@@ -13,6 +13,8 @@ env:
 jobs:
   test:
     uses: ./.github/workflows/test.yml
+    with:
+      tier: release
 
   build:
     needs: test

@@ -5,6 +5,11 @@ on:
     branches: [main]
   pull_request:
   workflow_call:
+    inputs:
+      tier:
+        description: The tier of scripts/test that runs as root
+        type: string
+        required: true
 
 permissions:
   contents: read
@@ -24,7 +29,7 @@ jobs:
 
   extended:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 150
     steps:
       - uses: actions/checkout@v4
         with:
@@ -40,7 +45,9 @@ jobs:
       # In a user namespace, root has no special access to the files of other users.
       - run: chmod o+rx "$HOME"
       # Power failures, full disks and network namespaces need root.
-      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" scripts/test extended
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" scripts/test "$TIER"
+        env:
+          TIER: ${{ inputs.tier || 'extended' }}
 
   readme-on-macos:
     runs-on: macos-15

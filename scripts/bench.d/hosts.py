@@ -4,15 +4,19 @@ import base64
 import http.client
 import json
 import re
+import shutil
 import signal
 import subprocess
+import sys
 import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-PROGRAMS = ["ip", "ss", "tc", "nft", "strace", "unshare"]
+from disks import Disk
+
+PROGRAMS = ["ip", "ss", "tc", "nft", "unshare"]
 
 
 def run(command: str, text: str | None = None) -> str:
@@ -29,24 +33,43 @@ def spawn(work: Callable[..., object], *arguments: object) -> threading.Thread:
     return thread
 
 
+def require(programs: list[str]) -> None:
+    if missing := [program for program in programs if not shutil.which(program)]:
+        raise SystemExit(f"not installed: {', '.join(missing)}")
+
+
+def isolated(script: str, arguments: list[str]) -> Any:
+    """Runs a script in new namespaces, whose end stops all its processes. Returns its output as JSON, or None after a failure."""
+    require(PROGRAMS)
+    namespaces = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
+    done = subprocess.run([*namespaces, sys.executable, "-B", script, *arguments], stdout=subprocess.PIPE, check=False)
+    return None if done.returncode else json.loads(done.stdout)
+
+
 def create_network() -> None:
     run("mount -t tmpfs none /run")
     run("ip -batch -", "link add switch address 02:00:00:00:00:fe type bridge\naddr add 10.0.0.254/24 dev switch\nlink set switch up\n")
 
 
 class Host:
-    def __init__(self, number: int, directory: Path) -> None:
+    def __init__(self, number: int, directory: Path, has_real_disk: bool = True) -> None:
         self.number, self.name, self.address = number, f"m{number}", f"10.0.0.{number}"
+        self.client_url, self.peer_url = f"http://{self.address}:2379", f"http://{self.address}:2380"
         self.directory = directory
+        self.disk = Disk(has_real_disk)
+        self.command: list[str] = []
         self.inside = f"ip netns exec {self.name}"
         self.cures: list[Callable[[], object]] = []
         run(f"ip netns add {self.name}")
         run(f"ip link add {self.name} master switch up type veth peer name eth0 netns {self.name}")
         run(f"ip -n {self.name} -batch -", f"link set lo up\naddr add {self.address}/24 dev eth0\nlink set eth0 up\n")
 
-    def start(self, command: list[str]) -> None:
-        with open(self.directory / f"{self.name}.log", "ab") as log:
-            self.process = subprocess.Popen([*self.inside.split(), *command], cwd=self.directory, stdout=log, stderr=log)
+    def start(self) -> None:
+        self.process = self.disk.start([*self.inside.split(), *self.command], self.directory, self.directory / f"{self.name}.log")
+
+    def kill(self) -> None:
+        self.process.kill()
+        self.process.wait()
 
     def request(self, path: str, body: object = None, timeout: float = 5) -> dict[str, Any]:
         """Returns the first JSON object of the response, or an empty one after any failure."""
@@ -87,13 +110,12 @@ class Host:
         self.cures.append(lambda: run(f"{self.inside} tc qdisc del dev eth0 root"))
 
     def delay_syncs(self, seconds: float) -> None:
-        calls = "fsync,fdatasync"
-        command = f"strace -f -o /dev/null -p {self.process.pid} -e trace={calls} -e inject={calls}:delay_enter={int(seconds * 1e6)}"
-        tracer = subprocess.Popen(command.split(), stderr=subprocess.PIPE, text=True)
-        if not tracer.stderr or "attached" not in tracer.stderr.readline():
-            raise SystemExit(f"strace cannot attach to {self.name}: permit ptrace")
-        spawn(tracer.stderr.read)
-        self.cures.append(tracer.terminate)
+        self.disk.impair(seconds)
+        self.cures.append(self.disk.cure)
+
+    def freeze(self) -> None:
+        self.process.send_signal(signal.SIGSTOP)
+        self.cures.append(lambda: self.process.send_signal(signal.SIGCONT))
 
     def throttle(self) -> None:
         """Lets the process run 5 % of the time."""

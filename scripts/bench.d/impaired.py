@@ -1,6 +1,6 @@
 """Impairs three real members for 25 s per fault, while each member gets five puts per second and renews ten leases of 10 s. Requires root.
 
-`scripts/chaos --impair` checks the promises for the clients of the healthy members. `scripts/bench --scenario impaired` compares with etcd.
+`scripts/chaos --impair` checks the promises for the clients. `scripts/bench --scenario impaired` compares with etcd.
 """
 
 import argparse
@@ -16,29 +16,19 @@ from collections.abc import Callable
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
-from hosts import PROGRAMS, Host, create_network, encoded, run, spawn
+import impairments
+from hosts import Host, create_network, encoded, isolated, run, spawn
+from impairments import LINK_MEGABITS, each
+from members import etcd_command, serve_command, start_cluster, wait_until
 
 SECONDS = 25
 LEASES = 10
-LINK_MEGABITS = 100
 BULK_BYTES = 250_000
 STORE_MIB = 64
 
 
-def lose(hosts: list[Host], condition: str, both_ways: bool = True) -> None:
-    """Drops packets between the first host and its peers."""
-    hosts[0].discard([f"ip saddr {peer.address} {condition}" for peer in hosts[1:]])
-    for peer in hosts[1:] if both_ways else []:
-        peer.discard([f"ip saddr {hosts[0].address} {condition}"])
-
-
-def each(hosts: list[Host], impair: Callable[[Host], None]) -> None:
-    for host in hosts:
-        impair(host)
-
-
 def crash_on_slow_disks(hosts: list[Host]) -> None:
-    each(hosts[1:], lambda host: host.delay_syncs(0.8))
+    impairments.slow_disks(hosts[1:])
     hosts[0].process.kill()
 
 
@@ -66,32 +56,43 @@ class Fault:
     # The resource of the leader that a status must name within 10 s.
     resource: str | None = None
     has_store_on_disk: bool = False
+    # Whether the promises also hold for the clients of the initial leader.
+    leader_serves: bool = False
 
 
 FAULTS = {
-    "hung-disk": Fault(lambda hosts: hosts[0].delay_syncs(50), replaced_within=5, resource="disk", has_store_on_disk=True),
-    "slow-disk": Fault(lambda hosts: hosts[0].delay_syncs(0.5), replaced_within=20, resource="disk"),
-    "throttled": Fault(lambda hosts: hosts[0].throttle(), replaced_within=20, resource="cpu"),
-    "large-packets": Fault(lambda hosts: lose(hosts, "meta length > 1400"), serves_after=1, replaced_within=5, resource="network"),
-    "large-packets-in": Fault(lambda hosts: lose(hosts, "meta length > 1400", both_ways=False), serves_after=5, replaced_within=10),
-    "packet-loss": Fault(lambda hosts: lose(hosts, "numgen random mod 100 < 30"), serves_after=15, replaced_within=20, max_changes=2),
-    "dropped-connections": Fault(lambda hosts: each(hosts, Host.forget_connections)),
-    "slow-disks": Fault(lambda hosts: each(hosts, lambda host: host.delay_syncs(0.8)), max_changes=0),
+    "hung-disk": Fault(impairments.hung_disk, resource="disk", has_store_on_disk=True),
+    "hung-disk-memory-store": Fault(impairments.hung_disk, resource="disk", leader_serves=True),
+    "slow-disk": Fault(impairments.slow_disk, resource="disk", leader_serves=True),
+    "throttled": Fault(impairments.throttled, replaced_within=20, resource="cpu"),
+    "large-packets": Fault(impairments.large_packets, serves_after=1, replaced_within=5, resource="network"),
+    "large-packets-in": Fault(impairments.large_packets_in, serves_after=5, replaced_within=10),
+    "packet-loss": Fault(impairments.packet_loss, serves_after=15, replaced_within=20, max_changes=2),
+    "dropped-connections": Fault(impairments.dropped_connections, leader_serves=True),
+    "slow-disks": Fault(impairments.slow_disks, max_changes=0, leader_serves=True),
     "slow-disks-crash": Fault(crash_on_slow_disks, serves_after=10, replaced_within=10),
-    "full-links": Fault(lambda hosts: each(hosts, lambda host: host.limit_bandwidth(LINK_MEGABITS)), max_changes=0),
-    "stuck-lists": Fault(lambda hosts: list_without_reading(hosts[0]), max_changes=0),
+    "full-links": Fault(impairments.narrow_links, max_changes=0, leader_serves=True),
+    "stuck-lists": Fault(lambda hosts: list_without_reading(hosts[0]), max_changes=0, leader_serves=True),
 }
 
 
 @dataclass
-class Result:
-    """The experience of the clients of the initial followers. Times are seconds after the start of the fault."""
+class Clients:
+    """The experience of the clients of one member."""
 
     puts: int = 0
     failed_at: list[float] = field(default_factory=list)
     # Puts that succeeded after more than 1 s.
     slow_puts: int = 0
     lost_leases: int = 0
+
+
+@dataclass
+class Result:
+    """Times are seconds after the start of the fault."""
+
+    # By member. The initial leader is the first.
+    clients: list[Clients]
     lost_writes: int = 0
     changes_at: list[float] = field(default_factory=list)
     named_at: float | None = None
@@ -102,55 +103,36 @@ class Result:
 
 def command_of(host: Host, hosts: list[Host], fault: Fault, options: argparse.Namespace) -> list[str]:
     if options.etcd:
-        client, peer = f"http://{host.address}:2379", f"http://{host.address}:2380"
-        members = ",".join(f"{other.name}=http://{other.address}:2380" for other in hosts)
-        return (
-            f"etcd --name {host.name} --listen-client-urls {client} --advertise-client-urls {client} --listen-peer-urls {peer} "
-            f"--initial-advertise-peer-urls {peer} --initial-cluster {members}"
-        ).split()
+        return etcd_command(["etcd"], host, hosts)
     program = options.old if options.old and host.number == 2 else options.bin
-    flags = f"serve --id {host.number} --data-dir {host.name} --listen-client {host.address}:2379 --listen-peer {host.address}:2380".split()
-    flags += [f"--member={other.number}=http://{other.address}:2380" for other in hosts]
+    command = serve_command(program, host, hosts)
     if options.witness and host.number == 3:
-        flags.append("--set=node.witness=true")
+        command.append("--set=node.witness=true")
     elif fault.has_store_on_disk:
-        flags.append("--store=rocksdb" if b"rocksdb" in subprocess.check_output([program, "version"]) else "--store=sled")
+        command.append("--store=rocksdb" if b"rocksdb" in subprocess.check_output([program, "version"]) else "--store=sled")
     if fault is FAULTS["stuck-lists"]:
-        flags.append(f"--set=limits.max_store_bytes={STORE_MIB}MiB")
-    return [program, *flags, *(["--set=tls.peer.secret_file=secret"] if options.secure else [])]
-
-
-def wait_until(what: str, is_done: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 30
-    while not is_done():
-        if time.monotonic() > deadline:
-            raise SystemExit(f"timeout while waiting for {what}")
-        time.sleep(0.1)
+        command.append(f"--set=limits.max_store_bytes={STORE_MIB}MiB")
+    return [*command, *(["--set=tls.peer.secret_file=secret"] if options.secure else [])]
 
 
 class Trial:
     """One fault on a new cluster whose first member leads."""
 
     def __init__(self, name: str, options: argparse.Namespace, directory: Path) -> None:
-        self.name, self.fault, self.result = name, FAULTS[name], Result()
+        self.name, self.fault = name, FAULTS[name]
         self.acknowledged: set[str] = set()
         create_network()
         (directory / "secret").write_bytes(subprocess.check_output([options.bin, "cert", "secret"]))
         self.hosts = [Host(number, directory) for number in (1, 2, 3)]
         self.serving = self.hosts[:2] if options.witness else self.hosts
-        each(self.hosts, lambda host: host.start(command_of(host, self.hosts, self.fault, options)))
-        wait_until("the start", lambda: all(host.put("start", b"", 1) for host in self.serving))
-        self.leader = self.hosts[0].status()["header"]["member_id"]
-        wait_until("the first member to lead", self.move_leader)
+        self.result = Result([Clients() for _ in self.serving])
+        for host in self.hosts:
+            host.command = command_of(host, self.hosts, self.fault, options)
+        self.leader = start_cluster(self.hosts, self.serving)[0]
         for first in range(0, 20_000 if name == "stuck-lists" else 0, 100):
             puts = [{"request_put": {"key": encoded(b"list/%d" % key), "value": encoded(bytes(1000))}} for key in range(first, first + 100)]
             assert self.hosts[0].request("/v3/kv/txn", {"success": puts})
         self.begun = time.monotonic() + 2
-
-    def move_leader(self) -> bool:
-        for host in self.serving:
-            host.request("/v3/maintenance/transfer-leadership", {"targetID": self.leader})
-        return all(host.status().get("leader") == self.leader for host in self.serving)
 
     def now(self) -> float:
         return round(time.monotonic() - self.begun, 2)
@@ -161,10 +143,11 @@ class Trial:
         is_done = host.put(key, os.urandom(2000))
         if is_done:
             self.acknowledged.add(encoded(key.encode()))
-        if host.number != 1 and at >= 0:
-            self.result.puts += 1
-            self.result.slow_puts += is_done and self.now() > at + 1
-            self.result.failed_at += [] if is_done else [at]
+        if at >= 0:
+            clients = self.result.clients[host.number - 1]
+            clients.puts += 1
+            clients.slow_puts += is_done and self.now() > at + 1
+            clients.failed_at += [] if is_done else [at]
 
     def write(self, host: Host) -> None:
         # The last put times out before the cure.
@@ -185,7 +168,7 @@ class Trial:
             time.sleep(delay)
             renewal = host.request("/v3/lease/keepalive", {"ID": lease}).get("result")
             if (renewal and "TTL" not in renewal) or self.now() > renewed_at + 10:
-                self.result.lost_leases += 1
+                self.result.clients[host.number - 1].lost_leases += 1
                 return
             renewed_at, delay = (self.now(), 10 / 3) if renewal else (renewed_at, 0.5)
 
@@ -199,14 +182,14 @@ class Trial:
 
     def await_diagnosis(self, host: Host) -> None:
         while self.now() < SECONDS and self.fault.resource and self.result.named_at is None:
-            impairments = host.request("/status", timeout=1).get("impairments", [])
-            if any((found["member"], found["resource"]) == (1, self.fault.resource) for found in impairments):
+            named = host.request("/status", timeout=1).get("impairments", [])
+            if any((found["member"], found["resource"]) == (1, self.fault.resource) for found in named):
                 self.result.named_at = self.now()
             time.sleep(0.2)
 
     def run(self) -> Result:
         threads = [spawn(self.follow_leader), *(spawn(work, host) for host in self.serving for work in (self.write, self.await_diagnosis))]
-        for host in self.serving[1:]:
+        for host in self.serving:
             for number in range(LEASES):
                 threads.append(spawn(self.hold_lease, host, host.request("/v3/lease/grant", {"TTL": 10})["ID"], number / 3))
         time.sleep(max(0, -self.now()))
@@ -228,10 +211,11 @@ class Trial:
 
 def broken_promises(name: str, result: Result) -> list[str]:
     fault = FAULTS[name]
+    served = result.clients if fault.leader_serves else result.clients[1:]
     checks = {
         "acknowledged writes are lost": result.lost_writes > 0,
-        "leases are lost": result.lost_leases > 0,
-        "puts fail": any(at >= fault.serves_after for at in result.failed_at),
+        "leases are lost": any(clients.lost_leases for clients in served),
+        "puts fail": any(at >= fault.serves_after for clients in served for at in clients.failed_at),
         "the leader is replaced late": fault.replaced_within and min(result.changes_at, default=SECONDS) > fault.replaced_within,
         "the leader changes without need": len(result.changes_at) > fault.max_changes,
         "the culprit is not named": fault.resource and (result.named_at or SECONDS) > 10,
@@ -242,23 +226,23 @@ def broken_promises(name: str, result: Result) -> list[str]:
 
 
 def summary(result: Result) -> str:
-    text = f"{len(result.failed_at)} failed and {result.slow_puts} slow of {result.puts} puts, {result.lost_leases} lost leases"
+    def total(counts: list[int]) -> str:
+        return f"{sum(counts)} ({counts[0]} on the initial leader)" if counts[0] else str(sum(counts))
+
+    members = result.clients
+    text = f"{total([len(clients.failed_at) for clients in members])} failed and {total([clients.slow_puts for clients in members])} slow"
+    text += f" of {sum(clients.puts for clients in members)} puts, {total([clients.lost_leases for clients in members])} lost leases"
     text += f", leader changes at {result.changes_at} s, {result.leader_peak_mib} MiB"
     if result.bulk_puts:
         text += f", {result.bulk_puts} large puts, {result.leader_sent_bytes / (2 * result.bulk_puts * BULK_BYTES):.2f} bytes sent per byte"
     return text
 
 
-def isolated(name: str, arguments: list[str], directory: str) -> Result:
-    """Runs a trial in new namespaces. Their end stops all its processes."""
-    if missing := [program for program in PROGRAMS if not shutil.which(program)]:
-        raise SystemExit(f"not installed: {', '.join(missing)}")
-    namespaces = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
-    command = [*namespaces, sys.executable, "-B", __file__, *arguments, "--trial", name, directory]
-    done = subprocess.run(command, stdout=subprocess.PIPE, check=False)
-    if done.returncode:
+def run_trial(name: str, arguments: list[str], directory: str) -> Result:
+    fields = isolated(__file__, [*arguments, "--trial", name, directory])
+    if not fields:
         raise SystemExit(f"the trial {name} did not complete. It requires root, and its logs are in {directory}")
-    return Result(**json.loads(done.stdout))
+    return Result([Clients(**clients) for clients in fields.pop("clients")], **fields)
 
 
 def compare(program: str, rounds: int, base: str) -> dict[str, list[dict[str, object]]]:
@@ -267,8 +251,8 @@ def compare(program: str, rounds: int, base: str) -> dict[str, list[dict[str, ob
     for name in [name for name in FAULTS if name != "stuck-lists"]:
         for server in (["metcd", "etcd"] if shutil.which("etcd") else ["metcd"]) * rounds:
             with tempfile.TemporaryDirectory(dir=base) as directory:
-                result = isolated(name, ["--bin", program, *(["--etcd"] if server == "etcd" else [])], directory)
-            print(f"{name:20} {server:6} {summary(result)}", flush=True)
+                result = run_trial(name, ["--bin", program, *(["--etcd"] if server == "etcd" else [])], directory)
+            print(f"{name:22} {server:6} {summary(result)}", flush=True)
             figures.setdefault(f"{name} {server}", []).append(asdict(result))
     return figures
 
@@ -293,9 +277,9 @@ def main() -> int:
             print(f"!!! NOT TESTED: {name}. The leader resigns only if both followers report that they cannot forward writes", flush=True)
             continue
         directory = tempfile.mkdtemp(prefix="metcd-impaired-")
-        result = isolated(name, sys.argv[1:], directory)
+        result = run_trial(name, sys.argv[1:], directory)
         problems = broken_promises(name, result)
-        print(f"{'FAILED' if problems else 'ok':6} {name:20} {summary(result)}", flush=True)
+        print(f"{'FAILED' if problems else 'ok':6} {name:22} {summary(result)}", flush=True)
         if problems:
             print(f"       {', '.join(problems)}. The logs are in {directory}", flush=True)
             status = 1

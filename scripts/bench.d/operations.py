@@ -1,0 +1,112 @@
+"""The routine operations of a trial, with etcdctl and signals. Each returns whether it has succeeded."""
+
+import json
+import subprocess
+import time
+from collections.abc import Callable
+from typing import TextIO
+
+from hosts import Host
+
+PASSWORD = "password-of-the-trial"
+USER = f"app:{PASSWORD}"
+# The time in which an operation must succeed, or each member of a rolling restart must serve again.
+PATIENCE_SECONDS = 20
+# A compaction keeps the history of about three seconds, so that only an idle or interrupted watch needs more.
+KEPT_REVISIONS = 30
+
+
+def persist(attempt: Callable[[], object]) -> bool:
+    deadline = time.monotonic() + PATIENCE_SECONDS
+    while not attempt():
+        if time.monotonic() > deadline:
+            return False
+        time.sleep(0.5)
+    return True
+
+
+class Operator:
+    def __init__(self, hosts: list[Host], member_ids: list[str], log: TextIO) -> None:
+        self.hosts, self.log = hosts, log
+        self.ids = {host: int(member_id) for host, member_id in zip(hosts, member_ids, strict=True)}
+        self.leader = hosts[0]
+        self.login: list[str] = []
+
+    def etcdctl(self, host: Host, *arguments: str, text: str = "", seconds: int = 5) -> str | None:
+        """Returns the output, or None after a failure."""
+        options = [f"--endpoints={host.client_url}", f"--dial-timeout={seconds}s", f"--command-timeout={seconds}s", *self.login]
+        command = ["timeout", str(2 * seconds), "etcdctl", *options, *arguments]
+        done = subprocess.run(command, input=text, text=True, cwd=host.directory, stdout=subprocess.PIPE, stderr=self.log, check=False)
+        return None if done.returncode else done.stdout
+
+    def healthy_first(self) -> list[Host]:
+        return sorted(self.hosts, key=lambda host: (host.process.poll() is not None, len(host.cures)))
+
+    def change(self, *arguments: str, text: str = "") -> bool:
+        return persist(lambda: self.etcdctl(self.healthy_first()[0], *arguments, text=text) is not None)
+
+    def find_leader(self) -> Host:
+        """Returns the last known leader if there is none."""
+        output = self.etcdctl(self.healthy_first()[0], "endpoint", "status", "--write-out=json", seconds=2)
+        leader_id = json.loads(output)[0]["Status"].get("leader") if output else None
+        self.leader = next((host for host in self.hosts if self.ids[host] == leader_id), self.leader)
+        return self.leader
+
+    def target(self, role: str) -> Host:
+        leader = self.find_leader()
+        return leader if role == "leader" else self.hosts[leader.number % len(self.hosts)]
+
+    def add_users(self) -> bool:
+        return (
+            self.change("user", "add", f"root:{PASSWORD}")
+            and self.change("user", "grant-role", "root", "root")
+            and self.change("user", "add", USER)
+            and self.change("role", "add", "app")
+            and self.change("role", "grant-permission", "app", "--prefix", "readwrite", "")
+            and self.change("user", "grant-role", "app", "app")
+        )
+
+    def enable_auth(self) -> bool:
+        self.login = [f"--user=root:{PASSWORD}"]
+        return self.change("auth", "enable")
+
+    def set_password(self) -> bool:
+        """Sets the same password again, as configuration management does."""
+        return self.change("user", "passwd", "app", "--interactive=false", text=PASSWORD)
+
+    def transfer(self) -> bool:
+        old = self.find_leader()
+        successor = next(host for host in self.healthy_first() if host is not old)
+        return persist(lambda: self.find_leader() is not old or self.etcdctl(old, "move-leader", f"{self.ids[successor]:x}"))
+
+    def compact(self) -> bool:
+        def attempt() -> str | None:
+            host = self.healthy_first()[0]
+            output = self.etcdctl(host, "get", "start", "--write-out=json")
+            return output and self.etcdctl(host, "compaction", str(json.loads(output)["header"]["revision"] - KEPT_REVISIONS))
+
+        return persist(attempt)
+
+    def save_snapshot(self, host: Host) -> bool:
+        return persist(lambda: self.etcdctl(host, "snapshot", "save", "snapshot.db", seconds=10))
+
+    def start_again(self, host: Host) -> bool:
+        host.start()
+        return persist(lambda: self.etcdctl(host, "put", "start", ""))
+
+    def crash(self, host: Host) -> bool:
+        host.kill()
+        time.sleep(2)
+        return self.start_again(host)
+
+    def restart_all(self) -> bool:
+        """An impaired member is first, because the restart of another one would cost the quorum."""
+        for host in reversed(self.healthy_first()):
+            host.process.terminate()
+            try:
+                host.process.wait(PATIENCE_SECONDS)
+            except subprocess.TimeoutExpired:
+                host.kill()
+            if not self.start_again(host):
+                return False
+        return True

@@ -1,0 +1,81 @@
+"""Decides whether a build is worse than its controls in one schedule. It requests only the runs that can change the verdict."""
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from schedules import Schedule
+
+BUILD, PREVIOUS, ETCD = "build", "previous", "etcd"
+# If the control fails too, the build is worse only above this multiple.
+FACTOR = 1.5
+# Timing decides about a few requests at each fault, so this many are tolerated in addition, or this share if it is larger.
+TOLERATED_REQUESTS = 3
+TOLERATED_SHARE = 0.03
+
+
+@dataclass(frozen=True)
+class Tally:
+    total: int = 0
+    failed: int = 0
+    # The first error.
+    error: str = ""
+    # Otherwise it counts things that clients must keep, such as leases.
+    is_request: bool = False
+
+
+# The tallies of one run, by their kind.
+Report = dict[str, Tally]
+
+
+@dataclass(frozen=True)
+class Exemption:
+    """A deliberate difference from a control."""
+
+    # A passage of docs/limits.md that gives the reason.
+    reason: str
+    control: str
+    # The end of the names of the kinds.
+    kinds: str
+    applies_to: Callable[[Schedule], bool]
+
+
+EXEMPTIONS: list[Exemption] = []
+
+
+@dataclass(frozen=True)
+class Finding:
+    kind: str
+    control: str
+
+
+@dataclass
+class Verdict:
+    # The runs of each server.
+    reports: dict[str, list[Report]] = field(default_factory=dict)
+    findings: list[Finding] = field(default_factory=list)
+
+    def tallies(self, server: str, kind: str) -> list[Tally]:
+        return [report.get(kind, Tally()) for report in self.reports.get(server, [])]
+
+    def is_worse(self, finding: Finding) -> bool:
+        """Compares the best run of the build with the worst run of the control. A further run can therefore only refute a finding."""
+        own = min(self.tallies(BUILD, finding.kind), key=lambda tally: tally.failed)
+        other = max((tally.failed for tally in self.tallies(finding.control, finding.kind)), default=0)
+        tolerated = max(TOLERATED_REQUESTS, TOLERATED_SHARE * own.total) if own.is_request else 0
+        return own.failed > FACTOR * other + tolerated
+
+
+def is_exempt(finding: Finding, schedule: Schedule, exemptions: list[Exemption]) -> bool:
+    return any(found.control == finding.control and finding.kind.endswith(found.kinds) and found.applies_to(schedule) for found in exemptions)
+
+
+def judge(schedule: Schedule, controls: list[str], rounds: int, run: Callable[[str], Report], exemptions: list[Exemption] = EXEMPTIONS) -> Verdict:
+    """`run` executes the schedule on a server. A finding must hold for `rounds` runs of the build and of its control."""
+    verdict = Verdict({BUILD: [run(BUILD)]})
+    candidates = [Finding(kind, control) for kind in verdict.reports[BUILD][0] for control in controls]
+    verdict.findings = [finding for finding in candidates if verdict.is_worse(finding) and not is_exempt(finding, schedule, exemptions)]
+    for server in (rounds * [BUILD, *controls])[1:]:
+        if any(server in (BUILD, finding.control) for finding in verdict.findings):
+            verdict.reports.setdefault(server, []).append(run(server))
+            verdict.findings = [finding for finding in verdict.findings if verdict.is_worse(finding)]
+    return verdict

@@ -4,7 +4,6 @@ import json
 import subprocess
 import time
 from collections.abc import Callable
-from typing import TextIO
 
 from hosts import Host
 
@@ -26,21 +25,27 @@ def persist(attempt: Callable[[], object]) -> bool:
 
 
 class Operator:
-    def __init__(self, hosts: list[Host], member_ids: list[str], log: TextIO) -> None:
-        self.hosts, self.log = hosts, log
+    def __init__(self, hosts: list[Host], member_ids: list[str], note: Callable[[str], None]) -> None:
+        self.hosts, self.note = hosts, note
         self.ids = {host: int(member_id) for host, member_id in zip(hosts, member_ids, strict=True)}
         self.leader = hosts[0]
         self.login: list[str] = []
+        self.failed_at = dict.fromkeys(hosts, 0.0)
 
     def etcdctl(self, host: Host, *arguments: str, text: str = "", seconds: int = 5) -> str | None:
         """Returns the output, or None after a failure."""
         options = [f"--endpoints={host.client_url}", f"--dial-timeout={seconds}s", f"--command-timeout={seconds}s", *self.login]
         command = ["timeout", str(2 * seconds), "etcdctl", *options, *arguments]
-        done = subprocess.run(command, input=text, text=True, cwd=host.directory, stdout=subprocess.PIPE, stderr=self.log, check=False)
-        return None if done.returncode else done.stdout
+        done = subprocess.run(command, input=text, text=True, cwd=host.directory, capture_output=True, check=False)
+        # An attempt that has timed out can have added the user or role. etcdctl has no exit code for this error.
+        if done.returncode and "already exists" not in done.stderr:
+            self.note(f"etcdctl {arguments[0]} on {host.name}: {done.stderr.rpartition('Error: ')[2].strip() or 'timeout'}")
+            self.failed_at[host] = time.monotonic()
+            return None
+        return done.stdout
 
     def healthy_first(self) -> list[Host]:
-        return sorted(self.hosts, key=lambda host: (host.process.poll() is not None, len(host.cures)))
+        return sorted(self.hosts, key=lambda host: (host.process.poll() is not None, bool(host.cures), self.failed_at[host]))
 
     def change(self, *arguments: str, text: str = "") -> bool:
         return persist(lambda: self.etcdctl(self.healthy_first()[0], *arguments, text=text) is not None)

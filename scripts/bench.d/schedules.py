@@ -66,8 +66,8 @@ class Schedule:
         load = self.load
         lines = [
             f"seed {self.seed}: metcd {'etcd' if self.has_etcd_flags else 'serve'}, syncs of {self.sync_ms} ms",
-            f"  leases of {load.stream_ttls} s on a stream and {load.leases_in_turn} in turn, {load.idle_watches} idle watches, "
-            f"objects of {load.object_bytes} bytes, {load.relisters} clients per relist",
+            f"  leases of {load.stream_ttls} s on a stream and {load.leases_in_turn} in turn, {load.idle_watches} idle watches",
+            f"  objects of {load.object_bytes} bytes, {load.relisters} clients per relist",
             *(f"  {step.at:2} s  {step}" for step in sorted(self.impairments + self.operations, key=lambda step: step.at)),
         ]
         return "\n".join(lines)

@@ -21,17 +21,18 @@ from schedules import FORGOTTEN_MACHINE, SECONDS, Step, schedule_of
 class Trial:
     def __init__(self, options: argparse.Namespace) -> None:
         self.options, self.schedule = options, schedule_of(options.seed)
-        self.log = open(options.directory / "trial.log", "a", buffering=1)
+        self.begun = time.monotonic()
         create_network()
         *self.hosts, self.forgotten = [Host(number, options.directory, has_real_disk=False) for number in (1, 2, 3, 4)]
         if self.schedule.has(FORGOTTEN_MACHINE):
             self.run_earlier_cluster()
-        self.operator = Operator(self.hosts, self.start(self.hosts), self.log)
+        self.operator = Operator(self.hosts, self.start(self.hosts), self.note)
         if self.schedule.has_users() and not self.operator.add_users():
             raise SystemExit("cannot add the users")
         if self.schedule.has("passwd") and not self.schedule.has("auth-enable") and not self.operator.enable_auth():
             raise SystemExit("cannot enable authentication")
         self.bystanders = self.start_bystanders()
+        self.note("the setup is complete, and the time starts again")
         self.begun = time.monotonic()
 
     def command_of(self, host: Host, hosts: list[Host]) -> list[str]:
@@ -65,7 +66,8 @@ class Trial:
         return process
 
     def note(self, event: str) -> None:
-        print(f"{time.strftime('%T', time.gmtime())} {time.monotonic() - self.begun:5.1f} s  {event}", file=self.log)
+        with open(self.options.directory / "trial.log", "a") as log:
+            print(f"{time.strftime('%T', time.gmtime())} {time.monotonic() - self.begun:5.1f} s  {event}", file=log)
 
     def sleep_until(self, at: float) -> None:
         time.sleep(max(0, self.begun + at - time.monotonic()))

@@ -11,6 +11,8 @@ PASSWORD = "password-of-the-trial"
 USER = f"app:{PASSWORD}"
 # The time in which an operation must succeed, or each member of a rolling restart must serve again.
 PATIENCE_SECONDS = 20
+# The kill timeout of a restart. Open streams and slow lists would make each stop take 7 s or more, with both servers.
+STOP_SECONDS = 4
 # A compaction keeps the history of about three seconds, so that only an idle or interrupted watch needs more.
 KEPT_REVISIONS = 30
 
@@ -109,7 +111,7 @@ class Operator:
         for host in reversed(self.healthy_first()):
             host.process.terminate()
             try:
-                host.process.wait(PATIENCE_SECONDS)
+                host.process.wait(STOP_SECONDS)
             except subprocess.TimeoutExpired:
                 host.kill()
             if not self.start_again(host):

@@ -1,4 +1,4 @@
-// Command bystanders runs the clients of a seeded trial of scripts/bench, and counts what they lose.
+// Command bystanders runs the clients of a seeded trial of scripts/bench, and counts their losses.
 //
 // It prints "ready" when all clients run, and then reads commands from stdin. "relist N" restarts the clients of member N that
 // list all objects, and "finish" starts the final checks. The last line is the report in JSON.

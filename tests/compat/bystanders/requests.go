@@ -40,7 +40,7 @@ func (s *keySet) list() []string {
 	return slices.Collect(maps.Keys(s.keys))
 }
 
-// every sends a request in each interval, also while earlier ones wait. A slow server thus gets as many requests as a fast one.
+// every sends a request in each interval, even if earlier ones wait. A slow server thus gets as many requests as a fast one.
 func (t *trial) every(interval time.Duration, kind string, request func(context.Context) error) {
 	t.requests.Go(func() {
 		for sleep(t.running, interval) {

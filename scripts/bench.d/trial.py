@@ -60,9 +60,10 @@ class Trial:
     def start_bystanders(self) -> subprocess.Popen[str]:
         command = [self.options.bystanders, "-endpoints", ",".join(host.client_url for host in self.hosts)]
         command += ["-load", json.dumps(asdict(self.schedule.load)), *(["-user", USER] if self.schedule.has_users() else [])]
-        process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        with open(self.options.directory / "trial.log", "a") as log:
+            process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, text=True)
         if not process.stdout or process.stdout.readline() != "ready\n":
-            raise SystemExit("the bystanders did not start")
+            raise SystemExit("the bystanders did not start: see trial.log")
         return process
 
     def note(self, event: str) -> None:

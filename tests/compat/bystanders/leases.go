@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log"
 	"sync"
 	"time"
 
@@ -109,13 +110,14 @@ func (t *trial) holdInTurn(ctx context.Context, client *clientv3.Client) error {
 	go func() {
 		renewer := renewer{client: pb.NewLeaseClient(client.ActiveConnection())}
 		for {
-			nextRound := time.Now().Add(inTurnTTL * time.Second / 3)
+			begun := time.Now()
 			for _, lease := range leases {
 				for renewer.renew(lease) != nil {
 					time.Sleep(retryPause)
 				}
 			}
-			time.Sleep(time.Until(nextRound))
+			log.Printf("a round of %d renewals took %.1f s, first member %s", len(leases), time.Since(begun).Seconds(), client.Endpoints()[0])
+			time.Sleep(inTurnTTL*time.Second/3 - time.Since(begun))
 		}
 	}()
 	for _, lease := range leases {

@@ -11,6 +11,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"log"
 	"os"
 	"strings"
 	"sync"
@@ -54,6 +55,7 @@ type trial struct {
 
 func main() {
 	flag.Parse()
+	log.SetFlags(log.Ltime | log.LUTC)
 	t := trial{endpoints: strings.Split(*endpoints, ",")}
 	if *endpoints == "" || json.Unmarshal([]byte(*loadJSON), &t.load) != nil {
 		flag.Usage()

@@ -18,6 +18,9 @@ from hosts import PROGRAMS, isolated, require
 from schedules import schedule_of
 from verdict import BUILD, ETCD, PREVIOUS, Report, Tally, Verdict, judge
 
+# Above this mean wait for a processor, the machine itself causes losses. A round of 120 renewals then misses its TTL.
+OVERLOAD_DELAY_MS = 10
+
 
 class IncompleteTrial(Exception):
     pass
@@ -47,6 +50,7 @@ class Comparison:
     def __init__(self, options: argparse.Namespace, bystanders: str) -> None:
         self.options, self.bystanders = options, bystanders
         self.programs = {BUILD: options.bin, PREVIOUS: options.other_bin}
+        self.overloaded_seeds: set[int] = set()
         # The previous release is first, because its runs are cheaper.
         self.controls = [*([PREVIOUS] if options.other_bin else []), ETCD]
 
@@ -66,14 +70,22 @@ class Comparison:
             raise IncompleteTrial(f"the run on {server} did not complete")
         report = {kind: Tally(**tally, is_request=part == "requests") for part in ("holdings", "requests") for kind, tally in output[part].items()}
         failures = ", ".join(f"{tally.failed} of {tally.total} {kind}" for kind, tally in report.items() if tally.failed)
-        say(f"       seed {seed} on {server} ({time.monotonic() - begun:.0f} s, CPU {output['cpu_seconds']:.0f} s): {failures or 'no failures'}")
+        cost = f"{time.monotonic() - begun:.0f} s, CPU {output['cpu_seconds']:.0f} s, delay {output['delay_ms']:.0f} ms"
+        say(f"       seed {seed} on {server} ({cost}): {failures or 'no failures'}")
+        if output["delay_ms"] > OVERLOAD_DELAY_MS:
+            self.overloaded_seeds.add(seed)
         return report
 
     def run_seed(self, seed: int) -> Verdict | None:
-        """Returns None if a run did not complete."""
+        """Returns None if the runs permit no verdict."""
         logs = Path(tempfile.mkdtemp(prefix=f"metcd-seed-{seed}-", dir=self.options.dir)).resolve()
         try:
             verdict = judge(schedule_of(seed), self.controls, self.options.rounds, lambda server: self.run_once(seed, server, logs))
+            # A control that the machine has harmed can hide a fault. A build that needs no control has passed in spite of the overload.
+            if not verdict.findings and len(verdict.reports) > 1 and seed in self.overloaded_seeds:
+                say(f"UNSURE seed {seed}: the machine was overloaded. Repeat it with fewer jobs or less other work")
+                shutil.rmtree(logs)
+                return None
             for control in self.controls:
                 if self.options.all_controls and control not in verdict.reports:
                     verdict.reports[control] = [self.run_once(seed, control, logs)]
@@ -129,5 +141,5 @@ def run(options: argparse.Namespace, bystanders: str) -> int:
         results = {seed: verdict and asdict(verdict) for seed, verdict in verdicts.items()}
         Path(options.json).write_text(json.dumps({"options": vars(options), "seeds": results}, indent=1))
     failed = [str(seed) for seed, verdict in verdicts.items() if not verdict or verdict.findings]
-    say(f"{len(verdicts) - len(failed)} of {len(verdicts)} seeds passed" + (f". Failed: {','.join(failed)}" if failed else ""))
+    say(f"{len(verdicts) - len(failed)} of {len(verdicts)} seeds passed" + (f". Failed or unsure: {','.join(failed)}" if failed else ""))
     return 1 if failed else 0

@@ -4,6 +4,7 @@ import argparse
 import json
 import os
 import shutil
+import statistics
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -11,7 +12,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
-from hosts import Host, create_network
+from hosts import Host, create_network, spawn
 from impairments import OF_ALL_MEMBERS, OF_ONE_MEMBER, each
 from members import etcd_command, serve_command, start_cluster
 from operations import USER, Operator
@@ -109,7 +110,16 @@ class Trial:
         self.note(f"{step.name} has {'succeeded' if is_done else 'failed'}")
         return is_done
 
+    def measure_delays(self, delays: list[float]) -> None:
+        """Records how long a waking thread waits for a processor."""
+        while True:
+            due = time.monotonic() + 0.1
+            time.sleep(0.1)
+            delays.append(time.monotonic() - due)
+
     def run(self) -> dict[str, Any]:
+        delays: list[float] = []
+        spawn(self.measure_delays, delays)
         for host in self.hosts:
             host.disk.usual_seconds = self.schedule.sync_ms / 1000
         # An operation that takes long delays the next one, but no impairment.
@@ -126,7 +136,7 @@ class Trial:
         report["holdings"]["operations"] = {"total": len(self.schedule.operations), "failed": len(failed), "error": ", ".join(failed)}
         self.note("finished")
         each(self.hosts, Host.kill)
-        return {**report, "cpu_seconds": sum(os.times()[:4])}
+        return {**report, "cpu_seconds": sum(os.times()[:4]), "delay_ms": 1000 * statistics.mean(delays)}
 
 
 def main() -> None:

@@ -1,6 +1,6 @@
 //! Opens the files of earlier releases: data directories of each engine after a graceful shutdown and after a crash, a backup, an export,
-//! a configuration, a continuous backup and a cluster with a witness. `tests/released/make` created them with the program of each release.
-//! They are never regenerated.
+//! a configuration, a continuous backup, a cluster with a witness and a log with exchanged journal halves. `tests/released/make` created
+//! them with the program of each release. They are never regenerated.
 
 #![allow(clippy::print_stdout, reason = "prints member logs when a test fails")]
 #![allow(clippy::disallowed_methods, reason = "processes are polled, with a deadline")]
@@ -27,14 +27,14 @@ use serde_json::{Value, json};
 use harness::{Cluster, SOON, Setup, eventually};
 
 /// One release per data format, oldest first.
-const RELEASES: &[&str] = &["570a4ed", "d0d86a6", "94e306c", "9eb1860"];
+const RELEASES: &[&str] = &["570a4ed", "d0d86a6", "94e306c", "9eb1860", "5695ff3"];
 
 /// The releases with a witness and a continuous backup.
-const WITNESS_RELEASES: &[&str] = &["94e306c", "9eb1860"];
+const WITNESS_RELEASES: &[&str] = &["94e306c", "9eb1860", "5695ff3"];
 
 /// The releases whose data was created by a program with RocksDB.
 #[cfg(feature = "rocksdb")]
-const ROCKSDB_RELEASES: &[&str] = &["570a4ed", "94e306c", "9eb1860"];
+const ROCKSDB_RELEASES: &[&str] = &["570a4ed", "94e306c", "9eb1860", "5695ff3"];
 
 fn fixture(release: &str, name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -164,6 +164,32 @@ async fn data_with_the_log_in_sled_is_opened() {
     for release in RELEASES {
         opens(release, "sled", "memory", "stopped").await;
         opens(release, "sled", "memory", "killed").await;
+    }
+}
+
+#[tokio::test]
+async fn a_log_with_exchanged_journal_halves_is_opened() {
+    for name in ["exchanged-killed", "exchanged-stopped"] {
+        let mut cluster = Cluster::prepare(Setup::of(1).engines("sled", "memory").set("cluster.name=released")).await;
+        let data_dir = cluster.node(1).data_dir.clone();
+        extract("5695ff3", name, &data_dir);
+        let mut segments = BTreeMap::new();
+        files(&data_dir.join("wal/segments"), &mut segments);
+        // A former half starts with the magic number of a journal frame. A graceful shutdown also copies the two current halves.
+        let halves = segments.values().filter(|content| content.starts_with(b"1jcm")).count();
+        assert_eq!(halves, if name == "exchanged-killed" { 1 } else { 3 }, "{name}");
+
+        let kept_hash: Value = serde_json::from_slice(&std::fs::read(fixture("5695ff3", &format!("{name}.json"))).unwrap()).unwrap();
+        cluster.node(1).start();
+        cluster.ready(1).await;
+        assert_eq!(cluster.get_json(1, "/v1/hash").await, Some(kept_hash), "{name}");
+        assert!(cluster.put(1, "new", "1").await.unwrap().is_success());
+        restart(&mut cluster).await;
+        // Each transaction has written its number to all keys.
+        for round in 1..=110 {
+            let (status, value) = cluster.get(1, &format!("128?revision={}", round + 1)).await;
+            assert_eq!((status, value), (200, format!("{round} {}", "0".repeat(2000))), "{name}");
+        }
     }
 }
 
@@ -376,9 +402,15 @@ async fn a_witness_is_opened_and_sends_the_writes_that_a_member_lacks() {
 
 #[tokio::test]
 async fn a_converted_directory_of_etcd_is_opened_and_reverted() {
+    for release in ["9eb1860", "5695ff3"] {
+        opens_and_reverts(release).await;
+    }
+}
+
+async fn opens_and_reverts(release: &str) {
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path().join("etcd");
-    extract("9eb1860", "converted", &dir);
+    extract(release, "converted", &dir);
     let dir = dir.to_str().unwrap();
     let [url, peer_url] = [(); 2].map(|()| format!("http://127.0.0.1:{}", ports::free_port()));
     let mut serve = program::program(program::METCD);

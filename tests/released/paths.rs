@@ -264,3 +264,20 @@ const _: () = {
         IdempotencyConfig, LimitsConfig, ListenConfig, LogConfig, MAX_MEMBER_ID, MAX_REQUEST_BYTES, MAX_VALUE_BYTES, NodeConfig,
         RaftConfig, ServerConfig, StoreConfig, TlsClientConfig, TlsPeerConfig, WalConfig}; }
 };
+
+// Added in 0.4.0
+#[rustfmt::skip]
+const _: () = {
+    { use metcd::api::operations::{Impairment, Limit, PrevValues}; }
+    { use metcd::api::{Impairment, Limit, PrevValues}; }
+    { use metcd::api::router::{ClientService}; }
+    { use metcd::datadir::{nearby}; }
+    { use metcd::datadir::nearby::{warning}; }
+    { use metcd::replication::consensus::{HealthVerdict, Impairment, Resource, Stall, Vitals, Wait}; }
+    { use metcd::snapshot::{set_identity_at_level, verify_checksums}; }
+    { use metcd::snapshot::etcd::{Comparison, Digests, Reached, Sample}; }
+    { use metcd::state::watch::{PrevValues}; }
+    { use metcd_client::{KeptLease, Key, remedy}; }
+    { use metcd_client::remedy::{CA, CERTIFICATE, ENDPOINTS, TIMEOUT}; }
+    { use metcd_client::v1::{ASSIGNED_LEASE_IDS, GENERATED_ENTRY_ID, lock_of_entry}; }
+};

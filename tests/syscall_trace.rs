@@ -1,6 +1,6 @@
 //! System call tests. A complete fdatasync of the log must lie between receiving a PUT and sending its response. The submodules check that
 //! a failed sync is fatal (`failing_sync`), that directory entries are durable (`durable_names`), and that startup and recovery can be
-//! killed at any point (`killed_start`, `killed_recovery`).
+//! killed at any point (`killed_start`, `killed_recovery`). `exchange` simulates file systems that cannot exchange two names.
 //!
 //! The tests need strace and permission to trace. Otherwise they fail with instructions.
 
@@ -12,6 +12,8 @@ use std::path::Path;
 
 #[path = "syscall_trace/durable_names.rs"]
 mod durable_names;
+#[path = "syscall_trace/exchange.rs"]
+mod exchange;
 #[path = "syscall_trace/failing_sync.rs"]
 mod failing_sync;
 #[path = "syscall_trace/gradual_snapshots.rs"]

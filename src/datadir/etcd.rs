@@ -4,6 +4,7 @@
 //! ├─ member/                 the files of etcd, which owns the directory. Or the marker (`marker.rs`): metcd owns the directory
 //! ├─ member.sealed           metcd has written the marker, so its absence is a request to empty the member
 //! ├─ member.scratch          a marker, while it is written or deleted
+//! ├─ member.exchange-trial/  scratch files, while the exchange of two names is tried
 //! ├─ member.converting/      etcd's files, until the converted cluster has committed an entry
 //! ├─ member.before-metcd-1/  etcd's files, until the operator deletes them
 //! ├─ member.reverting/       the files for etcd, while they are written
@@ -11,7 +12,8 @@
 //! ```
 //!
 //! *Invariants*
-//! - One exchange of two names changes the owner. etcd would create an empty cluster if `member` were missing.
+//! - One exchange of two names changes the owner. etcd would create an empty cluster if `member` were missing. A file system without a
+//!   trusted exchange gets two renames.
 //! - The marker is durable before Raft runs. An unbound directory has acknowledged nothing, so it can always return to etcd.
 //! - metcd never changes or deletes the files that etcd has written.
 
@@ -28,12 +30,13 @@ use super::unbound::remove_durably;
 use super::{DataDir, DataDirError, Identity, names};
 use crate::config::Config;
 use crate::state::level::FIFTH;
-use crate::storage::disk;
+use crate::storage::disk::{self, Exchanger};
 
 const MEMBER_NAME: &str = "member";
 const CONVERTING_NAME: &str = "member.converting";
 const REVERTING_NAME: &str = "member.reverting";
 const SCRATCH_NAME: &str = "member.scratch";
+const TRIAL_NAME: &str = "member.exchange-trial";
 pub(super) const SEALED_NAME: &str = "member.sealed";
 const KEPT_PREFIX: &str = "member.before-metcd-";
 pub(super) const REVERTED_NAME: &str = "reverted.toml";
@@ -230,7 +233,7 @@ impl DataDir {
         let member = self.path.join(MEMBER_NAME);
         let directory = self.path.join(name);
         remove_durably(&self.path, SEALED_NAME)?;
-        if member.exists() && disk::exchange(&member, &directory)? {
+        if member.exists() && exchange_member(&self.path, &directory)? {
             return remove_marker(&directory);
         }
         remove_marker(&member)?;
@@ -339,7 +342,7 @@ fn replace_with_marker(data_dir: &Path, identity: &Identity, moved: &Path, marke
         if member.symlink_metadata().is_ok() {
             fs::rename(&scratch, moved)?;
             disk::sync_dir(data_dir)?;
-            if disk::exchange(&member, moved)? {
+            if exchange_member(data_dir, moved)? {
                 return Ok(());
             }
             fs::rename(moved, &scratch)?;
@@ -349,6 +352,14 @@ fn replace_with_marker(data_dir: &Path, identity: &Identity, moved: &Path, marke
         disk::sync_dir(data_dir)
     };
     install().map_err(io_error)
+}
+
+/// Exchanges the names of `member` and `other`. Returns false if the file system is not trusted with that.
+fn exchange_member(data_dir: &Path, other: &Path) -> io::Result<bool> {
+    match Exchanger::after_trial(&data_dir.join(TRIAL_NAME)) {
+        Some(exchanger) => exchanger.exchange(&data_dir.join(MEMBER_NAME), other),
+        None => Ok(false),
+    }
 }
 
 /// Deletes a marker atomically and durably, if it exists.

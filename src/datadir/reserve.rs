@@ -2,6 +2,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use rustix::fs::FallocateFlags;
@@ -15,12 +16,13 @@ pub(super) const NAME: &str = "reserve";
 
 /// Creates the file if twice [`BYTES`] are free. Returns whether the file exists.
 pub fn keep(data_dir: &Path) -> io::Result<bool> {
-    if exists(data_dir) {
+    let path = data_dir.join(NAME);
+    // In a copy of the directory, the file can have its size without its blocks.
+    if exists(data_dir) && path.metadata()?.blocks() * 512 >= BYTES {
         return Ok(true);
     }
-    let path = data_dir.join(NAME);
     if free_bytes(data_dir)? < 2 * BYTES {
-        return Ok(false);
+        return Ok(exists(data_dir));
     }
     let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path)?;
     allocate(&file)?;
@@ -60,7 +62,6 @@ mod tests {
 
     #[test]
     fn reserve_allocates_and_releases_blocks() {
-        use std::os::unix::fs::MetadataExt;
         let root = tempfile::tempdir().expect("tempdir");
         assert!(keep(root.path()).expect("keep"));
         let blocks = fs::metadata(root.path().join(NAME)).expect("metadata").blocks();
@@ -68,5 +69,14 @@ mod tests {
         assert!(keep(root.path()).expect("keep again"));
         assert!(release(root.path()).expect("release"));
         assert!(!release(root.path()).expect("release again"));
+    }
+
+    #[test]
+    fn sparse_copy_of_the_reserve_gets_its_blocks() {
+        let root = tempfile::tempdir().expect("tempdir");
+        let file = File::create(root.path().join(NAME)).expect("create");
+        file.set_len(BYTES).expect("extend");
+        assert!(keep(root.path()).expect("keep"));
+        assert!(file.metadata().expect("metadata").blocks() * 512 >= BYTES);
     }
 }

@@ -54,6 +54,25 @@ pub(crate) fn punch_hole(file: &File, offset: u64, bytes: u64) -> io::Result<()>
     })
 }
 
+/// Gives a file its own copy of each block that it shares with another file. Only XFS supports this. Fails on macOS.
+pub(crate) fn unshare_blocks(file: &File) -> io::Result<()> {
+    if_linux!({
+        use rustix::fs::{FallocateFlags, fallocate};
+        Ok(fallocate(file, FallocateFlags::UNSHARE_RANGE, 0, file.metadata()?.len())?)
+    } else {
+        Err(io::ErrorKind::Unsupported.into())
+    })
+}
+
+/// Returns the type of the file system of `path`, as in statfs(2). The result is unknown on macOS.
+pub(crate) fn file_system_type(path: &Path) -> Option<u32> {
+    if_linux!({
+        Some(rustix::fs::statfs(path).ok()?.f_type as u32)
+    } else {
+        None
+    })
+}
+
 /// Returns whether `path` is a mount point. The result is unknown on macOS and before Linux 5.8.
 pub(crate) fn is_mount_root(path: &Path) -> Option<bool> {
     if_linux!({

@@ -2,6 +2,7 @@
 //!
 //! A file name is durable only after an fsync of its directory (rule 4), so all creations and renames use this module.
 
+mod exchange;
 mod gradual;
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -9,9 +10,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{CWD, RenameFlags, renameat_with};
-use rustix::io::Errno;
-
+pub(crate) use exchange::Exchanger;
 pub use gradual::{GradualWriter, Unflushed, remove_gradually};
 
 /// Disk space that snapshots leave free for the log.
@@ -45,32 +44,6 @@ pub fn sync_dir(path: &Path) -> io::Result<()> {
 pub fn parent_of(path: &Path) -> &Path {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     parent.unwrap_or(Path::new("."))
-}
-
-/// Exchanges two names atomically and durably. Returns false if the file system cannot do that.
-pub(crate) fn exchange(one: &Path, other: &Path) -> io::Result<bool> {
-    match renameat_with(CWD, one, CWD, other, RenameFlags::EXCHANGE) {
-        Ok(()) => {}
-        Err(error)
-            if [
-                Errno::INVAL,
-                Errno::NOSYS,
-                Errno::OPNOTSUPP,
-                Errno::NOTSUP,
-                Errno::XDEV,
-                Errno::PERM,
-            ]
-            .contains(&error) =>
-        {
-            return Ok(false);
-        }
-        Err(error) => return Err(error.into()),
-    }
-    sync_dir(parent_of(one))?;
-    if parent_of(other) != parent_of(one) {
-        sync_dir(parent_of(other))?;
-    }
-    Ok(true)
 }
 
 /// Replaces a file so that at any moment, and after any crash, it has either the old content or the new.

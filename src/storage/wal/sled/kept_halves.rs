@@ -5,11 +5,13 @@
 //!
 //! Before the exchange, the segment is missing or empty. Reads then use the records in memory, and a restart copies them from the journal,
 //! as it does for each location that does not hold its record. Older releases therefore open the log in each state.
+//!
+//! Without an [`Exchanger`] for the file system, no half is kept.
 
 use std::{
     collections::BTreeMap,
     fs::{self, File},
-    io,
+    io::{self, Write as _},
     path::{Path, PathBuf},
 };
 
@@ -21,7 +23,7 @@ use super::{
     options::{Options, SMALL_BYTES},
     segments::{RecordLocation, SPARE_EXTENSION, Segments},
 };
-use crate::storage::disk;
+use crate::storage::disk::{self, Exchanger};
 
 /// Smallest average of large records per unit. Each sync of a new file also writes metadata, which costs more than the copy of a small unit.
 const MIN_UNIT_BYTES: u64 = 32 * 1024;
@@ -34,8 +36,15 @@ pub(super) struct KeptHalves {
     current: Option<KeptHalf>,
     /// The content of the current half, which predicts that of the next one.
     load: Load,
-    /// False once the file system has rejected an exchange.
-    can_exchange: bool,
+    exchange: Exchange,
+}
+
+/// Whether the file system can exchange a half. The first large load starts the trial.
+#[derive(Clone, Copy)]
+enum Exchange {
+    Untried,
+    Works(Exchanger),
+    Unavailable,
 }
 
 struct KeptHalf {
@@ -68,7 +77,7 @@ impl KeptHalves {
             older: None,
             current: None,
             load: Load::default(),
-            can_exchange: true,
+            exchange: Exchange::Untried,
         }
     }
 
@@ -79,7 +88,7 @@ impl KeptHalves {
                 self.make_segment(older, journal)?;
             }
             self.older = self.current.take();
-            if std::mem::take(&mut self.load).is_large() && self.can_exchange {
+            if std::mem::take(&mut self.load).is_large() && self.can_exchange() {
                 self.current = self.reserve(unit.seq)?;
             }
         }
@@ -126,6 +135,13 @@ impl KeptHalves {
         }
     }
 
+    fn can_exchange(&mut self) -> bool {
+        if matches!(self.exchange, Exchange::Untried) {
+            self.exchange = Exchanger::after_trial(&self.segments.trial_path()).map_or(Exchange::Unavailable, Exchange::Works);
+        }
+        matches!(self.exchange, Exchange::Works(_))
+    }
+
     fn reserve(&self, first_seq: u64) -> Result<Option<KeptHalf>, WalError> {
         let segment = self.segments.take_number()?;
         match Spare::create(self.segments.path(segment).with_extension(SPARE_EXTENSION), self.options) {
@@ -146,16 +162,18 @@ impl KeptHalves {
         let Some(newest) = half.newest else { return Ok(()) };
         let path = self.segments.path(half.segment);
         journal.check_older().map_err(io_error("keep", journal.older_path()))?;
-        // An exchange would move the link instead of its target.
-        self.can_exchange &= !journal.older_path().is_symlink();
         fs::rename(&half.spare.name.0, &path).map_err(io_error("rename a spare file to", &path))?;
-        if self.can_exchange {
-            self.can_exchange =
-                exchange(journal.older_path(), &half.spare.file, &path).map_err(io_error("move a journal half to", &path))?;
-        }
-        if self.can_exchange {
+        let is_exchanged = match self.exchange {
+            // An exchange would move a link instead of its target.
+            Exchange::Works(exchanger) if !journal.older_path().is_symlink() => {
+                exchange(exchanger, journal.older_path(), &half.spare.file, &path).map_err(io_error("move a journal half to", &path))?
+            }
+            Exchange::Works(_) | Exchange::Untried | Exchange::Unavailable => false,
+        };
+        if is_exchanged {
             journal.replace_older(half.spare.file);
         } else {
+            self.exchange = Exchange::Unavailable;
             copy(journal.older_path(), &path).map_err(io_error("copy a journal half to", &path))?;
         }
         self.segments.add(half.segment, newest);
@@ -164,15 +182,16 @@ impl KeptHalves {
 }
 
 /// The spare file and its name become durable first, so that no power failure leaves the journal without a half.
-fn exchange(half: &Path, spare: &File, segment: &Path) -> io::Result<bool> {
+fn exchange(exchanger: Exchanger, half: &Path, spare: &File, segment: &Path) -> io::Result<bool> {
     spare.sync_all()?;
     disk::sync_dir(disk::parent_of(segment))?;
-    disk::exchange(half, segment)
+    exchanger.exchange(half, segment)
 }
 
+/// Avoids `io::copy`, which makes both files share their blocks on XFS. Each write to the half would then need a new block.
 fn copy(half: &Path, segment: &Path) -> io::Result<()> {
     let mut file = File::options().write(true).open(segment)?;
-    io::copy(&mut File::open(half)?, &mut file)?;
+    file.write_all(&fs::read(half)?)?;
     file.sync_all()?;
     disk::sync_dir(disk::parent_of(segment))
 }
@@ -304,7 +323,8 @@ mod tests {
                 .unwrap()
                 .map(|entry| entry.unwrap().path()),
         );
-        assert!(first.iter().all(|half| segments.contains(half)));
+        let can_exchange = Exchanger::after_trial(&dir.path().join("trial")).is_some();
+        assert!(first.iter().all(|half| segments.contains(half) == can_exchange));
         log.append(130, 100);
         assert_eq!(log.backend.kept.first_unreadable_seq(), u64::MAX);
     }
@@ -331,8 +351,9 @@ mod tests {
         let mut log = Log::open(dir.path(), Vec::new());
         let first = halves(dir.path());
         log.append(8, LARGE);
-        assert!(log.backend.kept.older.is_some() && log.backend.kept.current.is_some());
-        log.backend.kept.can_exchange = false;
+        let kept = &mut log.backend.kept;
+        assert_eq!(kept.older.is_some() && kept.current.is_some(), kept.can_exchange());
+        kept.exchange = Exchange::Unavailable;
         log.append(12, LARGE);
         assert_eq!(halves(dir.path()), first);
         Log::open(dir.path(), log.close());

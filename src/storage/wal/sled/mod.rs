@@ -27,7 +27,7 @@ mod options;
 mod segments;
 mod table;
 
-use std::{collections::VecDeque, path::Path};
+use std::{collections::VecDeque, fs::File, path::Path};
 
 use bytes::Bytes;
 
@@ -39,6 +39,7 @@ use super::{
     files::{Claim, DirBytes},
     record::{Meta, Remove, Unit},
 };
+use crate::storage::{disk, linux};
 use checkpointer::{Checkpointer, Journaled};
 use journal::Journal;
 use kept_halves::KeptHalves;
@@ -76,6 +77,7 @@ impl SledBackend {
         let (journal, units) = Journal::open(dir, claim.id, options.half_bytes, options.sync)?;
         let durable_seq = units.last().map_or(0, |unit| unit.seq);
         table.restore(units)?;
+        unshare_blocks(dir, options);
         let meta = table.meta()?;
         let log_start = meta.as_deref().and_then(Meta::decode).map_or(0, |meta| meta.start.index);
         let checkpointer = Checkpointer::start(table.clone(), durable_seq, log_start, options.half_bytes);
@@ -175,6 +177,19 @@ impl Backend for SledBackend {
             syncs,
             sync_time: self.journal.sync_time(),
         }
+    }
+}
+
+/// Makes the journal and the durability record writable on a full XFS. They share their blocks with other files after `cp`, or after a
+/// shutdown of 0.4.0, so each write would need a new block.
+fn unshare_blocks(dir: &Path, options: Options) {
+    // The rest of the start must not lose the last free space to the copies of both halves.
+    if !disk::free_bytes(dir).is_ok_and(|free| free >= 4 * options.half_bytes) {
+        return;
+    }
+    for path in journal::paths(dir).into_iter().chain([dir.join("fence")]) {
+        // Other file systems reject the call.
+        let _ = File::options().write(true).open(path).and_then(|file| linux::unshare_blocks(&file));
     }
 }
 

@@ -6,6 +6,7 @@
 //! ```text
 //! segments/NUMBER          concatenated records, or a former journal half (NUMBER has 16 hexadecimal digits)
 //! segments/NUMBER.spare    an empty file that will take the place of that half
+//! segments/trial/          scratch files, while the exchange of two names is tried
 //! ```
 //!
 //! *Invariants*
@@ -317,6 +318,10 @@ impl Segments {
 
     pub(super) fn path(&self, number: u64) -> PathBuf {
         self.0.dir.join(format!("{number:016x}"))
+    }
+
+    pub(super) fn trial_path(&self) -> PathBuf {
+        self.0.dir.join("trial")
     }
 
     /// fdatasyncs so far.

@@ -96,6 +96,19 @@ fn plain(content: Vec<Value>) -> Vec<(Value, Value)> {
     content.iter().map(|kv| (kv["key"].clone(), kv["value"].clone())).collect()
 }
 
+/// From 0.4.0 on, each cluster assigns other lease IDs, so they differ between the export and the other files.
+fn without_lease_ids(mut content: Vec<Value>) -> Vec<Value> {
+    for kv in &mut content {
+        if kv["key"] == "leased" {
+            kv["value"] = json!("until ID");
+        }
+        if let Some(lease) = kv.get_mut("lease") {
+            *lease = json!("ID");
+        }
+    }
+    content
+}
+
 async fn restart(cluster: &mut Cluster) {
     cluster.node(1).terminate();
     let ended = cluster.node(1).ended(SOON).await;
@@ -123,12 +136,15 @@ async fn opens(release: &str, wal: &'static str, store: &'static str, end: &str)
     expected.sort_by_key(|kv| kv["mod_revision"].as_u64());
     let mut found = content(&cluster).await;
     found.sort_by_key(|kv| kv["mod_revision"].as_u64());
-    assert_eq!(found, expected, "{name}");
+    let leased = found.iter().find(|kv| kv["key"] == "leased").unwrap();
+    let lease_id = leased["lease"].as_str().unwrap().to_owned();
+    assert_eq!(leased["value"], format!("until {lease_id}"), "{name}");
+    assert_eq!(without_lease_ids(found), without_lease_ids(expected.clone()), "{name}");
 
     // History, leases and idempotency records.
     let before = expected.iter().find(|kv| kv["key"] == "rewritten").unwrap()["create_revision"].clone();
     assert_eq!(cluster.get(1, &format!("rewritten?revision={before}")).await, (200, "first".into()));
-    let lease = cluster.get_json(1, "/v1/leases/1").await.unwrap();
+    let lease = cluster.get_json(1, &format!("/v1/leases/{lease_id}")).await.unwrap();
     assert!(lease.to_string().contains("\"leased\""), "{lease}");
     let again = cluster
         .http
@@ -322,7 +338,8 @@ async fn a_continuous_backup_is_restored_and_continued() {
         let dir = temporary.path().join("continuous");
         extract(release, "continuous", &dir);
         let expected = exported(release);
-        assert_eq!(plain(content(&restored(&dir, &[]).await).await), plain(expected.clone()));
+        let found = content(&restored(&dir, &[]).await).await;
+        assert_eq!(plain(without_lease_ids(found)), plain(without_lease_ids(expected.clone())));
 
         // The upgraded member appends to the backup of the release.
         let setup = Setup::of(1)

@@ -1,7 +1,7 @@
 //! Power failure tests. Data that a log or cluster acknowledged, or that a store made durable, must survive the loss of all unflushed
 //! writes. A store that is not crash-safe may also be empty.
 //!
-//! A child process appends and compacts continuously on an ext4 file system on a [`disk`] that tracks flushes. At random times, the disk is
+//! A child process appends and compacts continuously on ext4, XFS or btrfs on a [`disk`] that tracks flushes. At random times, the disk is
 //! copied as a power failure would leave it. Another process opens the log on the mounted copy and checks it against the acknowledged
 //! operations. After every fourth copy, the child is killed and restarted from that copy.
 //!
@@ -54,7 +54,7 @@ mod support;
 #[path = "power_cut/workload.rs"]
 mod workload;
 
-use disk::{Disk, Mounted};
+use disk::{Disk, EXT4, Mounted};
 
 use metcd::testing::random::Random;
 
@@ -78,6 +78,7 @@ static ONE_AT_A_TIME: std::sync::Mutex<()> = std::sync::Mutex::new(());
 struct Task {
     role: &'static str,
     engine: String,
+    file_system: &'static str,
     dir: PathBuf,
     seed: u64,
     /// Number of power failures for a runner, or the last acknowledged operation for a verifier.
@@ -93,6 +94,7 @@ impl Task {
         Some(Self {
             role,
             engine: fields[1].to_owned(),
+            file_system: disk::FILE_SYSTEMS.into_iter().find(|name| *name == fields[6])?,
             dir: PathBuf::from(fields[2]),
             seed: fields[3].parse().ok()?,
             number: fields[4].parse().ok()?,
@@ -112,12 +114,16 @@ impl Task {
         let Self {
             role,
             engine,
+            file_system,
             dir,
             seed,
             number,
             sync,
         } = self;
-        command.env(ROLE, format!("{role}|{engine}|{}|{seed}|{number}|{sync}", dir.display()));
+        command.env(
+            ROLE,
+            format!("{role}|{engine}|{}|{seed}|{number}|{sync}|{file_system}", dir.display()),
+        );
         command
     }
 }
@@ -334,9 +340,11 @@ fn run(task: &Task) -> i32 {
     let (disk_bytes, kill_every, millis) = match is_cluster {
         true => (CLUSTER_DISK_BYTES, 1, 2_000),
         false if task.engine == installation::NAME => (DISK_BYTES, KILL_EVERY, 1_000),
+        // XFS and btrfs do not mount a copy while its original is mounted.
+        false if task.file_system != EXT4 => (DISK_BYTES, 1, 1_000),
         false => (DISK_BYTES, KILL_EVERY, 250),
     };
-    let started = disk::format(disk_bytes, &task.dir).and_then(|content| Live::start(task, content));
+    let started = disk::format(task.file_system, disk_bytes, &task.dir).and_then(|content| Live::start(task, content));
     let mut live = match started {
         Ok(live) => live,
         Err(error) => {
@@ -356,26 +364,30 @@ fn run(task: &Task) -> i32 {
         tally.operations += acknowledged - floor;
         tally.unflushed_writes += unflushed as u64;
         floor = acknowledged;
-        if is_cluster {
-            live.appender.end();
-        }
-        let verdict = match disk::mount_image(&image, &task.dir) {
-            Ok(after) => verify(task, &after.dir.join("log"), acknowledged, &mut tally),
-            Err(error) => format!("refused: the file system: {error}"),
-        };
-        tally.count(cut, &verdict);
-        if cut % kill_every == 0 {
-            let went_on = verdict.starts_with("whole") || verdict.starts_with("empty");
-            floor = if verdict.starts_with("whole") { floor } else { 0 };
-            let content = if went_on {
-                image
-            } else {
-                disk::format(disk_bytes, &task.dir).unwrap()
+        let mut check = |flushes| {
+            let verdict = match disk::mount_image(&image, &task.dir) {
+                Ok(after) => verify(task, &after.dir.join("log"), acknowledged, &mut tally),
+                Err(error) => format!("refused: the file system: {error}"),
             };
-            tally.flushes += live.disk.flushes();
-            drop(live);
-            live = Live::start(task, content).unwrap();
+            tally.flushes += flushes;
+            tally.count(cut, &verdict);
+            verdict
+        };
+        if cut % kill_every != 0 {
+            check(0);
+            continue;
         }
+        let flushes = live.disk.flushes();
+        drop(live);
+        let verdict = check(flushes);
+        let went_on = verdict.starts_with("whole") || verdict.starts_with("empty");
+        floor = if verdict.starts_with("whole") { floor } else { 0 };
+        let content = if went_on {
+            image
+        } else {
+            disk::format(task.file_system, disk_bytes, &task.dir).unwrap()
+        };
+        live = Live::start(task, content).unwrap();
     }
     tally.flushes += live.disk.flushes();
     drop(live);
@@ -396,15 +408,16 @@ fn number_from_env(name: &str, default: u64) -> u64 {
 }
 
 fn cut_power(engine: &str, default_cuts: u64, sync: bool) -> Outcome {
-    in_a_runner("run", engine, default_cuts, sync)
+    in_a_runner("run", engine, EXT4, default_cuts, sync)
 }
 
-fn in_a_runner(role: &'static str, engine: &str, default_cuts: u64, sync: bool) -> Outcome {
+fn in_a_runner(role: &'static str, engine: &str, file_system: &'static str, default_cuts: u64, sync: bool) -> Outcome {
     let _turn = ONE_AT_A_TIME.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     let place = tempfile::tempdir().unwrap();
     let task = Task {
         role,
         engine: engine.to_owned(),
+        file_system,
         dir: place.path().to_owned(),
         seed: number_from_env("METCD_POWER_CUT_SEED", 1),
         number: number_from_env("METCD_POWER_CUT_CUTS", default_cuts),
@@ -458,6 +471,7 @@ fn survives_kills(engine: &str, why: &str) {
     let task = Task {
         role: "run",
         engine: engine.to_owned(),
+        file_system: EXT4,
         dir: dir.clone(),
         seed: 1,
         number: 0,
@@ -504,6 +518,25 @@ fn sled_loses_nothing_in_a_power_cut() {
 #[test]
 fn sled_small_journal_loses_nothing_in_a_power_cut() {
     survives("sled-small-journal");
+}
+
+/// The small journal often exchanges its halves, which no other engine does.
+fn survives_on(file_system: &'static str) {
+    match in_a_runner("run", "sled-small-journal", file_system, 4, true) {
+        Outcome::NothingLost => {}
+        Outcome::Lost => panic!("acknowledged entries were lost; repeat with scripts/power-cut --engine sled-on-{file_system}"),
+        Outcome::NoDisk(why) => print_notice(&format!("NOT TESTED: POWER CUTS on {file_system}, with mkfs.{file_system}. {why}")),
+    }
+}
+
+#[test]
+fn sled_on_xfs_loses_nothing_in_a_power_cut() {
+    survives_on("xfs");
+}
+
+#[test]
+fn sled_on_btrfs_loses_nothing_in_a_power_cut() {
+    survives_on("btrfs");
 }
 
 #[test]
@@ -572,7 +605,7 @@ fn rocksdb_discards_unwritten_pages_after_a_write_error() {
 }
 
 fn survives_write_errors(engine: &str) {
-    match in_a_runner("fail", engine, 4, true) {
+    match in_a_runner("fail", engine, EXT4, 4, true) {
         Outcome::NothingLost => {}
         Outcome::Lost => panic!("{engine} relied on data that was only in the page cache"),
         Outcome::NoDisk(why) => print_notice(&format!("NOT TESTED: WRITE ERRORS with {engine}. {why}")),

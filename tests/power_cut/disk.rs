@@ -23,11 +23,15 @@ const EIO: i32 = 5;
 const ENOSYS: i32 = 38;
 /// Disables the page cache of the FUSE file, which would return the data of failed writes to the loop device.
 const FOPEN_DIRECT_IO: u64 = 1;
-/// Offset of file data. [`format`] places the metadata and the journal before it, except for rarely written directory blocks. Metadata
+/// Offset of file data. [`format`] places the metadata and the journal of ext4 before it, except for rarely written directory blocks. Metadata
 /// writes must succeed, or the file system would become read-only and hide how the program handles a failed sync.
 const FILES_FROM: usize = 32 * 1024 * 1024;
 /// Time limit for killed processes to exit.
 const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The file systems of the tests, by their names in `mount`.
+pub const FILE_SYSTEMS: [&str; 3] = [EXT4, "xfs", "btrfs"];
+pub const EXT4: &str = "ext4";
 
 /// The device's memory.
 pub struct Disk(Mutex<State>);
@@ -143,7 +147,7 @@ impl Drop for Mounted {
     }
 }
 
-/// Mounts the ext4 of `disk` at `place/live`, through a FUSE file `place/disk` and a loop device.
+/// Mounts the file system of `disk` at `place/live`, through a FUSE file `place/disk` and a loop device.
 pub fn mount(disk: &Arc<Disk>, place: &Path) -> io::Result<Mounted> {
     let (file, dir) = (place.join("disk"), place.join("live"));
     fs::write(&file, b"")?;
@@ -175,7 +179,7 @@ pub fn mount_image(image: &[u8], place: &Path) -> io::Result<Mounted> {
 
 fn mount_loop(file: &Path, dir: &Path) -> io::Result<()> {
     let done = Command::new("mount")
-        .args(["-t", "ext4", "-o", "loop"])
+        .args(["-o", "loop"])
         .arg(file)
         .arg(dir)
         .stdin(Stdio::null())
@@ -187,14 +191,15 @@ fn mount_loop(file: &Path, dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Returns the image of an empty ext4 file system of size `bytes`.
-pub fn format(bytes: u64, place: &Path) -> io::Result<Vec<u8>> {
+/// Returns the image of an empty file system of size `bytes`.
+pub fn format(file_system: &str, bytes: u64, place: &Path) -> io::Result<Vec<u8>> {
     let file = place.join("new.img");
     File::create(&file)?.set_len(bytes)?;
-    let done = Command::new("mkfs.ext4")
-        .args(["-q", "-F", "-E", "lazy_itable_init=0,lazy_journal_init=0,packed_meta_blocks=1"])
-        .arg(&file)
-        .output()?;
+    let mut mkfs = Command::new(format!("mkfs.{file_system}"));
+    if file_system == EXT4 {
+        mkfs.args(["-F", "-E", "lazy_itable_init=0,lazy_journal_init=0,packed_meta_blocks=1"]);
+    }
+    let done = mkfs.arg("-q").arg(&file).output()?;
     if !done.status.success() {
         return Err(io::Error::other(String::from_utf8_lossy(&done.stderr).into_owned()));
     }
@@ -206,8 +211,9 @@ pub fn format(bytes: u64, place: &Path) -> io::Result<Vec<u8>> {
 fn write_sparse(image: &[u8], path: &Path) -> io::Result<()> {
     let file = File::create(path)?;
     file.set_len(image.len() as u64)?;
-    for (number, block) in image.chunks(64 * 1024).enumerate() {
-        if block.iter().any(|byte| *byte != 0) {
+    let zeros = vec![0; 64 * 1024];
+    for (number, block) in image.chunks(zeros.len()).enumerate() {
+        if block != zeros {
             file.write_all_at(block, number as u64 * 64 * 1024)?;
         }
     }

@@ -52,7 +52,7 @@ impl Drop for Pinned {
 pub fn run(task: &Task) -> i32 {
     let mut random = Random(task.seed);
     let mut tally = Tally::default();
-    let mut content = match disk::format(DISK_BYTES, &task.dir) {
+    let mut content = match disk::format(task.file_system, DISK_BYTES, &task.dir) {
         Ok(content) => content,
         Err(error) => {
             println!("no disk: {error}");

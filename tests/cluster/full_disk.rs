@@ -6,6 +6,7 @@ use reqwest::Method;
 use serde_json::json;
 
 use crate::harness::{Cluster, SOON, Setup, eventually};
+use crate::noise::noise;
 use crate::small_disk::SmallDisk;
 
 async fn status_of_put(cluster: &Cluster, key: &str) -> Option<u16> {
@@ -24,14 +25,16 @@ async fn disk_full(cluster: &Cluster) -> String {
 
 /// On a nearly full disk, writes fail with 507 while deletes and compaction work. On a completely full disk, a member starts and serves
 /// reads. In both cases, writes resume when space is freed.
-async fn lives_through_a_full_disk(wal: &'static str, store: &'static str) {
+async fn lives_through_a_full_disk(file_system: &str, wal: &'static str, store: &'static str) {
     let setup = Setup::of(1)
         .engines(wal, store)
         .set("limits.min_free_disk=128MiB")
         .set("raft.snapshot_entries=20")
         .set("raft.keep_entries=5");
     let mut cluster = Cluster::prepare(setup).await;
-    let Some(disk) = SmallDisk::mount(&mut cluster, 512) else { return };
+    let Some(disk) = SmallDisk::mount_as(file_system, &mut cluster, 512) else {
+        return;
+    };
     cluster.node(1).start();
     cluster.ready(1).await;
     for key in ["k", "stays"] {
@@ -112,19 +115,69 @@ async fn deletes_make_room(cluster: &Cluster, disk: &SmallDisk) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sled_survives_a_full_disk() {
-    lives_through_a_full_disk("sled", "memory").await;
-    lives_through_a_full_disk("sled", "sled").await;
+    lives_through_a_full_disk("tmpfs", "sled", "memory").await;
+    lives_through_a_full_disk("tmpfs", "sled", "sled").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sled_survives_a_full_xfs() {
+    lives_through_a_full_disk("xfs", "sled", "memory").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sled_survives_a_full_btrfs() {
+    lives_through_a_full_disk("btrfs", "sled", "memory").await;
+}
+
+async fn put_large(cluster: &Cluster, key: &str, value: &str) -> u16 {
+    cluster.put(1, &format!("{key}?timeout=60s"), value).await.unwrap().as_u16()
+}
+
+/// A block that two files share cannot be overwritten on a full disk.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deletes_work_on_a_completely_full_xfs_after_a_restart_and_after_a_copy() {
+    const VALUES: usize = 20;
+    let mut cluster = Cluster::prepare(Setup::of(1).engines("sled", "memory")).await;
+    let Some(disk) = SmallDisk::mount_as("xfs", &mut cluster, 320) else {
+        return;
+    };
+    let data_dir = cluster.node(1).data_dir.clone();
+    cluster.node(1).start();
+    cluster.ready(1).await;
+    let value = noise(1_000_000);
+    for n in 0..VALUES {
+        assert_eq!(put_large(&cluster, &format!("k{n}"), &value).await, 201);
+    }
+    for (is_copied, keys) in [(false, 0..VALUES / 2), (true, VALUES / 2..VALUES)] {
+        cluster.node(1).terminate();
+        assert!(cluster.node(1).ended(SOON).await.success());
+        if is_copied {
+            let mut copy = std::process::Command::new("cp");
+            copy.current_dir(&data_dir).args(["-r", "--reflink=always", "wal", "copy"]);
+            assert!(copy.status().unwrap().success());
+        }
+        cluster.node(1).start();
+        cluster.ready(1).await;
+        disk.fill(0);
+        for n in keys {
+            let (status, response) = cluster.call(Method::DELETE, 1, &format!("/k{n}"), None).await;
+            assert_eq!(status, 204, "{response}");
+        }
+        disk.make_room();
+    }
+    cluster.node(1).kill();
+    drop(disk);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn raft_engine_survives_a_full_disk() {
-    lives_through_a_full_disk("raft-engine", "memory").await;
+    lives_through_a_full_disk("tmpfs", "raft-engine", "memory").await;
 }
 
 #[cfg(feature = "rocksdb")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rocksdb_survives_a_full_disk() {
-    lives_through_a_full_disk("rocksdb", "rocksdb").await;
+    lives_through_a_full_disk("tmpfs", "rocksdb", "rocksdb").await;
 }
 
 /// Varies the free space so that startup fails at different steps. No failed start may block the next start. The reserve file is removed,
@@ -221,6 +274,42 @@ async fn small_disk_accepts_writes_after_all_keys_are_deleted() {
     takes_writes_again_when_all_is_deleted("raft-engine", "memory").await;
     #[cfg(feature = "rocksdb")]
     takes_writes_again_when_all_is_deleted("rocksdb", "rocksdb").await;
+}
+
+/// The log holds only current values, so only a snapshot of the remaining values can free it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn small_disk_accepts_writes_after_half_of_the_keys_are_deleted() {
+    const MEGABYTES: u64 = 240;
+    let mut cluster = Cluster::prepare(Setup::of(1).engines("sled", "memory")).await;
+    let Some(disk) = SmallDisk::mount(&mut cluster, MEGABYTES) else {
+        return;
+    };
+    cluster.node(1).start();
+    cluster.ready(1).await;
+    let value = noise(1_000_000);
+    let mut written = 0;
+    loop {
+        match put_large(&cluster, &format!("{}/{written}", written % 2), &value).await {
+            201 => written += 1,
+            507 => break,
+            status => panic!("{status}"),
+        }
+    }
+    assert!(written > MEGABYTES / 2, "only {written} values were accepted");
+    let (status, deleted) = cluster.call(Method::DELETE, 1, "/v1/kv?prefix=0/", None).await;
+    assert_eq!(status, 200, "{deleted}");
+    let compact = json!({ "revision": deleted["revision"] });
+    assert_eq!(cluster.call(Method::POST, 1, "/v1/compact", Some(compact)).await.0, 200);
+    eventually("writes to resume", 3 * SOON, async || {
+        (status_of_put(&cluster, "k").await? == 201).then_some(())
+    })
+    .await;
+    eventually("the space of the deleted values", SOON, async || {
+        (disk.free_bytes() > (MEGABYTES / 2) << 20).then_some(())
+    })
+    .await;
+    cluster.node(1).kill();
+    drop(disk);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

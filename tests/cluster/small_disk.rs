@@ -1,8 +1,10 @@
-//! A small tmpfs that a test can fill. Mounting it requires root.
+//! A small file system that a test can fill. Mounting it requires root.
 
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::Command;
+
+use rustix::fs::{FallocateFlags, fallocate};
 
 use crate::harness::Cluster;
 
@@ -15,6 +17,28 @@ impl SmallDisk {
     /// Mounts a tmpfs on the data directory of member 1 before it starts. Returns `None` without permission to mount.
     pub fn mount(cluster: &mut Cluster, megabytes: u64) -> Option<SmallDisk> {
         SmallDisk::mount_at(cluster.node(1).data_dir.clone(), megabytes)
+    }
+
+    /// Like [`mount`](Self::mount), for `tmpfs` or a file system on a loop device, such as `xfs`.
+    pub fn mount_as(file_system: &str, cluster: &mut Cluster, megabytes: u64) -> Option<SmallDisk> {
+        if file_system == "tmpfs" {
+            return SmallDisk::mount(cluster, megabytes);
+        }
+        let disk = cluster.node(1).data_dir.clone();
+        let image = disk.with_extension("image");
+        std::fs::create_dir_all(&disk).unwrap();
+        std::fs::File::create(&image).unwrap().set_len(megabytes << 20).unwrap();
+        let succeeds = |command: &mut Command| command.output().is_ok_and(|output| output.status.success());
+        if succeeds(Command::new(format!("mkfs.{file_system}")).arg("-q").arg(&image))
+            && succeeds(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(&disk))
+        {
+            return Some(SmallDisk(disk));
+        }
+        let _ = writeln!(
+            std::io::stderr(),
+            "!!! NOT TESTED: a full {file_system}. It needs root, loop devices and mkfs.{file_system}"
+        );
+        None
     }
 
     /// Creates a directory and mounts a tmpfs on it.
@@ -34,15 +58,30 @@ impl SmallDisk {
         None
     }
 
-    fn free_bytes(&self) -> u64 {
+    pub fn free_bytes(&self) -> u64 {
         let free = rustix::fs::statvfs(&self.0).unwrap();
         free.f_bavail * free.f_frsize
+    }
+
+    /// btrfs updates its free space only with the next commit.
+    fn sync(&self) {
+        assert!(Command::new("sync").arg("-f").arg(&self.0).status().unwrap().success());
     }
 
     /// Fills the disk until `leave` bytes are free.
     pub fn fill(&self, leave: u64) {
         let path = self.0.join(FILLER);
         let mut file = std::fs::OpenOptions::new().create(true).append(true).open(path).unwrap();
+        // An allocation is much faster than a write to a loop device. Near the end of the disk, only a smaller one succeeds.
+        let mut step = u64::MAX;
+        while step >= 64 << 10 {
+            self.sync();
+            step = step.min(self.free_bytes().saturating_sub(leave));
+            if step > 0 && fallocate(&file, FallocateFlags::empty(), file.metadata().unwrap().len(), step).is_err() {
+                step /= 2;
+            }
+        }
+        self.sync();
         let chunk = vec![1; 64 << 10];
         while self.free_bytes() > leave {
             let wanted = (self.free_bytes() - leave).min(chunk.len() as u64) as usize;
@@ -55,6 +94,7 @@ impl SmallDisk {
     /// Removes the file that [`fill`](Self::fill) wrote.
     pub fn make_room(&self) {
         std::fs::remove_file(self.0.join(FILLER)).unwrap();
+        self.sync();
     }
 }
 

@@ -51,6 +51,8 @@ pub(super) struct CheckpointSchedule {
     ended_ms: Option<u64>,
     rest_ms: u64,
     failed: bool,
+    /// Size of the keys and values in the last attempt.
+    tried_state_bytes: u64,
     /// Size of the last snapshot file, or 0 for a store that only needs a sync.
     last_bytes: u64,
     /// Size of the keys and values in the last checkpoint. `u64::MAX` at startup and after a failure, when the possible gain is unknown.
@@ -71,6 +73,7 @@ impl CheckpointSchedule {
             ended_ms: None,
             rest_ms: 0,
             failed: false,
+            tried_state_bytes: 0,
             last_bytes: snapshot_bytes,
             last_state_bytes: u64::MAX,
             quiet_since: (0, 0),
@@ -148,7 +151,10 @@ impl CheckpointSchedule {
         let has_shrunk = held.min(self.last_bytes) >= MIN_SHRUNK_BYTES && since.state_bytes < held / 3 * 2;
         let shortens_start = is_quiet && since.log_bytes >= MIN_BYTES_WHEN_QUIET.max(self.last_bytes / 8);
         let is_worth_it = has_shrunk || shortens_start || (is_disk_full && gain >= MIN_GAIN.max(self.last_bytes / 4));
-        let has_rested = self.ended_ms.is_none_or(|ended_ms| now_ms.saturating_sub(ended_ms) >= self.rest_ms);
+        // A smaller snapshot can fit where the last one failed, and writes may be waiting for it.
+        let may_fit_now = self.failed && since.state_bytes < self.tried_state_bytes / 8 * 7;
+        let rest_ms = if may_fit_now { MIN_INTERVAL_MS } else { self.rest_ms };
+        let has_rested = self.ended_ms.is_none_or(|ended_ms| now_ms.saturating_sub(ended_ms) >= rest_ms);
         match self.failed {
             true => has_rested && (is_much || is_worth_it),
             false => is_much || (has_rested && is_worth_it),
@@ -159,6 +165,7 @@ impl CheckpointSchedule {
     pub(super) fn begin(&mut self, state_bytes: u64, now_ms: u64) {
         self.begun_ms = Some(now_ms);
         self.last_state_bytes = state_bytes;
+        self.tried_state_bytes = state_bytes;
     }
 
     /// Records the end of a checkpoint with its size, or `None` on failure.
@@ -332,6 +339,18 @@ mod tests {
         assert!(schedule.is_due(much, false, now + MAX_BACKOFF_MS));
         schedule.installed(0);
         assert!(schedule.is_due(much, false, now));
+    }
+
+    #[test]
+    fn deleted_data_ends_the_backoff() {
+        let mut schedule = CheckpointSchedule::new(100, 0);
+        for _ in 0..5 {
+            schedule.begin(300 * MIB, 0);
+            schedule.end(None, 0);
+        }
+        assert!(!schedule.is_due(since(1, 300 * MIB, 290 * MIB), true, MIN_INTERVAL_MS));
+        assert!(!schedule.is_due(since(1, 300 * MIB, 200 * MIB), true, MIN_INTERVAL_MS - 1));
+        assert!(schedule.is_due(since(1, 300 * MIB, 200 * MIB), true, MIN_INTERVAL_MS));
     }
 
     #[test]

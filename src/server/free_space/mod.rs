@@ -1,5 +1,7 @@
 //! Rejects writes that grow the store (507) while disk space is low. Writes resume automatically. Also checks the disk of a witness.
 
+mod small_volume;
+
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,8 +11,11 @@ use crate::config::Config;
 use crate::datadir::reserve;
 use crate::replication::raft_loop::NodeShared;
 use crate::storage::disk::{self, Space};
+use small_volume::{SmallVolume, Usage};
 
 const INTERVAL: Duration = Duration::from_secs(1);
+/// The interval if the data is a large part of the volume. The writes of one second could take the space of the next snapshot.
+const SHORT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Disk space of a witness: up to 96 MiB of log, the copies that raft-engine makes to free old files, and the reserve file.
 const WITNESS_BYTES: u64 = 240 << 20;
@@ -46,10 +51,14 @@ pub(super) fn check_witness_disk(config: &Config, is_new: bool) -> Result<(), Se
 /// Monitors the free space of the file system that contains `path`.
 pub async fn watch(config: Arc<Config>, shared: Arc<NodeShared>) {
     let path = &config.node.data_dir;
-    let mut ticker = tokio::time::interval(INTERVAL);
+    // An explicit limit is the choice of the operator, and a store that survives crashes writes no snapshots.
+    let keeps_space_for_a_snapshot = config.limits.min_free_disk.is_none() && !shared.store.survives_crashes();
+    let mut volume = SmallVolume::default();
+    let mut pause = Duration::ZERO;
     let mut failed = false;
     loop {
-        ticker.tick().await;
+        tokio::time::sleep(pause).await;
+        pause = INTERVAL;
         let space = match disk::space(path) {
             Ok(space) => space,
             Err(error) => {
@@ -58,7 +67,15 @@ pub async fn watch(config: Arc<Config>, shared: Arc<NodeShared>) {
             }
         };
         let min_free = space.min_free(config.limits.min_free_disk);
-        if let Some(reason) = rejection(space, min_free) {
+        let mut reason = rejection(space, min_free);
+        if keeps_space_for_a_snapshot {
+            let usage = usage(space, &shared);
+            if usage.live_bytes > space.total / 8 {
+                pause = SHORT_INTERVAL;
+            }
+            reason = volume.rejection(usage).or(reason);
+        }
+        if let Some(reason) = reason {
             if !failed {
                 tracing::warn!(free = space.free, min_free, "writes fail with 507: {reason}");
             }
@@ -76,6 +93,17 @@ pub async fn watch(config: Arc<Config>, shared: Arc<NodeShared>) {
             let path = path.clone();
             tokio::task::spawn_blocking(move || keep_reserve(&path));
         }
+    }
+}
+
+fn usage(space: Space, shared: &NodeShared) -> Usage {
+    // Only the store knows the size of its compressed values, but its size includes the history.
+    let live_bytes = shared.reader.live_bytes();
+    let stored_share = shared.store.bytes() as f64 / shared.reader.logical_bytes().max(1) as f64;
+    Usage {
+        space,
+        live_bytes: (live_bytes as f64 * stored_share.min(1.0)) as u64,
+        snapshots: shared.metrics.snapshots_written.view().count,
     }
 }
 

@@ -303,6 +303,12 @@ impl StateReader {
         self.shared.with(|published| published.meta.logical_bytes())
     }
 
+    /// The part of [`logical_bytes`](Self::logical_bytes) that no compaction can delete.
+    pub(crate) fn live_bytes(&self) -> u64 {
+        self.shared
+            .with(|published| published.meta.written_bytes.saturating_sub(published.meta.dead_bytes))
+    }
+
     /// Returns the latest sample: cluster time in milliseconds and the revision at that time.
     pub fn last_sample(&self) -> Option<(u64, u64)> {
         self.shared.with(|published| published.samples.last())

@@ -2,13 +2,14 @@
 //!
 //! A request only names a URL to probe. With peer TLS, the listener has authenticated the sender, and the probe authenticates the response.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::probe::Contact;
 use crate::config::parse_etcd_peer_url;
 use crate::replication::transport::SenderIdentity;
 
@@ -17,22 +18,26 @@ const KEEP_FOR: Duration = Duration::from_secs(4);
 /// Further senders are ignored until an entry expires.
 const MAX_CONTACTS: usize = 32;
 
-/// The time of the last request by peer URL and addressed member. A probe addresses 0.
+/// The time of the last request of each contact.
 #[derive(Default)]
 pub struct Contacts {
-    last: Mutex<BTreeMap<(String, u64), Instant>>,
+    last: Mutex<BTreeMap<Contact, Instant>>,
     /// Signals a new sender that addresses a member.
     pub arrived: Notify,
 }
 
 impl Contacts {
     pub fn note(&self, sender: &SenderIdentity<'_>, to: u64) {
-        let Some(url) = sender.peer_url.and_then(|url| parse_etcd_peer_url(url).ok()) else {
+        let Some(peer_url) = sender.peer_url.and_then(|url| parse_etcd_peer_url(url).ok()) else {
             return;
         };
         let mut last = self.last.lock();
         last.retain(|_, at| at.elapsed() < KEEP_FOR);
-        let key = (url, to);
+        let key = Contact {
+            peer_url,
+            cluster_id: sender.cluster_id,
+            addressed: to,
+        };
         if (last.len() < MAX_CONTACTS || last.contains_key(&key)) && last.insert(key, Instant::now()).is_none() && to != 0 {
             self.arrived.notify_one();
         }
@@ -40,6 +45,16 @@ impl Contacts {
 
     /// Returns the highest addressed member by peer URL.
     pub fn recent(&self) -> BTreeMap<String, u64> {
+        let mut highest = BTreeMap::new();
+        for contact in self.all() {
+            let addressed = highest.entry(contact.peer_url).or_insert(0);
+            *addressed = contact.addressed.max(*addressed);
+        }
+        highest
+    }
+
+    /// Returns the contacts that have not expired.
+    pub fn all(&self) -> BTreeSet<Contact> {
         let last = self.last.lock();
         let recent = last.iter().filter(|(_, at)| at.elapsed() < KEEP_FOR);
         recent.map(|(key, _)| key.clone()).collect()

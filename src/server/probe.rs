@@ -14,6 +14,17 @@ use crate::state::command::MemberRecord;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 
+/// A request that this member has rejected. Until a probe confirms it, it only names a URL to probe.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Contact {
+    /// The URL that the sender advertises. In another namespace, it can lead to another server.
+    pub peer_url: String,
+    /// The cluster of the sender.
+    pub cluster_id: u64,
+    /// The member that the sender expects here. A probe addresses 0.
+    pub addressed: u64,
+}
+
 /// The result of a probe.
 #[derive(Debug, Clone, Default)]
 #[expect(clippy::large_enum_variant, reason = "a member keeps one response for each peer")]

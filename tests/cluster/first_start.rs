@@ -4,7 +4,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::harness::{Cluster, SOON, Setup, eventually, nowhere};
-use crate::identity::{back_up, is_blocked, join, logs, metcd, restore, standalone, start_with, waits, wipe};
+use crate::identity::{back_up, is_blocked, join, logs, metcd, restore, serves_with_a_warning, standalone, start_with, waits, wipe};
 use crate::membership::voters_are;
 use crate::program::{METCD, Running, program};
 
@@ -202,6 +202,74 @@ async fn majority_of_empty_members_yields_to_the_member_with_the_data() {
     wipe(&mut cluster, 3);
     cluster.node(3).start();
     cluster.all_ready().await;
+}
+
+#[tokio::test]
+async fn survivor_without_a_quorum_does_not_stop_a_cluster_with_writes_and_keeps_its_data() {
+    let mut cluster = Cluster::start(Setup::of(3)).await;
+    assert!(cluster.put(3, "k", "old").await.unwrap().is_success());
+    all_registered(&mut cluster).await;
+    // A graceful shutdown records the commit index.
+    cluster.node(3).terminate();
+    cluster.node(3).ended(SOON).await;
+    for id in [1, 2] {
+        wipe(&mut cluster, id);
+    }
+    for id in [1, 2] {
+        cluster.node(id).start();
+    }
+    cluster.all_ready().await;
+    assert!(cluster.put(1, "k", "new").await.unwrap().is_success());
+    has_value(&cluster, 2, "new").await;
+
+    cluster.node(3).start();
+    for id in [1, 2] {
+        logs(&mut cluster, id, "sends requests to this member").await;
+    }
+    logs(&mut cluster, 3, "found a different cluster").await;
+    for id in [1, 2] {
+        serves_with_a_warning(&mut cluster, id).await;
+        assert!(cluster.get(id, "metrics").await.1.contains("\nmetcd_cluster_conflict 1\n"));
+        assert!(!cluster.node(id).log_text().contains("rejecting requests"));
+    }
+    eventually("the data of the survivor", SOON, async || {
+        (cluster.get(3, "k?consistency=serializable").await == (200, "old".to_owned())).then_some(())
+    })
+    .await;
+
+    cluster.node(3).kill();
+    eventually("the end of the conflict", SOON, async || {
+        (cluster.get(1, "metrics").await.1.contains("\nmetcd_cluster_conflict 0\n")).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn cluster_that_can_write_stops_all_members_once_it_reaches_a_majority() {
+    let mut cluster = Cluster::prepare(Setup::of(4)).await;
+    for id in 1..=3 {
+        start_with(&mut cluster, id, &[1, 2, 3]);
+    }
+    cluster.all_ready().await;
+    assert!(cluster.put(1, "k", "v").await.unwrap().is_success());
+    standalone(&mut cluster, 4, "other").await;
+    for id in [1, 2] {
+        let body = json!({"id": id, "peer_url": cluster.node(id).peer_url, "role": "learner"});
+        let (status, added) = cluster.call(Method::POST, 4, "/members", Some(body)).await;
+        assert_eq!(status, 201, "{added}");
+        if id == 1 {
+            serves_with_a_warning(&mut cluster, 1).await;
+        }
+    }
+    for id in 1..=3 {
+        is_blocked(&mut cluster, id, "have reached a majority of the voters").await;
+    }
+    for id in ["1", "2"] {
+        metcd(&["member", "remove", id, "--endpoints", &cluster.url(4), "--timeout", "60s"]);
+    }
+    for id in 1..=3 {
+        has_value(&cluster, id, "v").await;
+    }
 }
 
 #[tokio::test]
@@ -409,11 +477,12 @@ async fn claim_does_not_depend_on_the_age_and_ends_with_the_listing() {
 async fn stored_claim_outlasts_the_growth_of_its_cluster() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     cluster.node(3).kill();
-    // Member 3 was the only voter when it was listed.
+    // Member 3 was the only voter when 0.4.0 stored the claim.
     let claim = metcd::datadir::origin::Claim {
         cluster_id: 7,
         peer_urls: vec![nowhere(), nowhere()],
         voters: vec![3],
+        is_confirmed: false,
     };
     claim.write(&cluster.node(3).data_dir).unwrap();
     cluster.node(3).start();
@@ -421,18 +490,25 @@ async fn stored_claim_outlasts_the_growth_of_its_cluster() {
 }
 
 #[tokio::test]
-async fn claim_on_a_minority_stops_no_member_even_if_an_earlier_release_has_stored_it() {
+async fn stored_claims_of_earlier_releases_stop_no_member() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
-    cluster.node(3).kill();
-    let claim = metcd::datadir::origin::Claim {
-        voters: Vec::new(),
-        cluster_id: 7,
-        peer_urls: vec![nowhere(), nowhere()],
-    };
-    claim.write(&cluster.node(3).data_dir).unwrap();
-    cluster.node(3).start();
-    cluster.all_ready().await;
-    for id in [1, 2] {
+    assert!(cluster.put(1, "k", "v").await.unwrap().is_success());
+    // The files of 0.3.0 and 0.4.0.
+    for (id, voters) in [(2, Vec::new()), (3, vec![1, 2, 3])] {
+        cluster.node(id).kill();
+        let claim = metcd::datadir::origin::Claim {
+            cluster_id: 7,
+            peer_urls: vec![cluster.node(1).peer_url.clone(), nowhere()],
+            voters,
+            is_confirmed: false,
+        };
+        claim.write(&cluster.node(id).data_dir).unwrap();
+        let file = cluster.node(id).data_dir.join("listed-by.toml");
+        cluster.node(id).start();
+        has_value(&cluster, id, "v").await;
+        eventually("the deletion of the file", SOON, async || (!file.exists()).then_some(())).await;
+    }
+    for id in 1..=3 {
         assert!(!cluster.node(id).log_text().contains("rejecting requests"));
     }
 }

@@ -136,7 +136,7 @@ pub async fn is_blocked(cluster: &mut Cluster, id: u64, text: &str) {
     assert_eq!(cluster.get(id, "livez").await.0, 200);
 }
 
-async fn serves_with_a_warning(cluster: &mut Cluster, id: u64) {
+pub async fn serves_with_a_warning(cluster: &mut Cluster, id: u64) {
     reports(cluster, id, 200, "different cluster").await;
     assert!(cluster.put(id, "other", "v").await.unwrap().is_success());
 }

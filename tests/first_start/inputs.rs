@@ -1,7 +1,7 @@
 //! Derives the inputs of the server's decisions from a world, and calls them.
 
 use std::cell::OnceCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -15,10 +15,10 @@ use crate::scenarios::{Directory, Scenario};
 use crate::server::cluster_check::claims::Listing;
 use crate::server::cluster_check::rules::{Action, Local, Observations};
 use crate::server::first_start::decision::{self, Decision, Own, Peer, Survey};
-use crate::server::probe::{EtcdLog, Remote, Response};
+use crate::server::probe::{Contact, EtcdLog, Remote, Response};
 use crate::snapshot::etcd::{Digests, Reached, Sample};
 use crate::state::command::MemberRecord;
-use crate::world::{Cluster, List, Machine, World};
+use crate::world::{Cluster, List, Machine, Process, World};
 
 const URLS: [&str; 5] = ["http://a", "http://b", "http://c", "http://d", "http://e"];
 const ETCD_CLUSTER: u64 = 0xe7cd;
@@ -167,8 +167,11 @@ fn etcd_log(scenario: &Scenario, at: usize, directory: Directory) -> Option<Etcd
 /// The result of one periodic check.
 pub struct Checked {
     pub listing: Option<Listing>,
+    pub reached_by: BTreeSet<u64>,
     /// The reason to reject requests.
     pub block: Option<String>,
+    /// The member reports a conflict, with or without a block.
+    pub is_reported: bool,
     pub starts_again: bool,
 }
 
@@ -227,7 +230,7 @@ impl<'a> View<'a> {
             voters: Vec::new(),
             removed: Vec::new(),
             is_led: member.has_state && self.world.is_led(at),
-            is_untouched: cluster.records.len() == 1 && !cluster.has_writes,
+            is_unwritten: !cluster.has_writes,
             has_served: member.has_served,
             is_stuck: false,
         };
@@ -255,17 +258,13 @@ impl<'a> View<'a> {
             return Response::Starting(report);
         };
         let has_committed = self.world.cluster(member.cluster).has_committed;
+        let is_unused = member.has_state && !has_committed && !member.has_voted;
         Response::Member(self.with_local(at, |local| Remote {
             cluster_id: member.cluster,
             applied_index: if member.has_state { 1 + u64::from(has_committed) } else { 0 },
             report: CheckReport {
-                state: member.check,
-                recovered_from: local.origin.recovered_from,
-                is_unused: member.has_state && !has_committed && !member.has_voted,
-                founding: local.origin.founding,
-                listed_by: local.listed_by(),
-                // In 0.3.0, each claim stopped the peers.
-                is_majority_listed: local.is_majority_listed() || self.site.scenario.is_released,
+                reached_by: member.reached_by.clone(),
+                ..local.report(&Observations::default(), member.check, is_unused)
             },
             members: local.members,
             removed: local.removed,
@@ -275,31 +274,44 @@ impl<'a> View<'a> {
         }))
     }
 
-    fn probe(&self, from: usize, url: &str) -> &Response {
-        let to = machine_at(url);
-        if !self.world.reaches(from, to) {
-            return &Response::Silent;
+    /// Returns the machine that a request for the URL of machine `named` reaches.
+    fn receiver(&self, from: usize, named: usize) -> Option<usize> {
+        let mut to = named;
+        if let Some(namesake) = self.site.scenario.namesake() {
+            let foreign = self.site.scenario.size();
+            // Each namespace resolves the names only to its own machines.
+            if (from == foreign) != (named == foreign) {
+                return None;
+            }
+            if namesake.listed.contains(&named) && self.world.machines[named].process != Process::Running {
+                to = foreign;
+            }
         }
-        self.responses[to].get_or_init(|| self.respond(to))
+        self.world.reaches(from, to).then_some(to)
     }
 
-    /// Returns the members of other clusters that send messages to a machine, with the member that they address.
-    fn contacts(&self, at: usize) -> BTreeMap<String, u64> {
+    fn probe(&self, from: usize, url: &str) -> &Response {
+        match self.receiver(from, machine_at(url)) {
+            Some(to) => self.responses[to].get_or_init(|| self.respond(to)),
+            None => &Response::Silent,
+        }
+    }
+
+    /// Returns the requests of other clusters that reach a machine.
+    pub fn contacts(&self, at: usize) -> BTreeSet<Contact> {
         let own_cluster = self.world.machines[at].member.as_ref().map(|member| member.cluster);
-        let mut contacts = BTreeMap::new();
+        let mut contacts = BTreeSet::new();
         for (sender, member) in self.world.running_members() {
-            if Some(member.cluster) != own_cluster
-                && member.has_state
-                && self.world.reaches(sender, at)
-                && let Some(record) = self
-                    .world
-                    .cluster(member.cluster)
-                    .records
-                    .iter()
-                    .find(|record| record.machine == at)
-            {
-                contacts.insert(URLS[sender].to_owned(), record.id);
+            if Some(member.cluster) == own_cluster || !member.has_state {
+                continue;
             }
+            let records = self.world.cluster(member.cluster).records.iter();
+            let records = records.filter(|record| self.receiver(sender, record.machine) == Some(at));
+            contacts.extend(records.map(|record| Contact {
+                peer_url: URLS[sender].to_owned(),
+                cluster_id: member.cluster,
+                addressed: record.id,
+            }));
         }
         contacts
     }
@@ -337,7 +349,10 @@ impl<'a> View<'a> {
             let addressed = if expects(peer, URLS[at]) {
                 Some(0)
             } else {
-                contacts.get(url).copied()
+                contacts
+                    .iter()
+                    .find(|contact| contact.peer_url == url)
+                    .map(|contact| contact.addressed)
             };
             if addressed.is_some() || expects(at, url) {
                 let response = self.probe(at, url).clone();
@@ -376,12 +391,12 @@ impl<'a> View<'a> {
         self.with_local(at, |local| {
             let contacts = self.contacts(at);
             let mut latest = BTreeMap::new();
-            for url in local.urls_to_probe(&contacts) {
+            let mut seen = Observations::default();
+            for url in local.urls_to_probe(&contacts, &seen) {
                 if let Response::Member(remote) = self.probe(at, &url) {
                     latest.insert(url, remote.clone());
                 }
             }
-            let mut seen = Observations::default();
             seen.record(local.peer_urls(), contacts, latest);
             let listing = if self.site.scenario.is_released {
                 released::next_listing(&local, &seen)
@@ -392,12 +407,16 @@ impl<'a> View<'a> {
                 listing: listing.as_ref(),
                 ..local
             };
-            let block = match local.conflict(&seen) {
+            let conflict = local.conflict(&seen);
+            let is_reported = conflict.is_some();
+            let block = match conflict {
                 Some((Action::Block | Action::Exit, text)) => Some(text),
                 Some((Action::Warn, _)) | None => None,
             };
             Checked {
                 starts_again: local.starts_again(),
+                reached_by: local.report(&seen, self.world.member(at).check, false).reached_by,
+                is_reported,
                 block,
                 listing,
             }

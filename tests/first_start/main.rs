@@ -51,7 +51,7 @@ mod server {
 use std::io::Write as _;
 
 use properties::Violation;
-use scenarios::{Directory, Foreign, Role, Scenario};
+use scenarios::{Directory, Role, Scenario, beside};
 
 fn bound<T: std::str::FromStr<Err: std::fmt::Debug>>(name: &str, default: T) -> T {
     std::env::var(name).map_or(default, |text| text.parse().expect(name))
@@ -99,6 +99,12 @@ fn three_members_and_a_foreign_cluster() {
 }
 
 #[test]
+fn a_reused_address_with_equal_url_texts() {
+    let reused = [&[2][..], &[1, 2]].map(|listed| beside(listed, Role::Namesake));
+    explore_all("equal URL texts", &reused, 2);
+}
+
+#[test]
 fn five_members_by_seeds() {
     for seed in 0..bound("SEEDS", 1000) {
         let scenario = scenarios::of_five(seed);
@@ -111,22 +117,20 @@ fn five_members_by_seeds() {
 #[test]
 fn the_faults_of_0_3_0_are_found() {
     use Directory::*;
-    let beside = |directories: &[Directory], listed: &[usize], role| Scenario {
-        foreign: Some(Foreign {
-            listed: listed.to_vec(),
-            role,
-        }),
-        ..Scenario::new(directories, false)
-    };
     for (scenario, expected) in [
         (Scenario::new(&[Empty, Etcd, Etcd], true), Violation::TwoClustersWrite),
         (Scenario::new(&[Corrupted, Etcd, Etcd], false), Violation::IntactDataIsReplaced),
         (Scenario::new(&[Etcd, Etcd, Ahead], false), Violation::StateIsNotFound),
         (
-            beside(&[Existing, Existing, Learner], &[2], Role::Learner),
+            Scenario {
+                directories: vec![Existing, Existing, Learner],
+                ..beside(&[2], Role::Learner)
+            },
             Violation::HealthyClusterStops,
         ),
-        (beside(&[Existing; 3], &[0, 1], Role::Voter), Violation::BlockOutlastsItsCause),
+        // A forgotten machine without a quorum, and a reused pod address. Release 0.4.0 also has these two faults.
+        (beside(&[0, 1], Role::Voter), Violation::WrittenClusterStops),
+        (beside(&[2], Role::Namesake), Violation::HealthyClusterStops),
     ] {
         assert!(search::explore(&scenario, 0).is_ok(), "{scenario:?}");
         let failure = search::explore(

@@ -2,17 +2,21 @@
 
 use crate::inputs::View;
 use crate::replication::raft_loop::CheckState;
-use crate::scenarios::Directory;
+use crate::scenarios::{Directory, Role};
 use crate::world::{Cluster, World};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Violation {
-    /// Two connected clusters accept writes, and one lists a majority of the other.
+    /// Two connected clusters accept writes, and the requests of one reach a majority of the voters of the other.
     TwoClustersWrite,
     WriteIsLost,
     IntactDataIsReplaced,
     /// A member with a leader rejects requests, although no cluster has ever listed a majority of its voters.
     HealthyClusterStops,
+    /// A cluster with writes stops, although no cluster that can write has reached a majority of its voters.
+    WrittenClusterStops,
+    /// The requests of another cluster reach a member that reports no conflict.
+    ConflictIsHidden,
     BlockOutlastsItsCause,
     /// A member does not find the running peer that has the state.
     StateIsNotFound,
@@ -33,10 +37,21 @@ impl World {
             let cluster = &self.clusters[at];
             let rivals = || self.clusters.iter().filter(|other| other.claims(cluster));
             let is_claimed = rivals().next().is_some();
-            let diverges = rivals().any(is_led) && is_led(cluster);
+            let diverges = rivals().any(|rival| self.writes_and_reaches(rival, cluster)) && is_led(cluster);
             self.clusters[at].was_claimed |= is_claimed;
             self.clusters[at].has_diverged |= diverges;
         }
+    }
+
+    /// Whether a member of `rival` can write, and its requests reach a majority of the voters of `cluster`.
+    fn writes_and_reaches(&self, rival: &Cluster, cluster: &Cluster) -> bool {
+        let is_listed = |machine| rival.records.iter().any(|record| record.machine == machine);
+        let is_member = |machine: usize| (self.machines[machine].member.as_ref()).is_some_and(|member| member.cluster == cluster.id);
+        self.running_members().any(|(at, member)| {
+            let can_write = member.cluster == rival.id && member.check != CheckState::Blocked && self.is_led(at);
+            can_write
+                && cluster.is_majority(|voter| is_listed(voter.machine) && is_member(voter.machine) && self.reaches(at, voter.machine))
+        })
     }
 
     /// Returns the cluster of each member that rejects requests although it has a leader.
@@ -53,7 +68,7 @@ impl World {
                 .filter(|(at, _)| self.accepts_writes(*at))
                 .map(|(_, member)| self.cluster(member.cluster))
         };
-        writing().any(|one| writing().any(|other| one.claims(other)))
+        writing().any(|one| writing().any(|other| one.claims(other) && self.writes_and_reaches(one, other)))
     }
 }
 
@@ -75,6 +90,14 @@ impl View<'_> {
         }
         if self.world.stopped_clusters().any(|cluster| !cluster.was_claimed) {
             return Err(Violation::HealthyClusterStops);
+        }
+        for (at, member) in self.world.running_members() {
+            let cluster = self.world.cluster(member.cluster);
+            let is_stopped = member.check == CheckState::Blocked && self.world.is_led(at);
+            // A block from before the first write lasts until the next check.
+            if is_stopped && cluster.has_writes && !cluster.has_diverged && self.check(at).block.is_some() {
+                return Err(Violation::WrittenClusterStops);
+            }
         }
         Ok(())
     }
@@ -100,6 +123,11 @@ impl View<'_> {
         if world.has_two_writing_clusters() {
             return Err(Violation::TwoClustersWrite);
         }
+        for (at, member) in world.running_members() {
+            if member.has_state && !self.contacts(at).is_empty() && !self.check(at).is_reported {
+                return Err(Violation::ConflictIsHidden);
+            }
+        }
         for cluster in world.stopped_clusters() {
             let has_cause = world
                 .running_members()
@@ -123,7 +151,9 @@ impl View<'_> {
         let is_creation = !scenario.has_growing_lists && [Empty, Restored].iter().any(|kind| count(&[*kind]) == scenario.size());
         let has_data = is_conversion || count(&[Existing]) == scenario.size();
         match &scenario.foreign {
-            Some(foreign) => has_data && 2 * foreign.listed.len() < scenario.size(),
+            Some(foreign) => {
+                has_data && (2 * foreign.listed.len() < scenario.size() || matches!(foreign.role, Role::Voter | Role::Namesake))
+            }
             None => has_data || is_creation,
         }
     }

@@ -12,7 +12,11 @@ pub fn next_listing(local: &Local<'_>, seen: &Observations) -> Option<Listing> {
         None => seen
             .remotes()
             .find_map(|(_, remote)| claim_of(local, remote, seen))
-            .map(Listing::stored),
+            .map(|claim| Listing {
+                claim,
+                has_own_url: true,
+                is_durable: true,
+            }),
         Some(listing) if has_absorbed(local, &listing.claim) => None,
         Some(listing) => Some(listing.clone()),
     }
@@ -24,6 +28,7 @@ fn claim_of(local: &Local<'_>, remote: &Remote, seen: &Observations) -> Option<C
     let others = remote.members.iter().filter(|record| !is_own(record));
     let claim = Claim {
         voters: Vec::new(),
+        is_confirmed: false,
         cluster_id: remote.cluster_id,
         peer_urls: others.map(|record| record.peer_url.clone()).collect(),
     };

@@ -57,6 +57,9 @@ pub enum Role {
     Learner,
     /// A learner that has never started.
     Added,
+    /// None: the foreign cluster has the same URL texts in another namespace. While a listed machine is down, the foreign machine has
+    /// its address.
+    Namesake,
 }
 
 #[derive(Debug, Clone)]
@@ -83,6 +86,10 @@ impl Scenario {
 
     pub fn size(&self) -> usize {
         self.directories.len()
+    }
+
+    pub fn namesake(&self) -> Option<&Foreign> {
+        self.foreign.as_ref().filter(|foreign| foreign.role == Role::Namesake)
     }
 
     /// Returns the last entry that a majority of the directories has. etcd can have acknowledged it.
@@ -138,6 +145,15 @@ pub fn with_foreign_cluster(combinations: &[[Directory; 3]]) -> Vec<Scenario> {
         }
     }
     scenarios
+}
+
+/// Returns a cluster with data next to a foreign one.
+pub fn beside(listed: &[usize], role: Role) -> Scenario {
+    let listed = listed.to_vec();
+    Scenario {
+        foreign: Some(Foreign { listed, role }),
+        ..Scenario::new(&[Existing; 3], false)
+    }
 }
 
 pub fn of_five(seed: u64) -> Scenario {

@@ -22,7 +22,7 @@ pub enum Step {
     Discard(usize),
     Crash(usize),
     Isolate(usize),
-    /// The first write to a single member.
+    /// The first write to a cluster that has started empty.
     Write(usize),
     RetireForeignCluster,
     RemoveForeignLearners,
@@ -92,7 +92,7 @@ impl View<'_> {
             if world.machines[at].directory.last_index().is_some() && !member.has_voted {
                 steps.push((Step::Discard(at), Kind::Fault));
             }
-            if cluster.records.len() == 1 && !cluster.has_writes && world.accepts_writes(at) {
+            if !cluster.has_writes && world.accepts_writes(at) {
                 steps.push((Step::Write(at), Kind::Optional));
             }
             if at == self.site.scenario.size() {
@@ -212,6 +212,7 @@ impl View<'_> {
         }
         let member = next.member_mut(at);
         member.listing = checked.listing;
+        member.reached_by = checked.reached_by;
         if checked.block.is_some() {
             member.check = CheckState::Blocked;
             return Ok(());

@@ -1,5 +1,7 @@
 //! The state of all machines and clusters. Raft is correct by assumption, so the members of a cluster share one member table.
 
+use std::collections::BTreeSet;
+
 use crate::datadir::origin::Founding;
 use crate::datadir::unbound::Votes;
 use crate::replication::raft_loop::CheckState;
@@ -65,6 +67,8 @@ pub struct Member {
     pub check: CheckState,
     pub has_served: bool,
     pub listing: Option<Listing>,
+    /// The result of the last check, which the peers read later.
+    pub reached_by: BTreeSet<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -79,8 +83,10 @@ pub struct Cluster {
     pub has_writes: bool,
     /// For the properties: another cluster has listed a majority of the voters.
     pub was_claimed: bool,
-    /// For the properties: both clusters had a leader at that time.
+    /// For the properties: both clusters could write, and the requests of the other one have reached that majority.
     pub has_diverged: bool,
+    /// Its records have the URL texts of other machines, but do not lead to them.
+    pub is_namesake: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -141,6 +147,7 @@ impl Machine {
         if let Some(member) = &mut self.member {
             member.has_table = false;
             member.has_served = false;
+            member.reached_by.clear();
             member.listing.take_if(|listing| !listing.is_durable);
             member.check = if member.listing.is_some() {
                 CheckState::Blocked
@@ -164,6 +171,7 @@ impl Cluster {
             has_writes: source != Directory::Empty,
             was_claimed: false,
             has_diverged: false,
+            is_namesake: false,
         }
     }
 
@@ -175,7 +183,7 @@ impl Cluster {
     /// Whether this cluster lists a majority of the voters of another one. An address that was only added is no member yet.
     pub fn claims(&self, other: &Cluster) -> bool {
         let members = || self.records.iter().filter(|record| !record.is_added || record.incarnation != 0);
-        self.id != other.id && other.is_majority(|voter| members().any(|record| record.machine == voter.machine))
+        self.id != other.id && !self.is_namesake && other.is_majority(|voter| members().any(|record| record.machine == voter.machine))
     }
 }
 
@@ -219,14 +227,23 @@ impl World {
                 incarnation: 1,
                 ..Record::voter(20, machines.len())
             }];
-            records.extend(foreign.listed.iter().map(|&machine| Record {
+            let is_namesake = foreign.role == Role::Namesake;
+            let listed = if is_namesake {
+                Vec::from_iter(0..machines.len())
+            } else {
+                foreign.listed.clone()
+            };
+            records.extend(listed.into_iter().map(|machine| Record {
                 id: 21 + machine as u64,
                 machine,
                 incarnation: if foreign.role == Role::Added { 0 } else { 99 },
                 is_voter: foreign.role == Role::Voter,
                 is_added: true,
             }));
-            clusters.push(Cluster::new(FOREIGN_CLUSTER, founding(1, 1), records, Directory::Existing));
+            clusters.push(Cluster {
+                is_namesake,
+                ..Cluster::new(FOREIGN_CLUSTER, founding(1, 1), records, Directory::Existing)
+            });
             let mut machine = Machine::new(Directory::Existing, List::Alone, 1);
             machine.bind(FOREIGN_CLUSTER, 20, true);
             machines.push(machine);

@@ -19,6 +19,20 @@ tests:
               summary: "no member is ready: writes fail"
               description: "GET /readyz?verbose and metcd status report the reason."
       - { eval_time: 5m, alertname: MetcdNoReadyMember, exp_alerts: [] }
+  - name: a ready member reports another cluster, first briefly and then for minutes
+    interval: 30s
+    input_series:
+      - { series: 'metcd_cluster_conflict{job="metcd",instance="a"}', values: "0 1 0 1 1 1 1 0" }
+    alert_rule_test:
+      - { eval_time: 45s, alertname: MetcdClusterConflict, exp_alerts: [] }
+      - eval_time: 3m
+        alertname: MetcdClusterConflict
+        exp_alerts:
+          - exp_labels: { job: metcd, instance: a, severity: warning }
+            exp_annotations:
+              summary: "a has a conflict with another cluster or with its configuration"
+              description: "metcd status names the remedy. Clients can be writing to the wrong cluster, so compare the clusters before you delete a data directory."
+      - { eval_time: 3m30s, alertname: MetcdClusterConflict, exp_alerts: [] }
   - name: a learner lags briefly, and later loses its connection
     interval: 1m
     input_series:

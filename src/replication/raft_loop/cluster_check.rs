@@ -1,5 +1,6 @@
 //! The result of comparing the cluster of this member with its configuration. `server::cluster_check` computes it.
 
+use std::collections::BTreeSet;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -23,7 +24,7 @@ pub(crate) enum CheckState {
 }
 
 /// The part of the result that peers receive with the member table.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct CheckReport {
     pub state: CheckState,
@@ -33,9 +34,15 @@ pub(crate) struct CheckReport {
     pub is_unused: bool,
     /// See [`Origin::founding`](crate::datadir::origin::Origin::founding).
     pub founding: Option<Founding>,
-    /// Another cluster that lists the address of this member.
+    /// The ID of this member. Missing before 0.5.0.
+    pub member: u64,
+    /// The other clusters that take this member for one of theirs, and currently send requests to it. Missing before 0.5.0.
+    pub reached_by: BTreeSet<u64>,
+    /// Another cluster that lists the address of this member, and to which this member yields.
     pub listed_by: Option<u64>,
-    /// That cluster lists a majority of the voters. Missing in 0.3.0.
+    /// Both clusters could write, so the data directory records the claim. Missing before 0.5.0.
+    pub has_stored_claim: bool,
+    /// Makes a peer of 0.4.0 yield too.
     pub is_majority_listed: bool,
 }
 
@@ -54,12 +61,12 @@ impl ClusterCheck {
             self.etcd_past.get_or_init(|| past);
         }
         let mut latest = self.latest.write();
-        *latest = (report, conflict);
         self.is_blocked.store(report.state == CheckState::Blocked, Ordering::Relaxed);
+        *latest = (report, conflict);
     }
 
     pub(crate) fn report(&self) -> CheckReport {
-        self.latest.read().0
+        self.latest.read().0.clone()
     }
 
     /// Returns [`Founding::etcd`] without a lock.

@@ -4,8 +4,8 @@
 //! configured addresses, and `rules.rs` separates harmless differences from a split into two clusters.
 //!
 //! *Invariants*
-//! - Only responses to probes count. An incoming request only names an address to probe.
-//! - An unrelated cluster at a reused address only causes a warning, unless it lists a majority of the voters.
+//! - An incoming request causes only a warning, until a probe confirms it.
+//! - An unrelated cluster at a reused address only causes a warning, unless its requests reach a majority of the voters.
 //! - Once a member of a cluster of several members has served, only such a claim blocks it (`claims.rs`).
 //! - A blocked member runs Raft and accepts backups and membership changes, which can resolve the conflict.
 
@@ -25,15 +25,15 @@ use super::first_start::join;
 use super::{election_timeout, probe};
 use crate::client::{Client, Member};
 use crate::config::Config;
-use crate::datadir::origin::{Claim, Origin};
-use crate::replication::raft_loop::{CheckReport, CheckState, Event, NodeShared};
+use crate::datadir::origin::{CLAIM_NAME, Claim, Origin};
+use crate::replication::raft_loop::{CheckState, Event, NodeShared};
 use crate::replication::replica::{self, Fatal};
 use crate::replication::transport::Transport;
 use crate::state::StateReader;
 use claims::Listing;
 use rules::{Action, Local, Observations};
 
-/// Probe interval until the member serves.
+/// Probe interval until the member serves, and during a contact with another cluster.
 const STARTING_INTERVAL: Duration = Duration::from_millis(500);
 const SERVING_INTERVAL: Duration = Duration::from_secs(3);
 const CONTACT_DELAY: Duration = Duration::from_millis(20);
@@ -52,16 +52,20 @@ pub struct Signals {
     pub start_again: Notify,
 }
 
-/// Whether this member created an empty cluster alone, and no client has changed it. The administrator from the configuration does not count.
+/// Whether this member created an empty cluster alone, and no client has changed it.
 pub fn is_unused_cluster(config: &Config, reader: &StateReader) -> bool {
+    is_unwritten(config, reader) && reader.members().len() == 1 && reader.removed().is_empty()
+}
+
+/// Whether the state has no write of a client. The administrator from the configuration does not count.
+fn is_unwritten(config: &Config, reader: &StateReader) -> bool {
     if reader.revision() != 1 {
         return false;
     }
     let configured = usize::from(config.auth.root_token_file.is_some());
     let has_accounts = reader.users().len() > configured || reader.tokens(None).len() > configured;
     let has_roles = reader.roles().iter().any(|role| role.revision != 0);
-    let has_peers = reader.members().len() != 1 || !reader.removed().is_empty();
-    reader.lease_count() == 0 && !has_accounts && !has_roles && !has_peers
+    reader.lease_count() == 0 && !has_accounts && !has_roles
 }
 
 /// The periodic check.
@@ -89,8 +93,12 @@ impl Checker {
     /// Publishes the first report.
     pub fn new(config: Arc<Config>, cluster_id: u64, shared: Arc<NodeShared>, transport: Transport, signals: Arc<Signals>) -> Checker {
         let stored = Claim::read(&config.node.data_dir);
+        let listing = stored.clone().and_then(Listing::stored);
+        if stored.is_some() && listing.is_none() {
+            tracing::warn!("discarding {CLAIM_NAME} of an earlier release, which can be wrong; the conflict is checked again");
+        }
         let checker = Checker {
-            listing: stored.clone().map(Listing::stored),
+            listing,
             stored,
             signals,
             origin: Origin::read(&config.node.data_dir),
@@ -124,7 +132,7 @@ impl Checker {
         self.has_api = true;
         loop {
             self.check().await;
-            let is_calm = self.has_served && self.listing.is_none();
+            let is_calm = self.has_served && self.listing.is_none() && self.seen.contacts.is_empty();
             let interval = if is_calm { SERVING_INTERVAL } else { STARTING_INTERVAL };
             if timeout(interval, self.signals.contacts.arrived.notified()).await.is_ok() {
                 // Limits the probes that requests can cause.
@@ -145,7 +153,7 @@ impl Checker {
             voters: self.shared.reader.applied().conf_state.voters,
             removed: self.shared.reader.removed(),
             is_led: has_state && self.shared.is_led(),
-            is_untouched: has_state && is_unused_cluster(&self.config, &self.shared.reader),
+            is_unwritten: has_state && !self.config.node.witness && is_unwritten(&self.config, &self.shared.reader),
             has_served: self.has_served,
             is_stuck: self.is_unused() && self.started.elapsed() > FIRST_ELECTION_TIMEOUTS * election_timeout(&self.config),
         }
@@ -232,15 +240,7 @@ impl Checker {
     }
 
     fn publish(&self, state: CheckState, conflict: Option<String>) {
-        let local = self.local();
-        let report = CheckReport {
-            state,
-            recovered_from: self.origin.recovered_from,
-            is_unused: self.is_unused(),
-            founding: self.origin.founding,
-            listed_by: local.listed_by(),
-            is_majority_listed: local.is_majority_listed(),
-        };
+        let report = self.local().report(&self.seen, state, self.is_unused());
         self.shared.cluster_check.publish(report, conflict);
     }
 
@@ -249,13 +249,13 @@ impl Checker {
         let peers = self.seen.remotes().filter(|(_, remote)| remote.cluster_id != self.cluster_id);
         let foreign = (peers.map(|(url, _)| url)).chain(self.seen.foreign_endpoints.keys().map(String::as_str));
         let urls = Vec::from_iter(BTreeSet::from_iter(foreign)).join(",");
-        // A mere warning can concern an address that only an outdated list contains.
-        let members = self.shared.reader.members();
-        let is_member = |url: &str| members.iter().any(|member| member.peer_url == url);
-        let is_proven = |action| {
-            (self.seen.remotes()).any(|(url, remote)| remote.cluster_id != self.cluster_id && (action != Action::Warn || is_member(url)))
+        // After this line, an entry script deletes the data directory. One reused address does not justify that.
+        let is_proven = match conflict {
+            Some((Action::Warn, _)) => self.local().is_displaced(&self.seen),
+            Some((Action::Block | Action::Exit, _)) => self.seen.remotes().any(|(_, remote)| remote.cluster_id != self.cluster_id),
+            None => false,
         };
-        if conflict.is_some_and(|(action, _)| is_proven(action)) {
+        if is_proven {
             super::etcd_lines::other_cluster(&self.config, &urls);
         }
         match conflict {
@@ -270,10 +270,10 @@ impl Checker {
 
     async fn probe_peers(&mut self) {
         let targets = self.local().peer_urls();
-        let mut contacts = self.signals.contacts.recent();
+        let mut contacts = self.signals.contacts.all();
         // A probe of a probing member would keep both busy permanently.
-        contacts.retain(|_, addressed| *addressed != 0);
-        let urls = self.local().urls_to_probe(&contacts);
+        contacts.retain(|contact| contact.addressed != 0);
+        let urls = self.local().urls_to_probe(&contacts, &self.seen);
         let results = join_all(urls.iter().map(|url| probe::peer(&self.transport, self.cluster_id, url))).await;
         let latest = urls.into_iter().zip(results).filter_map(|(url, remote)| Some((url, remote?)));
         // A restart of the other cluster, or a partition, must not unblock a member with a wrong directory.

@@ -8,7 +8,7 @@ use crate::datadir::initial_cluster_id;
 use crate::datadir::origin::Origin;
 use crate::replication::raft_loop::CheckState;
 use crate::server::addresses::is_same_url;
-use crate::server::probe::Remote;
+use crate::server::probe::{Contact, Remote};
 use crate::state::command::MemberRecord;
 
 pub(super) const REJOIN: &str = "stop this member, move its data directory away and start it with --join CLIENT_URL";
@@ -30,21 +30,16 @@ pub struct Observations {
     pub foreign_endpoints: BTreeMap<String, u64>,
     /// A URL of `cluster.join` leads to this cluster.
     pub has_own_endpoint: bool,
-    /// The members of other clusters that have sent requests, by peer URL, with the member that they addressed.
-    pub contacts: BTreeMap<String, (u64, Remote)>,
+    /// The recent requests of other clusters, without their probes.
+    pub contacts: BTreeSet<Contact>,
     /// The responses of the last round, by peer URL. `peers` also has earlier ones.
     pub latest: BTreeMap<String, Remote>,
 }
 
 impl Observations {
-    /// Records a round of probes. `targets` is [`Local::peer_urls`], and `contacts` has the member that each sender addressed.
-    pub fn record(&mut self, targets: BTreeSet<(u64, String)>, contacts: BTreeMap<String, u64>, latest: BTreeMap<String, Remote>) {
-        self.contacts.clear();
-        for (url, addressed) in contacts {
-            if let Some(remote) = latest.get(&url) {
-                self.contacts.insert(url, (addressed, remote.clone()));
-            }
-        }
+    /// Records a round of probes. `targets` is [`Local::peer_urls`].
+    pub fn record(&mut self, targets: BTreeSet<(u64, String)>, contacts: BTreeSet<Contact>, latest: BTreeMap<String, Remote>) {
+        self.contacts = contacts;
         self.peers.retain(|target, _| targets.contains(target));
         for target in targets {
             let Some(remote) = latest.get(&target.1) else { continue };
@@ -66,10 +61,26 @@ impl Observations {
         self.latest_of(cluster_id).max_by_key(|remote| remote.applied_index)
     }
 
-    /// Returns all responses by peer URL.
+    /// Returns the cluster that responded at a URL in the last round.
+    pub fn cluster_at(&self, url: &str) -> Option<u64> {
+        self.latest.get(url).map(|remote| remote.cluster_id)
+    }
+
+    /// Returns the member that a request was meant for, from the table of its cluster.
+    pub fn addressed_by(&self, contact: &Contact) -> Option<&MemberRecord> {
+        // A header is no proof. The sender must respond at its URL.
+        if self.cluster_at(&contact.peer_url) != Some(contact.cluster_id) {
+            return None;
+        }
+        let table = self.newest_of(contact.cluster_id)?;
+        table.members.iter().find(|record| record.id == contact.addressed)
+    }
+
+    /// Returns the responses of peers and contacts by peer URL.
     pub fn remotes(&self) -> impl Iterator<Item = (&str, &Remote)> {
         let peers = self.peers.iter().map(|((_, url), remote)| (url.as_str(), remote));
-        peers.chain(self.contacts.iter().map(|(url, (_, remote))| (url.as_str(), remote)))
+        let senders = self.contacts.iter().map(|contact| contact.peer_url.as_str());
+        peers.chain(senders.filter_map(|url| Some((url, self.latest.get(url)?))))
     }
 }
 
@@ -85,8 +96,8 @@ pub struct Local<'a> {
     pub removed: Vec<u64>,
     /// This member has a leader, and has applied the log from before its start.
     pub is_led: bool,
-    /// The cluster has only this member, and no client has changed it.
-    pub is_untouched: bool,
+    /// This member stores the keys of its cluster, and has applied no write of a client.
+    pub is_unwritten: bool,
     /// This process has had a leader without a blocking conflict.
     pub has_served: bool,
     /// The log has never contained an entry, although there was time for an election.
@@ -104,7 +115,8 @@ impl Local<'_> {
             .foreign_endpoints
             .values()
             .map(|id| format!("cluster {id:016x} at a --join URL"));
-        let found: BTreeSet<String> = peers.chain(endpoints).collect();
+        let senders = (seen.contacts.iter()).map(|contact| format!("cluster {:016x} sends requests to this member", contact.cluster_id));
+        let found: BTreeSet<String> = peers.chain(endpoints).chain(senders).collect();
         if found.is_empty() {
             return Some((action, remedy));
         }
@@ -132,6 +144,10 @@ impl Local<'_> {
             "the members were created from different member lists or backups, or an address was reused. Compare them with `metcd status`. Then \
              restore all members from one backup with one --member list, or restart the wrong members with an empty data directory and \
              --join, or correct the address"
+        } else if !seen.contacts.is_empty() {
+            "this member rejects those requests. If that cluster is obsolete, stop its members. If the address was reused, start, move or \
+             remove the member that had it. If this cluster was created by mistake after a loss of disks, stop its clients, and keep the \
+             data directories of that cluster: they have the earlier keys"
         } else if !seen.foreign_endpoints.is_empty() {
             "correct or remove --join (cluster.join)"
         } else {
@@ -210,15 +226,28 @@ impl Local<'_> {
             .collect()
     }
 
-    /// Returns the URLs for a round of probes.
-    pub fn urls_to_probe(&self, contacts: &BTreeMap<String, u64>) -> BTreeSet<String> {
+    /// Returns the URLs for a round of probes. `seen` has the previous round.
+    pub fn urls_to_probe(&self, contacts: &BTreeSet<Contact>, seen: &Observations) -> BTreeSet<String> {
         let mut urls: BTreeSet<String> = self.peer_urls().into_iter().map(|(_, url)| url).collect();
-        urls.extend(contacts.keys().cloned());
+        urls.extend(contacts.iter().map(|contact| contact.peer_url.clone()));
+        // A member that was started without its settings does not know all of its URLs.
+        if self.is_standalone() {
+            let addressed = contacts.iter().filter_map(|contact| seen.addressed_by(contact));
+            urls.extend(addressed.map(|record| record.peer_url.clone()));
+        }
         // A cluster that has removed this address no longer makes contact.
         if let Some(listing) = self.listing {
             urls.extend(listing.claim.peer_urls.iter().cloned());
         }
         urls
+    }
+
+    /// Returns whether other clusters have the addresses of so many voters that the remaining ones are no quorum.
+    pub fn is_displaced(&self, seen: &Observations) -> bool {
+        let voters = self.members.iter().filter(|member| self.voters.contains(&member.id));
+        let clusters = voters.filter_map(|voter| seen.cluster_at(&voter.peer_url));
+        let displaced = clusters.filter(|id| *id != self.cluster_id).count();
+        displaced > 0 && 2 * displaced >= self.voters.len()
     }
 
     /// Returns whether `cluster.join` leads to this cluster and to no other.
@@ -301,6 +330,11 @@ impl Local<'_> {
 
     /// A majority of the listed members serves one other cluster, which expects a member at the address of this one.
     fn is_outnumbered(&self, seen: &Observations) -> bool {
+        let has_peers = self.members.len() > 1;
+        // The list is outdated if this member has a quorum with its registered peers.
+        if has_peers && self.is_led {
+            return false;
+        }
         let own_url = &self.config.advertise.peer_url;
         let mut counts = BTreeMap::<u64, usize>::new();
         for listed in self.listed_peers() {
@@ -313,10 +347,15 @@ impl Local<'_> {
                 *counts.entry(remote.cluster_id).or_default() += 1;
             }
         }
+        // Equal URL texts prove nothing. Only a single member could accept writes while it waits for a request of that cluster.
+        if has_peers {
+            let reached_by = self.reached_by(seen);
+            counts.retain(|cluster_id, _| reached_by.contains(cluster_id));
+        }
         counts.values().any(|count| 2 * count > self.config.cluster.members.len())
     }
 
-    /// The other cluster was created without data, so it yields to this cluster (`claims.rs`).
+    /// The other cluster was created without data, so this member can be the only one with the earlier keys.
     fn outranks(&self, remote: &Remote) -> bool {
         self.members.len() > 1 && remote.report.founding.is_some_and(|other| !other.is_restored)
     }

@@ -1,0 +1,182 @@
+//! The inputs that `tests/first_start` does not produce: other spellings of a URL, lagging peers and older releases.
+
+use std::collections::BTreeMap;
+
+use super::*;
+use crate::config::{Config, InitialMember};
+use crate::datadir::origin::{Founding, Origin};
+use crate::server::cluster_check::rules::Action;
+use crate::state::command::MemberRecord;
+
+const OWN: u64 = 1;
+const OTHER: u64 = 2;
+const SENDER: &str = "http://sender";
+
+fn url(id: u64) -> String {
+    format!("http://member{id}")
+}
+
+fn record(id: u64, peer_url: String) -> MemberRecord {
+    MemberRecord {
+        id,
+        peer_url,
+        incarnation: 1,
+        ..MemberRecord::default()
+    }
+}
+
+fn serving(cluster_id: u64, member: u64, members: Vec<MemberRecord>) -> Remote {
+    Remote {
+        cluster_id,
+        members,
+        report: CheckReport {
+            state: CheckState::Serving,
+            member,
+            ..CheckReport::default()
+        },
+        is_led: Some(true),
+        ..Remote::default()
+    }
+}
+
+/// Member 1 of a cluster with writes. A cluster that can write lists three of its URLs, and sends requests to this member.
+struct Setup {
+    config: Config,
+    size: u64,
+    is_unwritten: bool,
+    latest: BTreeMap<String, Remote>,
+}
+
+impl Setup {
+    fn of(size: u64) -> Setup {
+        let mut config = Config::default();
+        config.advertise.peer_url = url(1);
+        config.cluster.members.clear();
+        let mut table: Vec<MemberRecord> = (1..=3).map(|id| record(id, url(id))).collect();
+        table.push(record(9, SENDER.to_owned()));
+        let mut latest = BTreeMap::from([(SENDER.to_owned(), serving(OTHER, 9, table))]);
+        latest.extend((2..=size).map(|id| (url(id), serving(OWN, id, Vec::new()))));
+        Setup {
+            config,
+            size,
+            is_unwritten: false,
+            latest,
+        }
+    }
+
+    fn at(&mut self, url: &str) -> &mut Remote {
+        self.latest.get_mut(url).unwrap()
+    }
+
+    fn reach(&mut self, id: u64) {
+        self.at(&url(id)).report.reached_by.insert(OTHER);
+    }
+
+    /// Returns the result of the first check after a start.
+    fn action(&self) -> Action {
+        let founding = Founding {
+            fingerprint: 1,
+            level: 5,
+            created_ms: 1,
+            is_restored: false,
+            etcd: None,
+        };
+        let origin = Origin {
+            founding: Some(founding),
+            ..Origin::default()
+        };
+        let local = Local {
+            config: &self.config,
+            origin: &origin,
+            listing: None,
+            id: 1,
+            cluster_id: OWN,
+            members: (1..=self.size).map(|id| record(id, url(id))).collect(),
+            voters: (1..=self.size).collect(),
+            removed: Vec::new(),
+            is_led: true,
+            is_unwritten: self.is_unwritten,
+            has_served: false,
+            is_stuck: false,
+        };
+        let contact = Contact {
+            peer_url: SENDER.to_owned(),
+            cluster_id: OTHER,
+            addressed: 1,
+        };
+        let mut seen = Observations::default();
+        seen.record(local.peer_urls(), BTreeSet::from([contact]), self.latest.clone());
+        let listing = local.next_listing(&seen);
+        let local = Local {
+            listing: listing.as_ref(),
+            ..local
+        };
+        local.conflict(&seen).expect("each conflict is reported").0
+    }
+}
+
+#[test]
+fn only_the_voters_that_requests_reach_now_count() {
+    let mut setup = Setup::of(5);
+    setup.reach(2);
+    assert_eq!(setup.action(), Action::Warn);
+    let second = setup.at(&url(2)).clone();
+    setup.latest.insert(url(4), second);
+    assert_eq!(setup.action(), Action::Warn, "member 2 responds at two URLs");
+    setup.reach(3);
+    assert_eq!(setup.action(), Action::Block);
+    setup.at(&url(3)).report.reached_by.clear();
+    assert_eq!(setup.action(), Action::Warn);
+}
+
+#[test]
+fn a_cluster_without_a_leader_stops_only_a_cluster_without_writes() {
+    let mut setup = Setup::of(3);
+    setup.reach(2);
+    setup.at(SENDER).is_led = Some(false);
+    assert_eq!(setup.action(), Action::Warn);
+    setup.is_unwritten = true;
+    assert_eq!(setup.action(), Action::Block);
+}
+
+#[test]
+fn a_request_counts_only_if_its_cluster_responds_at_the_url_of_the_sender() {
+    let mut setup = Setup::of(3);
+    setup.reach(2);
+    let other = setup.latest.insert(SENDER.to_owned(), serving(OWN, 3, Vec::new())).unwrap();
+    setup.latest.insert(url(3), other);
+    assert_eq!(setup.action(), Action::Warn);
+}
+
+#[test]
+fn a_request_for_another_url_stops_a_single_member_only_if_that_url_leads_to_it() {
+    let mut setup = Setup::of(1);
+    setup.config.advertise.peer_url = "http://alias".to_owned();
+    assert_eq!(setup.action(), Action::Warn);
+    setup.latest.insert(url(1), serving(OWN, 1, Vec::new()));
+    assert_eq!(setup.action(), Action::Block);
+}
+
+#[test]
+fn a_member_with_writes_follows_only_the_stored_claim_of_a_peer() {
+    let mut setup = Setup::of(3);
+    let of_0_4_0 = serde_json::json!({"state": "blocked", "listed_by": OTHER, "is_majority_listed": true});
+    setup.at(&url(2)).report = serde_json::from_value(of_0_4_0).unwrap();
+    assert_eq!(setup.action(), Action::Warn);
+    setup.at(&url(2)).report.has_stored_claim = true;
+    assert_eq!(setup.action(), Action::Block);
+}
+
+#[test]
+fn the_reused_addresses_of_an_outdated_list_do_not_stop_a_member_with_a_leader() {
+    let mut setup = Setup::of(3);
+    let other = setup.at(SENDER).clone();
+    for id in 1..=3 {
+        let peer_url = if id == 1 { url(1) } else { format!("http://former{id}") };
+        if id != 1 {
+            setup.latest.insert(peer_url.clone(), other.clone());
+        }
+        setup.config.cluster.members.push(InitialMember { id, peer_url });
+    }
+    assert_eq!(setup.action(), Action::Warn);
+}

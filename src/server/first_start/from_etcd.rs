@@ -13,9 +13,8 @@ use crate::datadir::advertised::AdvertisedInfo;
 use crate::datadir::etcd::Marker;
 use crate::datadir::origin::{Founding, Origin};
 use crate::recovery;
-use crate::replication::transport::Transport;
 use crate::server::ServerError;
-use crate::server::probe::{self, EtcdLog, Response};
+use crate::server::probe::{EtcdLog, Response};
 use crate::snapshot::etcd::{Comparison, Digests, Directory};
 
 /// The files of a stopped etcd.
@@ -104,21 +103,26 @@ impl EtcdData {
 }
 
 impl FirstStart<'_> {
-    /// Detects a copy that has kept the peer URL of its original. The result lasts, because the original also stops for its conversion.
-    pub(super) async fn probe_own_url(&mut self, transport: &Transport, probing_as: u64) {
-        let Some(etcd) = &mut self.etcd else { return };
-        if etcd.peer_urls.is_empty() || etcd.log.unconfirmed_url.is_some() || self.config.forces_new_cluster() {
-            return;
+    /// Returns the URL at which the original responds, if this member is a copy that has kept its peer URL.
+    pub(super) fn url_of_original(&self) -> Option<String> {
+        let etcd = self.etcd.as_ref()?;
+        if etcd.peer_urls.is_empty() || self.config.forces_new_cluster() {
+            return None;
         }
-        let url = &self.config.advertise.peer_url;
-        let is_taken = match probe::respond(transport, probing_as, url).await {
+        Some(self.config.advertise.peer_url.clone())
+    }
+
+    /// Detects such a copy by the response at that URL. The result lasts, because the original also stops for its conversion.
+    pub(super) fn note_original(&mut self, response: &Response) {
+        let Some(etcd) = &mut self.etcd else { return };
+        let is_taken = match response {
             Response::Etcd(_) | Response::Member(_) => true,
             Response::Starting(report) => report.incarnation != self.data_dir.identity().incarnation,
             // Behind NAT, a member can be unable to reach its own URL.
             Response::Pending | Response::Silent | Response::Foreign(_) => false,
         };
-        if is_taken {
-            etcd.log.unconfirmed_url = Some(url.clone());
+        if is_taken && etcd.log.unconfirmed_url.is_none() {
+            etcd.log.unconfirmed_url = Some(self.config.advertise.peer_url.clone());
         }
     }
 

@@ -162,9 +162,14 @@ impl FirstStart<'_> {
     }
 
     async fn run(&mut self, transport: &Transport, probing_as: u64) -> Result<Settled, ServerError> {
-        self.probe_own_url(transport, probing_as).await;
+        let original = self.url_of_original();
+        if let Some(url) = &original {
+            self.note_original(&probe::respond(transport, probing_as, url).await);
+        }
         let begun = Instant::now();
-        let expected = self.own().expected_urls();
+        let mut expected = self.own().expected_urls();
+        // The original can start later than its copy.
+        expected.extend(original.clone());
         let mut survey = Survey::default();
         let mut probes = FuturesUnordered::new();
         let mut in_flight = BTreeSet::new();
@@ -252,6 +257,9 @@ impl FirstStart<'_> {
             tokio::select! {
                 Some((url, (response, cause))) = probes.next() => {
                     in_flight.remove(&url);
+                    if original.as_ref() == Some(&url) {
+                        self.note_original(&response);
+                    }
                     if expected.contains(&url) {
                         causes.insert(url.clone(), cause);
                     }

@@ -6,7 +6,7 @@
 //! ├─ identity.toml       cluster, member and engines
 //! ├─ origin.toml         creation of the cluster, confirmed join URLs and the cluster before a recovery
 //! ├─ first-start.toml    until the first start ends: restored members, votes on the cluster ID
-//! ├─ listed-by.toml      marker: another cluster lists this member and a majority of the voters
+//! ├─ listed-by.toml      marker: another cluster has reached this member and a majority of the voters
 //! ├─ joined-from.toml    the peers that the first start has found
 //! ├─ discarded           marker: the next start deletes this unused cluster
 //! ├─ boot                boot count

@@ -62,7 +62,7 @@ pub struct EtcdPast {
     pub digest: u64,
 }
 
-/// Another cluster lists this member and a majority of the voters. The member rejects requests while the file exists.
+/// Another cluster that could write has reached this member and a majority of the voters. The member rejects requests.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Claim {
     /// The other cluster.
@@ -70,9 +70,12 @@ pub struct Claim {
     pub cluster_id: u64,
     /// The peer URLs of its other members.
     pub peer_urls: Vec<String>,
-    /// The voters of this cluster, of which it listed a majority. Empty in the files of 0.3.0.
+    /// The voters of this cluster at that time. Empty in the files of 0.3.0.
     #[serde(default)]
     pub voters: Vec<u64>,
+    /// The voters have received the requests of the other cluster. Missing before 0.5.0.
+    #[serde(default)]
+    pub is_confirmed: bool,
 }
 
 impl Claim {

@@ -51,6 +51,15 @@ groups:
           summary: "the state of {{ $labels.instance }} differs from the majority"
           description: "The member is quarantined and serves no requests. Keep its data directory for analysis and replace the member."
 
+      - alert: MetcdClusterConflict
+        # The delay ignores an address that is reused only while a pod restarts.
+        expr: metcd_cluster_conflict == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has a conflict with another cluster or with its configuration"
+          description: "metcd status names the remedy. Clients can be writing to the wrong cluster, so compare the clusters before you delete a data directory."
+
       - alert: MetcdPeerBehind
         expr: metcd_peer_lag_entries > 10000
         for: 5m

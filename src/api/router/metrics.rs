@@ -396,6 +396,11 @@ impl Scrape {
                 "1 if the member is quarantined and rejects requests",
                 u64::from(status.quarantined.is_some()),
             ),
+            (
+                "cluster_conflict",
+                "1 if the member reports a conflict with another cluster or with its configuration",
+                u64::from(status.cluster_conflict.is_some()),
+            ),
             ("wal_bytes", "Bytes of the write-ahead log on disk", status.wal_bytes),
         ]
     }

@@ -805,6 +805,23 @@ fn a_copy_with_the_url_of_its_running_original_does_not_join() {
 }
 
 #[test]
+fn a_copy_detects_an_original_that_starts_later() {
+    if !has_etcd("a rehearsal that starts before its original") {
+        return;
+    }
+    let root = tempfile::tempdir().unwrap();
+    let [_a, _b, mut c] = three(root.path(), Etcd);
+    let mut twin = Member::new(root.path(), "twin");
+    c.kill();
+    copy(&c.dir, &twin.dir);
+    twin.flags.retain(|flag| !flag.starts_with("--initial-advertise-peer-urls"));
+    twin.flags.push(format!("--initial-advertise-peer-urls={}", c.peer_url));
+    twin.start(Metcd).reports("etcd is running at");
+    c.start(Etcd);
+    twin.reports("can be a copy");
+}
+
+#[test]
 fn scripts_can_test_and_delete_the_directory_member() {
     let root = tempfile::tempdir().unwrap();
     let mut a = Member::new(root.path(), "a");

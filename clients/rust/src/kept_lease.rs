@@ -53,8 +53,14 @@ impl Client {
 
 impl KeptLease {
     pub(super) async fn grant(client: &Client, ttl: Duration, grace: Duration) -> Result<KeptLease, ClientError> {
-        let (report_renewal, renewed) = watch::channel(Instant::now());
+        let mut sent = Instant::now();
         let lease = client.grant_lease(ttl.saturating_add(grace)).await?;
+        // The lease counts from the first attempt, because the response can be a replay. A slow grant leaves too little of that time.
+        if sent.elapsed() > ttl / 3 {
+            sent = Instant::now();
+            client.keep_lease_alive(&lease.id).await?;
+        }
+        let (report_renewal, renewed) = watch::channel(sent);
         let id = lease
             .id
             .parse()
@@ -122,7 +128,7 @@ impl Drop for KeptLease {
 async fn renew(client: Client, lease: Lease, ttl: Duration, renewed: watch::Sender<Instant>) -> String {
     let valid_for = ttl.mul_f64(CAUTION);
     let client = client.with_timeout((valid_for / 3).max(Duration::from_millis(100)));
-    let mut valid_until = Instant::now() + valid_for;
+    let mut valid_until = *renewed.borrow() + valid_for;
     loop {
         let sent = Instant::now();
         match timeout_at(valid_until, client.keep_lease_alive(&lease.id)).await {

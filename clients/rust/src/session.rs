@@ -6,7 +6,8 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use rand::RngExt as _;
+use rand::TryRng as _;
+use rand::rngs::SysRng;
 
 /// Age after which an idle session is discarded. Copies of a suspended virtual machine must not continue the same session.
 const MAX_IDLE: Duration = Duration::from_secs(10);
@@ -44,8 +45,7 @@ impl SessionWrite {
             });
         }
         SessionWrite(Session {
-            // A fork also copies the random number generator.
-            id: rand::rng().random::<u128>() ^ u128::from(process),
+            id: new_id(),
             number: 1,
             used_at: now,
             process,
@@ -55,6 +55,15 @@ impl SessionWrite {
     /// Returns the `Idempotency-Key`.
     pub(super) fn key(&self) -> String {
         format!("metcd-session:{:032x}:{}", self.0.id, self.0.number)
+    }
+}
+
+/// Draws from the operating system, because a fork or a copy of a virtual machine also copies a generator in memory.
+fn new_id() -> u128 {
+    let mut bytes = [0; 16];
+    match SysRng.try_fill_bytes(&mut bytes) {
+        Ok(()) => u128::from_ne_bytes(bytes),
+        Err(_) => rand::random::<u128>() ^ u128::from(std::process::id()),
     }
 }
 

@@ -1,32 +1,37 @@
-//! The `LeaseKeepAlive` stream: one response per request, in request order.
-//!
-//! etcd's Go client repeats every pending request twice per second. After an election, most of the backlog is repetitions, and leases
-//! would expire behind them. Requests are therefore processed in batches, with one renewal per lease and batch. The renewal starts after
-//! all requests of the batch have arrived, so it is valid for each of them.
+//! The `LeaseKeepAlive` stream: one response per request. The renewal of one lease does not delay that of another.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+mod backlog;
 
-use futures_util::{StreamExt as _, stream};
-use tokio::time::Instant;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use tokio::time::{Instant, sleep_until};
 
+use self::backlog::{Backlog, Completed};
 use crate::api::etcd::header::signed;
 use crate::api::etcd::message::Stream;
 use crate::api::etcd::proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use crate::api::etcd::status::Status;
 use crate::api::etcd::{Handlers, error};
-use crate::api::{CommandError, RequestError};
+use crate::api::{CommandError, FailedRequest, RequestError, TimeoutCause, Unavailable};
 
-/// Concurrent renewals per stream. Each renewal waits for the leader.
-const RENEWALS: usize = 64;
-/// Requests per batch. Reading pauses while the next batch is full.
-const MAX_BATCH: usize = 65_536;
+/// Concurrent renewals per stream. Further leases wait in the backlog.
+const MAX_RENEWALS: usize = 1_024;
+/// Requests without a response per stream. Reading pauses at this limit.
+const MAX_BACKLOG: usize = 65_536;
 
+#[derive(Clone, Copy)]
 struct Renewal {
     id: i64,
     revision: u64,
     /// In seconds. Zero if the lease does not exist.
     ttl: u64,
-    completed: Instant,
+}
+
+struct Attempt {
+    id: i64,
+    started: Instant,
+    result: Result<Renewal, FailedRequest>,
 }
 
 struct Session {
@@ -34,12 +39,10 @@ struct Session {
     requests: Stream<LeaseKeepAliveRequest>,
     /// Final status of `requests`. It is reported after all responses.
     end: Option<Result<(), Status>>,
-    /// Lease IDs of the requests in the current batch that have no response yet.
-    batch: VecDeque<i64>,
-    next_batch: VecDeque<i64>,
-    renewals: Stream<Renewal>,
-    renewed: HashMap<i64, Renewal>,
-    is_idle: bool,
+    backlog: Backlog<Result<Renewal, Status>>,
+    attempts: FuturesUnordered<BoxFuture<'static, Attempt>>,
+    /// The end of the last attempt that has renewed a lease.
+    renewed_at: Option<Instant>,
 }
 
 impl Handlers {
@@ -48,11 +51,9 @@ impl Handlers {
             handlers: self.clone(),
             requests,
             end: None,
-            batch: VecDeque::new(),
-            next_batch: VecDeque::new(),
-            renewals: stream::empty().boxed(),
-            renewed: HashMap::new(),
-            is_idle: true,
+            backlog: Backlog::new(),
+            attempts: FuturesUnordered::new(),
+            renewed_at: None,
         };
         let responses = stream::try_unfold(session, |mut session| async move {
             Ok(session.next().await?.map(|response| (response, session)))
@@ -60,81 +61,87 @@ impl Handlers {
         responses.boxed()
     }
 
-    async fn renew(self, id: i64) -> Result<Renewal, Status> {
+    async fn renew(self, id: i64) -> Attempt {
+        let started = Instant::now();
         let call = self.call_now();
         // Read the revision first: a successful renewal proves that the lease had not expired at this revision.
         let revision = self.api.revision();
         let ttl = match self.api.keep_lease_alive(&call.context(), id.cast_unsigned(), None).await {
-            Ok(ttl_ms) => ttl_ms / 1000,
-            Err(rejected) if matches!(rejected.rejection, RequestError::State(CommandError::LeaseNotFound { .. })) => 0,
-            Err(rejected) => return Err(error::refused(rejected)),
+            Ok(ttl_ms) => Ok(ttl_ms / 1000),
+            Err(rejected) if matches!(rejected.rejection, RequestError::State(CommandError::LeaseNotFound { .. })) => Ok(0),
+            Err(rejected) => Err(rejected),
         };
-        Ok(Renewal {
-            id,
-            revision,
-            ttl,
-            completed: Instant::now(),
-        })
+        let result = ttl.map(|ttl| Renewal { id, revision, ttl });
+        Attempt { id, started, result }
     }
 }
 
 impl Session {
     async fn next(&mut self) -> Result<Option<LeaseKeepAliveResponse>, Status> {
         loop {
-            if let Some(response) = self.pop_response() {
-                return Ok(Some(response));
+            let now = Instant::now();
+            if let Some(completed) = self.backlog.pop(now) {
+                return self.response(completed).map(Some);
             }
-            if self.batch.is_empty() {
-                self.renewed = HashMap::new();
-                if !self.next_batch.is_empty() {
-                    self.start_batch();
-                } else if let Some(end) = self.end.take() {
+            let pending = self.backlog.len();
+            if pending == 0 {
+                if let Some(end) = self.end.take() {
                     return end.map(|()| None);
-                } else {
-                    // Free the buffers of the last batch.
-                    self.batch = VecDeque::new();
-                    self.renewals = stream::empty().boxed();
                 }
+                // Free the buffers.
+                self.backlog = Backlog::new();
             }
+            while self.attempts.len() < MAX_RENEWALS
+                && let Some(id) = self.backlog.start()
+            {
+                self.attempt(id);
+            }
+            let overtakes_at = self.backlog.overtakes_at();
             tokio::select! {
                 biased;
-                request = self.requests.next(), if self.end.is_none() && self.next_batch.len() < MAX_BATCH => match request {
-                    Some(Ok(request)) => self.next_batch.push_back(request.id),
+                request = self.requests.next(), if self.end.is_none() && pending < MAX_BACKLOG => match request {
+                    Some(Ok(request)) => self.backlog.add(request.id),
                     Some(Err(status)) => self.end = Some(Err(status)),
                     None => self.end = Some(Ok(())),
                 },
-                Some(renewal) = self.renewals.next(), if !self.batch.is_empty() => {
-                    let renewal = renewal?;
-                    self.is_idle &= renewal.ttl == 0;
-                    self.renewed.insert(renewal.id, renewal);
-                }
-                status = self.handlers.idle(), if self.is_idle && self.batch.is_empty() => return Err(status),
+                Some(attempt) = self.attempts.next() => self.handle_attempt(attempt),
+                () = sleep_until(overtakes_at.unwrap_or(now)), if overtakes_at.is_some() => {}
+                status = self.handlers.idle(), if pending == 0 && self.renewed_at.is_none() => return Err(status),
             }
         }
     }
 
-    fn start_batch(&mut self) {
-        self.batch = std::mem::take(&mut self.next_batch);
-        let (handlers, mut seen) = (self.handlers.clone(), HashSet::new());
-        let distinct: Vec<i64> = self.batch.iter().copied().filter(|&id| seen.insert(id)).collect();
-        self.renewals = stream::iter(distinct)
-            .map(move |id| handlers.clone().renew(id))
-            .buffered(RENEWALS)
-            .boxed();
+    fn attempt(&mut self, id: i64) {
+        self.attempts.push(self.handlers.clone().renew(id).boxed());
     }
 
-    fn pop_response(&mut self) -> Option<LeaseKeepAliveResponse> {
-        let renewal = self.renewed.get(self.batch.front()?)?;
-        self.batch.pop_front();
+    fn handle_attempt(&mut self, Attempt { id, started, result }: Attempt) {
+        let now = Instant::now();
+        match &result {
+            Ok(renewal) if renewal.ttl != 0 => self.renewed_at = Some(now),
+            // An error ends the stream, so that the client tries another member. That only harms the leases that are being renewed here.
+            Err(failed) if has_timed_out(failed) && self.renewed_at.is_some_and(|at| at > started) => return self.attempt(id),
+            Ok(_) | Err(_) => {}
+        }
+        let result = result.map_err(error::refused);
+        self.backlog.complete(id, &Completed { result, at: now });
+    }
+
+    fn response(&self, completed: Completed<Result<Renewal, Status>>) -> Result<LeaseKeepAliveResponse, Status> {
+        let renewal = completed.result?;
         // Clients count the TTL from the response, so a late response reports less. Zero is reserved for a missing lease.
-        let ttl = renewal
-            .ttl
-            .saturating_sub(renewal.completed.elapsed().as_secs())
-            .max(renewal.ttl.min(1));
-        Some(LeaseKeepAliveResponse {
+        let ttl = renewal.ttl.saturating_sub(completed.at.elapsed().as_secs()).max(renewal.ttl.min(1));
+        Ok(LeaseKeepAliveResponse {
             header: self.handlers.header(renewal.revision),
             id: renewal.id,
             ttl: signed(ttl),
         })
     }
+}
+
+fn has_timed_out(failed: &FailedRequest) -> bool {
+    matches!(
+        failed.rejection,
+        RequestError::Unavailable(Unavailable::Timeout(TimeoutCause::Leader))
+    )
 }

@@ -1,5 +1,6 @@
 //! Simulated clients. Each client sends one request at a time to a random member and reports the response to the oracles.
 
+mod holders;
 mod judging;
 
 use std::collections::BTreeMap;
@@ -39,6 +40,7 @@ pub struct Client {
     pub is_probe: bool,
     /// A write has returned a result.
     pub has_written: bool,
+    holder: Option<holders::Holder>,
 }
 
 struct Pending {
@@ -136,6 +138,9 @@ impl World {
     pub fn act(&mut self, client: usize) {
         if self.is_healed || self.clients[client].is_probe || self.clients[client].pending.is_some() {
             return;
+        }
+        if self.clients[client].holder.is_some() {
+            return self.hold_leases(client);
         }
         let (intent, mut request) = self.choose(client);
         if let Request::Write(command, _) = &mut request
@@ -456,6 +461,7 @@ impl World {
             _ => None,
         };
         self.clients[client].has_written |= matches!(response, Answer::Outcome(_));
+        let holder_acts_at = self.advance_holder(client, &response);
         if let Err(fault) = self.judge(client, &pending, response) {
             self.violation(fault);
         }
@@ -478,7 +484,7 @@ impl World {
                 }
             }
         }
-        let at = self.now + self.rng.skewed(MS, self.plan.think);
+        let at = holder_acts_at.unwrap_or_else(|| self.now + self.rng.skewed(MS, self.plan.think));
         self.schedule(at, Event::Act { client });
     }
 }

@@ -1,6 +1,7 @@
 //! A follower relays renewals in batches. A request for each would cost both members more than the renewal itself.
 //!
-//! A renewal waits for the batch in flight, but only until the next tick, because that batch can wait for a commit or a dead leader.
+//! A renewal waits for the batch in flight, but only until the next tick, because that batch can wait for a dead leader. Renewals that
+//! are likely to wait for a commit have their own batches, so that they delay no punctual holder.
 //!
 //! The batches use the pooled connections of calls instead of a Raft stream. On a slow link, a batch would delay the heartbeats of the
 //! control stream, or wait behind the large writes of the append stream.
@@ -13,9 +14,12 @@ use tokio::task::JoinSet;
 use super::{Event, NodeShared};
 use crate::replication::replica::{self, LeaderRequest};
 use crate::replication::transport::Transport;
+use crate::state::StateReader;
 
 /// Keeps a batch within the size limit of a call.
 const MAX_BATCH: usize = 512;
+/// Number of batches in flight at which late renewals wait for a full batch. They must leave most permits of the transport to others.
+const MAX_LATE_BATCHES: usize = 16;
 
 /// The fields of [`Job::Relay`](replica::Job::Relay).
 pub(super) struct Renewal {
@@ -26,12 +30,28 @@ pub(super) struct Renewal {
     pub(super) within_ms: u64,
 }
 
+impl Renewal {
+    /// Returns whether the lease has missed a renewal, or an earlier attempt has failed.
+    fn is_late(&self, reader: &StateReader) -> bool {
+        if self.attempt > 1 {
+            return true;
+        }
+        let LeaderRequest::KeepAlive { lease, .. } = self.request else {
+            return false;
+        };
+        let Some(ends_ms) = reader.lease_expiry(lease) else { return false };
+        let left_ms = ends_ms.saturating_sub(reader.cluster_time_ms());
+        reader.lease(lease).is_some_and(|lease| left_ms < lease.ttl_ms / 2)
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Renewals {
     leader: u64,
-    waiting: Vec<Renewal>,
-    /// These tasks share the thread of the loop, so a task has finished when the loop receives its results.
-    in_flight: JoinSet<()>,
+    punctual: Batches,
+    late: Batches,
+    /// Batches of earlier ticks, for which no renewal waits. Each ends at its deadline.
+    overdue: Vec<JoinSet<()>>,
 }
 
 impl Renewals {
@@ -41,23 +61,53 @@ impl Renewals {
             *self = Renewals::default();
             self.leader = renewal.to;
         }
-        self.waiting.push(renewal);
-        if self.waiting.len() == MAX_BATCH {
-            self.send(shared, transport);
+        let batches = if renewal.is_late(&shared.reader) {
+            &mut self.late
+        } else {
+            &mut self.punctual
+        };
+        batches.waiting.push(renewal);
+        if batches.waiting.len() == MAX_BATCH {
+            batches.send(self.leader, shared, transport);
         }
     }
 
     pub(super) fn send_if_idle(&mut self, shared: &Arc<NodeShared>, transport: &Transport) {
-        if self.waiting.is_empty() {
-            return;
-        }
-        while self.in_flight.try_join_next().is_some() {}
-        if self.in_flight.is_empty() {
-            self.send(shared, transport);
+        for batches in [&mut self.punctual, &mut self.late] {
+            if !batches.waiting.is_empty() && !has_tasks(&mut batches.in_flight) {
+                batches.send(self.leader, shared, transport);
+            }
         }
     }
 
+    /// Sends the waiting renewals. Called on every tick.
     pub(super) fn send(&mut self, shared: &Arc<NodeShared>, transport: &Transport) {
+        // One slow batch must not limit all later renewals to one round per tick.
+        self.overdue.retain_mut(has_tasks);
+        if has_tasks(&mut self.punctual.in_flight) {
+            self.overdue.push(std::mem::take(&mut self.punctual.in_flight));
+        }
+        self.punctual.send(self.leader, shared, transport);
+        if !has_tasks(&mut self.late.in_flight) || self.late.in_flight.len() < MAX_LATE_BATCHES {
+            self.late.send(self.leader, shared, transport);
+        }
+    }
+}
+
+fn has_tasks(tasks: &mut JoinSet<()>) -> bool {
+    while tasks.try_join_next().is_some() {}
+    !tasks.is_empty()
+}
+
+#[derive(Default)]
+struct Batches {
+    waiting: Vec<Renewal>,
+    /// These tasks share the thread of the loop, so a task has finished when the loop receives its results.
+    in_flight: JoinSet<()>,
+}
+
+impl Batches {
+    fn send(&mut self, leader: u64, shared: &Arc<NodeShared>, transport: &Transport) {
         // The replica ends each renewal at its own deadline.
         let Some(within_ms) = self.waiting.iter().map(|renewal| renewal.within_ms).max() else {
             return;
@@ -67,7 +117,7 @@ impl Renewals {
             .drain(..)
             .map(|renewal| ((renewal.ticket, renewal.attempt), renewal.request))
             .unzip();
-        let (shared, transport, leader) = (shared.clone(), transport.clone(), self.leader);
+        let (shared, transport) = (shared.clone(), transport.clone());
         self.in_flight.spawn(async move {
             let results = transport.renew(leader, &requests, Duration::from_millis(within_ms)).await;
             for ((ticket, attempt), result) in attempts.into_iter().zip(results) {

@@ -4,8 +4,9 @@
 //! - A lease expires no earlier than its TTL (or the shorter time that a renewal requested) after its grant or its last acknowledged
 //!   renewal.
 //! - A new leader continues from the expiry that the state has recorded. A lease without one gets its full TTL.
-//! - A renewal is acknowledged only while no expiry is recorded or proposed, so a recorded expiry is never too early.
-//! - The expiry of a lease that is not renewed gets recorded. Renewals within half the TTL and [`RECORD_WITHIN_MS`] need no log entries.
+//! - A renewal is acknowledged only if each expiry that is recorded or proposed covers it, so a recorded expiry is never too early.
+//!   `leases/records.rs` defines these terms.
+//! - The expiry of a lease that is not renewed gets recorded, but never while a withdrawal for that lease is in flight.
 //! - After an expiry is proposed, a renewal waits for the result of that proposal. An acknowledged renewal therefore always takes effect.
 //! - A lease does not expire while one of its renewals waits.
 
@@ -14,10 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::state::lease::{LeaseChange, STEP_KEYS};
 use crate::state::reader::LeaseInfo;
 
-/// The expiry is recorded after half the TTL without a renewal, but at most after this time. It bounds what a lease gains from a crash.
-const RECORD_WITHIN_MS: u64 = 30_000;
-/// The time that the renewal of a recorded lease can take, if one client renews many leases through a slow disk.
-const SLOW_RENEWAL_MS: u64 = 5;
+/// The part of the TTL after which a renewal is missed. A holder that sends it after half the TTL needs time to reach the leader.
+const MISSED_AFTER_PERCENT: u64 = 60;
 
 /// Result of a renewal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,21 +33,40 @@ pub enum RenewOutcome {
     NotLeader,
 }
 
-/// Whether the replicated state has the expiry of a lease.
+/// The recorded expiry that a new leader finds.
+#[derive(Debug, Clone, Copy)]
+pub struct Inherited {
+    pub left_ms: u64,
+    /// The last cluster time at which the record covers a renewal.
+    pub covers_until_ms: u64,
+    /// The record would delay a punctual holder.
+    pub is_premature: bool,
+}
+
+/// A lease whose expiry must be recorded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Record {
-    /// It has none. Without a renewal, the expiry is recorded at `due_ms`.
-    Missing { due_ms: u64 },
-    /// It has one, or a proposal can still add one.
-    Present,
-    /// The proposal with this sequence number withdraws it.
-    Withdrawing { seq: u64 },
+pub struct Unrenewed {
+    pub id: u64,
+    pub ttl_ms: u64,
+    pub ends_ms: u64,
+    /// An earlier leader can have renewed the lease just before the end of its term.
+    pub may_be_punctual: bool,
+}
+
+/// An expiry that the replicated state has, or that a proposal can still add.
+#[derive(Debug, Clone, Copy)]
+struct Record {
+    /// The last cluster time at which the record covers a renewal.
+    covers_until_ms: u64,
+    /// The sequence number of the proposal that withdraws it.
+    withdrawal: Option<u64>,
 }
 
 impl Record {
-    fn after_renewal(ttl_ms: u64, now_ms: u64) -> Record {
-        Record::Missing {
-            due_ms: now_ms.saturating_add((ttl_ms / 2).min(RECORD_WITHIN_MS)),
+    fn covering(covers_until_ms: u64) -> Record {
+        Record {
+            covers_until_ms,
+            withdrawal: None,
         }
     }
 }
@@ -57,9 +75,11 @@ impl Record {
 struct Running {
     ttl_ms: u64,
     ends_ms: u64,
+    /// The time at which the next renewal is missed, or 0 if this leader has seen neither the grant nor a renewal.
+    missed_ms: u64,
     /// The number of keys, if the expiry was proposed.
     expiring: Option<usize>,
-    record: Record,
+    record: Option<Record>,
 }
 
 /// Expiry times of all leases. Empty except on the leader.
@@ -69,14 +89,17 @@ pub struct LeaseClock {
     leases: BTreeMap<u64, Running>,
     /// (expiry time, ID), ordered so that a tick visits only expired leases.
     by_end: BTreeSet<(u64, u64)>,
-    /// Replaces `by_end` for the leases with [`Record::Present`].
+    /// Replaces `by_end` for the leases with a record.
     recorded_by_end: BTreeSet<(u64, u64)>,
     /// (time of the last step, ID) of the leases whose deletion needs another step.
     unfinished: BTreeSet<(u64, u64)>,
     /// (retry time, ID) of the proposed expiries.
     by_retry: BTreeSet<(u64, u64)>,
-    /// (due time, ID) of the leases with [`Record::Missing`].
+    /// ([`Running::missed_ms`], ID) of the leases without a record.
     unrecorded: BTreeSet<(u64, u64)>,
+    /// The leases whose record needs a withdrawal.
+    unwanted: BTreeSet<u64>,
+    is_withdrawal_urgent: bool,
     /// The number of keys of the proposed expiries.
     expiring_keys: usize,
     is_paused: bool,
@@ -94,18 +117,24 @@ impl LeaseClock {
         self.term = Some(term);
     }
 
-    /// Adds a lease that was granted before this leader's term. `left_ms` is its remaining time if its expiry is recorded.
-    pub fn load(&mut self, lease: &LeaseInfo, left_ms: Option<u64>, now_ms: u64) {
+    /// Adds a lease that was granted before this leader's term.
+    pub fn load(&mut self, lease: &LeaseInfo, inherited: Option<Inherited>, now_ms: u64) {
         // A renewal or a new grant has added it.
         if self.leases.contains_key(&lease.id) {
             return;
         }
         let ttl_ms = if mutant!(ShortLeases) { lease.ttl_ms / 2 } else { lease.ttl_ms };
-        let record = match left_ms {
-            Some(_) => Record::Present,
-            None => Record::after_renewal(ttl_ms, now_ms),
+        let running = Running {
+            ttl_ms,
+            ends_ms: end_of(ttl_ms, inherited.map(|inherited| inherited.left_ms), now_ms),
+            missed_ms: 0,
+            expiring: None,
+            record: inherited.map(|inherited| Record::covering(inherited.covers_until_ms)),
         };
-        self.start(lease.id, ttl_ms, end_of(ttl_ms, left_ms, now_ms), record);
+        self.insert(lease.id, running);
+        if inherited.is_some_and(|inherited| inherited.is_premature) {
+            self.unwanted.insert(lease.id);
+        }
     }
 
     /// Stops the clock and discards all expiry times.
@@ -113,40 +142,38 @@ impl LeaseClock {
         *self = LeaseClock::default();
     }
 
-    /// Tracks an applied grant or removal. `is_recorded` means that a grant can have recorded its expiry.
-    pub fn handle(&mut self, change: LeaseChange, is_recorded: bool, now_ms: u64) {
+    /// Tracks an applied grant or removal.
+    pub fn handle(&mut self, change: LeaseChange, now_ms: u64) {
         if self.term.is_none() {
             return;
         }
-        match change {
-            LeaseChange::Granted { id, ttl_ms } => {
-                let record = if is_recorded {
-                    Record::Present
-                } else {
-                    Record::after_renewal(ttl_ms, now_ms)
-                };
-                self.start(id, ttl_ms, now_ms.saturating_add(ttl_ms), record);
-            }
-            LeaseChange::Removed { id } => drop(self.forget(id)),
+        let (LeaseChange::Granted { id, .. } | LeaseChange::Removed { id }) = change;
+        self.forget(id);
+        self.unwanted.remove(&id);
+        if let LeaseChange::Granted { ttl_ms, .. } = change {
+            let lease = Running {
+                ttl_ms,
+                ends_ms: now_ms.saturating_add(ttl_ms),
+                missed_ms: missed_after(ttl_ms, now_ms),
+                expiring: None,
+                record: None,
+            };
+            self.insert(id, lease);
         }
     }
 
-    fn start(&mut self, id: u64, ttl_ms: u64, ends_ms: u64, record: Record) {
-        self.forget(id);
-        let lease = Running {
-            ttl_ms,
-            ends_ms,
-            expiring: None,
-            record,
-        };
-        self.insert(id, lease);
+    fn update(&mut self, id: u64, change: impl FnOnce(&mut Running)) {
+        if let Some(mut lease) = self.forget(id) {
+            change(&mut lease);
+            self.insert(id, lease);
+        }
     }
 
     fn insert(&mut self, id: u64, lease: Running) {
         self.expiring_keys += lease.expiring.unwrap_or(0);
         self.queue_of(lease).insert((lease.ends_ms, id));
-        if let Record::Missing { due_ms } = lease.record {
-            self.unrecorded.insert((due_ms, id));
+        if lease.record.is_none() && lease.ttl_ms != 0 {
+            self.unrecorded.insert((lease.missed_ms, id));
         }
         self.leases.insert(id, lease);
     }
@@ -155,8 +182,8 @@ impl LeaseClock {
         let lease = self.leases.remove(&id)?;
         self.expiring_keys -= lease.expiring.unwrap_or(0);
         self.queue_of(lease).remove(&(lease.ends_ms, id));
-        if let Record::Missing { due_ms } = lease.record {
-            self.unrecorded.remove(&(due_ms, id));
+        if lease.record.is_none() {
+            self.unrecorded.remove(&(lease.missed_ms, id));
         }
         Some(lease)
     }
@@ -165,87 +192,149 @@ impl LeaseClock {
         match lease {
             Running { expiring: Some(_), .. } => &mut self.by_retry,
             Running { ttl_ms: 0, .. } => &mut self.unfinished,
-            Running {
-                record: Record::Present, ..
-            } => &mut self.recorded_by_end,
+            Running { record: Some(_), .. } => &mut self.recorded_by_end,
             Running { .. } => &mut self.by_end,
         }
     }
 
-    /// Resets the remaining TTL to the full TTL, or to `left_ms` if that is shorter.
-    pub fn renew(&mut self, id: u64, left_ms: Option<u64>, now_ms: u64) -> RenewOutcome {
+    /// Returns whether the lease is tracked.
+    pub fn contains(&self, id: u64) -> bool {
+        self.leases.contains_key(&id)
+    }
+
+    /// Resets the remaining TTL to the full TTL, or to `left_ms` if that is shorter. `cluster_ms` returns the time that a record must cover.
+    pub fn renew(&mut self, id: u64, left_ms: Option<u64>, now_ms: u64, cluster_ms: impl Fn() -> u64) -> RenewOutcome {
         if self.term.is_none() {
             return RenewOutcome::NotLeader;
         }
+        let is_too_early = |record: Record| record.covers_until_ms < cluster_ms() && !mutant!(KeepRecordedExpiry);
         match self.leases.get(&id).copied() {
             None | Some(Running { ttl_ms: 0, .. }) => RenewOutcome::Gone,
             Some(lease) if mutant!(RenewNothing) => RenewOutcome::Renewed { ttl_ms: lease.ttl_ms },
             Some(lease) if lease.expiring.is_some() && !mutant!(RenewExpiring) => RenewOutcome::Expiring,
             // The next leader would expire the lease at the recorded time.
-            Some(lease) if !matches!(lease.record, Record::Missing { .. }) && !mutant!(KeepRecordedExpiry) => RenewOutcome::Recorded,
-            Some(lease) => {
-                let record = Record::after_renewal(lease.ttl_ms, now_ms);
-                self.start(id, lease.ttl_ms, end_of(lease.ttl_ms, left_ms, now_ms), record);
-                RenewOutcome::Renewed { ttl_ms: lease.ttl_ms }
+            Some(lease) if lease.record.is_some_and(is_too_early) => RenewOutcome::Recorded,
+            Some(Running { ttl_ms, .. }) => {
+                self.update(id, |lease| {
+                    lease.ends_ms = end_of(ttl_ms, left_ms, now_ms);
+                    lease.missed_ms = missed_after(ttl_ms, now_ms);
+                    lease.expiring = None;
+                });
+                self.note_holder(id);
+                RenewOutcome::Renewed { ttl_ms }
             }
         }
     }
 
     /// Postpones the expiry while a renewal waits for its confirmation. If the renewal times out at `deadline_ms`, the TTL starts then.
     pub fn hold(&mut self, id: u64, left_ms: Option<u64>, deadline_ms: u64) {
-        if let Some(lease) = self.leases.get(&id).copied()
+        if let Some(lease) = self.leases.get(&id)
             && lease.expiring.is_none()
             && lease.ttl_ms != 0
             && !mutant!(RenewNothing)
         {
-            let ends_ms = end_of(lease.ttl_ms, left_ms, deadline_ms).max(lease.ends_ms);
-            self.start(id, lease.ttl_ms, ends_ms, lease.record);
+            self.update(id, |lease| {
+                lease.ends_ms = end_of(lease.ttl_ms, left_ms, deadline_ms).max(lease.ends_ms);
+                lease.missed_ms = missed_after(lease.ttl_ms, deadline_ms).max(lease.missed_ms);
+            });
+            self.note_holder(id);
         }
     }
 
-    /// Returns at most `max` leases whose expiry must be recorded, because they are not being renewed.
-    pub fn unrenewed(&self, max: usize, now_ms: u64) -> Vec<u64> {
-        self.unrecorded.range(..=(now_ms, u64::MAX)).take(max).map(|(_, id)| *id).collect()
+    /// Requests the withdrawal of the record of a lease that is being renewed.
+    fn note_holder(&mut self, id: u64) {
+        if self.record_of(id).is_some_and(|record| record.withdrawal.is_none()) {
+            self.unwanted.insert(id);
+            self.hurry_withdrawal();
+        }
     }
 
-    /// Returns at most `max` leases whose expiry can be recorded although they are being renewed. The next renewal of each then needs a
-    /// commit, so the TTL must suffice for all these renewals.
-    pub fn recordable(&self, max: usize) -> Vec<u64> {
-        let min_ttl_ms = self.unrecorded.len() as u64 * SLOW_RENEWAL_MS;
-        let ids = self.unrecorded.iter().take(max).map(|(_, id)| *id);
-        ids.filter(|id| self.leases.get(id).is_some_and(|lease| lease.ttl_ms >= min_ttl_ms))
+    fn record_of(&self, id: u64) -> Option<Record> {
+        self.leases.get(&id)?.record
+    }
+
+    /// Returns at most `max` leases without a record that this leader has not seen renewed in time.
+    pub fn unrenewed(&self, max: usize, now_ms: u64) -> Vec<Unrenewed> {
+        let describe = |&(missed_ms, id): &(u64, u64)| {
+            let lease = self.leases.get(&id)?;
+            Some(Unrenewed {
+                id,
+                ttl_ms: lease.ttl_ms,
+                ends_ms: lease.ends_ms,
+                may_be_punctual: missed_ms == 0,
+            })
+        };
+        self.unrecorded
+            .range(..=(now_ms, u64::MAX))
+            .take(max)
+            .filter_map(describe)
             .collect()
     }
 
-    /// Returns the remaining time to record. From now on, the expiry counts as recorded.
-    pub fn record(&mut self, id: u64, now_ms: u64) -> Option<u64> {
-        self.set_record(id, Record::Present);
-        self.remaining_ms(id, now_ms)
+    /// Notes a record that covers renewals up to the cluster time `covers_until_ms`.
+    pub fn note_record(&mut self, id: u64, covers_until_ms: u64) {
+        self.update(id, |lease| lease.record = Some(Record::covering(covers_until_ms)));
     }
 
-    /// Notes that the proposal `seq` withdraws the recorded expiry.
-    pub fn begin_withdrawal(&mut self, id: u64, seq: u64) {
-        self.set_record(id, Record::Withdrawing { seq });
-    }
-
-    /// Notes that the proposal `seq` was applied or has timed out.
-    pub fn end_withdrawal(&mut self, id: u64, seq: u64, is_applied: bool, now_ms: u64) {
-        // The ID can have been granted again since the proposal.
-        if let Some(lease) = self.leases.get(&id)
-            && lease.record == (Record::Withdrawing { seq })
-        {
-            let record = if is_applied {
-                Record::after_renewal(lease.ttl_ms, now_ms)
-            } else {
-                Record::Present
-            };
-            self.set_record(id, record);
+    /// Like [`note_record`](Self::note_record), and requests the withdrawal.
+    pub fn note_premature_record(&mut self, id: u64, covers_until_ms: u64) {
+        if self.contains(id) {
+            self.note_record(id, covers_until_ms);
+            self.unwanted.insert(id);
         }
     }
 
-    fn set_record(&mut self, id: u64, record: Record) {
-        if let Some(lease) = self.forget(id) {
-            self.insert(id, Running { record, ..lease });
+    /// Notes that the requested withdrawals must not wait for the next tick.
+    pub fn hurry_withdrawal(&mut self) {
+        self.is_withdrawal_urgent = true;
+    }
+
+    /// See [`hurry_withdrawal`](Self::hurry_withdrawal).
+    pub fn is_withdrawal_urgent(&self) -> bool {
+        self.is_withdrawal_urgent
+    }
+
+    /// Returns the leases for the next withdrawal.
+    pub fn take_unwanted_records(&mut self) -> BTreeSet<u64> {
+        self.is_withdrawal_urgent = false;
+        std::mem::take(&mut self.unwanted)
+    }
+
+    /// Notes that the proposal `seq` withdraws the records of these leases.
+    pub fn begin_withdrawal(&mut self, ids: &BTreeSet<u64>, seq: u64) {
+        for id in ids {
+            if let Some(Running { record: Some(record), .. }) = self.leases.get_mut(id) {
+                record.withdrawal = Some(seq);
+            }
+        }
+    }
+
+    /// Notes that the proposal `seq` is in the log, after entries with timestamps up to `cluster_ms`.
+    pub fn note_appended(&mut self, ids: &BTreeSet<u64>, seq: u64, cluster_ms: u64) {
+        for id in ids {
+            // A leader that lacks the withdrawal continues at `cluster_ms` at the latest.
+            if let Some(Running { record: Some(record), .. }) = self.leases.get_mut(id)
+                && record.withdrawal == Some(seq)
+                && cluster_ms <= record.covers_until_ms
+            {
+                record.covers_until_ms = u64::MAX;
+            }
+        }
+    }
+
+    /// Notes that the proposal `seq` was applied or has timed out.
+    pub fn end_withdrawal(&mut self, ids: &BTreeSet<u64>, seq: u64, is_applied: bool) {
+        for &id in ids {
+            let Some(record) = self.record_of(id) else { continue };
+            // The ID can have been granted again since the proposal.
+            if record.withdrawal != Some(seq) {
+                continue;
+            }
+            if is_applied {
+                self.update(id, |lease| lease.record = None);
+            } else {
+                self.note_premature_record(id, record.covers_until_ms);
+            }
         }
     }
 
@@ -305,6 +394,11 @@ fn end_of(ttl_ms: u64, left_ms: Option<u64>, from_ms: u64) -> u64 {
     from_ms.saturating_add(left_ms.unwrap_or(ttl_ms).min(ttl_ms))
 }
 
+/// Returns the time at which a lease that was renewed at `from_ms` has missed its next renewal.
+fn missed_after(ttl_ms: u64, from_ms: u64) -> u64 {
+    from_ms.saturating_add(ttl_ms.saturating_mul(MISSED_AFTER_PERCENT).div_ceil(100))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -337,24 +431,24 @@ mod tests {
         assert_eq!(expired(&mut clock, 6_500), [7], "the renewal timed out");
         let mut clock = leading(500);
         clock.hold(7, None, 6_000);
-        clock.renew(7, None, 1_200);
+        clock.renew(7, None, 1_200, || 0);
         assert_eq!(expired(&mut clock, 1_700), [7], "the renewal was confirmed");
     }
 
     #[test]
     fn expiries_wait_for_the_deletion_of_earlier_keys() {
         let mut clock = leading(500);
-        (8..=10).for_each(|id| clock.handle(LeaseChange::Granted { id, ttl_ms: 500 }, false, 1_000));
+        (8..=10).for_each(|id| clock.handle(LeaseChange::Granted { id, ttl_ms: 500 }, 1_000));
         let expired = |clock: &mut LeaseClock, now_ms| clock.take_expired((now_ms, now_ms), 10, 100, |_| STEP_KEYS / 2);
         assert_eq!(expired(&mut clock, 1_500), [7, 8]);
         assert_eq!(expired(&mut clock, 1_600), [7, 8], "lost proposals are retried");
         assert!(!clock.can_continue());
-        clock.handle(LeaseChange::Granted { id: 7, ttl_ms: 0 }, false, 1_610);
-        assert_eq!(clock.renew(7, None, 1_610), RenewOutcome::Gone);
-        clock.handle(LeaseChange::Removed { id: 8 }, false, 1_610);
+        clock.handle(LeaseChange::Granted { id: 7, ttl_ms: 0 }, 1_610);
+        assert_eq!(clock.renew(7, None, 1_610, || 0), RenewOutcome::Gone);
+        clock.handle(LeaseChange::Removed { id: 8 }, 1_610);
         assert!(clock.can_continue());
         assert_eq!(expired(&mut clock, 1_610), [9, 10]);
-        clock.handle(LeaseChange::Removed { id: 9 }, false, 1_620);
+        clock.handle(LeaseChange::Removed { id: 9 }, 1_620);
         assert_eq!(expired(&mut clock, 1_620), [7], "the next step");
     }
 
@@ -370,7 +464,7 @@ mod tests {
     #[test]
     fn renewal_resets_the_ttl() {
         let mut clock = leading(500);
-        assert_eq!(clock.renew(7, None, 1_400), RenewOutcome::Renewed { ttl_ms: 500 });
+        assert_eq!(clock.renew(7, None, 1_400, || 0), RenewOutcome::Renewed { ttl_ms: 500 });
         assert!(expired(&mut clock, 1_899).is_empty());
         assert_eq!(clock.remaining_ms(7, 1_800), Some(100));
     }
@@ -378,12 +472,12 @@ mod tests {
     #[test]
     fn renewal_can_request_a_shorter_ttl() {
         let mut clock = leading(500);
-        assert_eq!(clock.renew(7, Some(200), 1_100), RenewOutcome::Renewed { ttl_ms: 500 });
+        assert_eq!(clock.renew(7, Some(200), 1_100, || 0), RenewOutcome::Renewed { ttl_ms: 500 });
         assert_eq!(clock.remaining_ms(7, 1_100), Some(200));
-        clock.renew(7, Some(900), 1_200);
+        clock.renew(7, Some(900), 1_200, || 0);
         assert_eq!(clock.remaining_ms(7, 1_200), Some(500), "the granted TTL is the maximum");
-        clock.renew(7, Some(100), 1_200);
-        clock.renew(7, None, 1_250);
+        clock.renew(7, Some(100), 1_200, || 0);
+        clock.renew(7, None, 1_250, || 0);
         assert_eq!(clock.remaining_ms(7, 1_250), Some(500));
     }
 
@@ -391,62 +485,92 @@ mod tests {
     fn lease_with_a_proposed_expiry_is_not_renewed() {
         let mut clock = leading(500);
         expired(&mut clock, 1_500);
-        assert_eq!(clock.renew(7, None, 1_501), RenewOutcome::Expiring);
-        clock.handle(LeaseChange::Removed { id: 7 }, false, 1_502);
-        assert_eq!(clock.renew(7, None, 1_503), RenewOutcome::Gone);
+        assert_eq!(clock.renew(7, None, 1_501, || 0), RenewOutcome::Expiring);
+        clock.handle(LeaseChange::Removed { id: 7 }, 1_502);
+        assert_eq!(clock.renew(7, None, 1_503, || 0), RenewOutcome::Gone);
     }
 
     #[test]
     fn lease_without_a_recorded_expiry_gets_its_full_ttl_from_a_new_leader() {
         let mut clock = leading(500);
         clock.step_down();
-        assert_eq!(clock.renew(7, None, 1_100), RenewOutcome::NotLeader);
+        assert_eq!(clock.renew(7, None, 1_100, || 0), RenewOutcome::NotLeader);
         clock.lead(4);
         clock.load(&lease(500), None, 1_450);
         assert!(expired(&mut clock, 1_949).is_empty());
         assert_eq!(expired(&mut clock, 1_950), [7]);
     }
 
+    fn unrenewed(clock: &LeaseClock, now_ms: u64) -> Vec<(u64, bool)> {
+        let leases = clock.unrenewed(10, now_ms);
+        leases.iter().map(|lease| (lease.id, lease.may_be_punctual)).collect()
+    }
+
+    fn withdraw(clock: &mut LeaseClock, seq: u64) -> BTreeSet<u64> {
+        let ids = clock.take_unwanted_records();
+        assert_eq!(ids, [7].into());
+        clock.begin_withdrawal(&ids, seq);
+        ids
+    }
+
+    /// Returns whether a renewal at this cluster time must wait.
+    fn waits(clock: &mut LeaseClock, cluster_ms: u64) -> bool {
+        clock.hold(7, None, 1_000);
+        clock.renew(7, None, 1_000, || cluster_ms) == RenewOutcome::Recorded
+    }
+
     #[test]
     fn only_a_lease_without_renewals_is_recorded() {
-        let mut clock = leading(9_000);
-        for now_ms in [1_500, 4_500, 7_500] {
-            assert!(clock.unrenewed(10, now_ms).is_empty());
-            assert_eq!(clock.renew(7, None, now_ms), RenewOutcome::Renewed { ttl_ms: 9_000 });
+        let mut clock = leading(100_000);
+        assert_eq!(unrenewed(&clock, 1_000), [(7, true)]);
+        for now_ms in [1_000, 51_000, 101_000] {
+            clock.renew(7, None, now_ms, || 0);
+            assert!(unrenewed(&clock, now_ms + 55_000).is_empty());
         }
         assert_eq!(clock.next_recorded_end(), None);
-        assert_eq!(clock.unrenewed(10, 12_000), [7]);
-        assert_eq!(clock.record(7, 12_000), Some(4_500));
-        clock.handle(LeaseChange::Granted { id: 8, ttl_ms: 1 }, false, 12_000);
-        assert_eq!(clock.next_recorded_end(), Some(16_500));
+        assert_eq!(unrenewed(&clock, 161_000), [(7, false)]);
+        clock.note_record(7, 0);
+        assert_eq!(clock.next_recorded_end(), Some(201_000));
     }
 
     #[test]
-    fn renewal_waits_until_the_recorded_expiry_is_withdrawn() {
+    fn lease_with_a_waiting_renewal_is_not_recorded() {
         let mut clock = leading(500);
-        let grant = LeaseChange::Granted { id: 7, ttl_ms: 500 };
-        clock.handle(grant, true, 1_000);
-        clock.begin_withdrawal(7, 1);
-        assert_eq!(clock.renew(7, None, 1_000), RenewOutcome::Recorded);
-        clock.end_withdrawal(7, 1, false, 1_000);
-        assert_eq!(clock.renew(7, None, 1_000), RenewOutcome::Recorded, "the proposal timed out");
-        clock.begin_withdrawal(7, 2);
-        clock.handle(grant, true, 1_000);
-        clock.end_withdrawal(7, 2, true, 1_000);
-        assert_eq!(
-            clock.renew(7, None, 1_000),
-            RenewOutcome::Recorded,
-            "the proposal was for an earlier lease"
-        );
-        clock.begin_withdrawal(7, 3);
-        clock.end_withdrawal(7, 3, true, 1_000);
-        assert_eq!(clock.renew(7, None, 1_000), RenewOutcome::Renewed { ttl_ms: 500 });
+        clock.hold(7, None, 6_000);
+        assert!(unrenewed(&clock, 6_000).is_empty());
     }
 
     #[test]
-    fn many_short_leases_are_not_recorded_while_they_are_renewed() {
-        let mut clock = leading(60_000);
-        (100..3_000).for_each(|id| clock.handle(LeaseChange::Granted { id, ttl_ms: 10_000 }, false, 1_000));
-        assert_eq!(clock.recordable(usize::MAX), [7]);
+    fn record_covers_renewals_permanently_if_its_withdrawal_is_appended_in_time() {
+        for (appended_after_ms, is_covered) in [(200, true), (201, false)] {
+            let mut clock = leading(500);
+            clock.note_record(7, 200);
+            assert!(!waits(&mut clock, 200));
+            assert!(clock.is_withdrawal_urgent());
+            let ids = withdraw(&mut clock, 1);
+            assert!(waits(&mut clock, 201), "the proposal is only queued");
+            clock.note_appended(&ids, 1, appended_after_ms);
+            assert_eq!(waits(&mut clock, 9_000), !is_covered);
+            assert!(unrenewed(&clock, 9_000).is_empty(), "the withdrawal is in flight");
+        }
+    }
+
+    #[test]
+    fn late_renewal_waits_until_the_record_is_withdrawn() {
+        let mut clock = leading(500);
+        clock.note_record(7, 200);
+        assert!(waits(&mut clock, 300));
+        let ids = withdraw(&mut clock, 1);
+        clock.end_withdrawal(&ids, 1, false);
+        assert!(waits(&mut clock, 300), "the proposal timed out");
+        withdraw(&mut clock, 2);
+        clock.handle(LeaseChange::Granted { id: 7, ttl_ms: 500 }, 1_000);
+        clock.note_premature_record(7, 200);
+        clock.note_appended(&ids, 2, 0);
+        clock.end_withdrawal(&ids, 2, true);
+        assert!(waits(&mut clock, 300), "the proposal was for an earlier lease");
+        withdraw(&mut clock, 3);
+        clock.end_withdrawal(&ids, 3, true);
+        assert!(!waits(&mut clock, 300));
     }
 }

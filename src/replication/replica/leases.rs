@@ -1,38 +1,34 @@
 //! Lease expiry and renewal on the leader.
 //!
 //! A renewal is acknowledged only after a quorum has confirmed the leadership since its arrival. [`Renewal`]s are batched for the next
-//! ReadIndex round and take effect when the round's index is applied locally. The time that a renewal spends in the server does not
-//! count against its lease.
+//! ReadIndex round and take effect when it completes. They wait for the apply of the round's index only if an entry can change their
+//! lease. The time that a renewal spends in the server does not count against its lease.
 //!
 //! `lease_clock` tracks the deadlines. The leader proposes `LeaseExpire`, and each member deletes the attached keys when it applies that
 //! command. A large lease stays with the TTL 0 after each step, so that any leader proposes the next step.
 //!
-//! From feature level 5, `LeaseExpiries` records deadlines for the next leader, and withdraws them for a renewal. This relies on the order
-//! of a leader's own proposals: within its term, they are applied in order or never.
+//! `records` passes the deadlines on to the next leader.
+
+mod appended;
+mod records;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use raft::eraftpb::Entry;
+
+use self::appended::Payload;
 use super::apply_delay::ApplyDelay;
 use super::lease_clock::{LeaseClock, RenewOutcome};
 use super::{LeaderError, LeaderReply, Replica};
 use crate::replication::consensus::{Input, View};
-use crate::state::command::{Body, LeaseExpire, LeaseExpiries, LeaseExpiry};
+use crate::state::command::{Body, LeaseExpire, Stamp};
 use crate::state::lease::{LeaseChange, STEP_KEYS};
-use crate::state::level;
 use crate::state::reader::LeaseInfo;
 
 /// Maximum number of expiries proposed per tick, so that a mass expiry does not flood the queue.
 const MAX_EXPIRIES_PER_TICK: usize = 1_000;
 /// Maximum number of leases that a new leader loads per tick, so that heartbeats are not delayed.
 const LOADED_PER_TICK: usize = 20_000;
-/// Maximum number of expiries that are recorded per tick.
-const RECORDED_PER_TICK: usize = 2_000;
-/// Maximum number of expiries that a leadership transfer records. The other leases were renewed last, and get their full TTL.
-const RECORDED_PER_TRANSFER: usize = 20_000;
-/// Time after which a new leader records the leases that got their full TTL, so that the next crash does not repeat that.
-const RECORD_INHERITED_AFTER_MS: u64 = 1_000;
-/// Time for a holder to find a new leader and renew, in election timeouts.
-const GRACE_ELECTIONS: u64 = 5;
 /// Distinguishes renewal tokens from the runtime's read tokens.
 const RENEWAL_TOKEN: u64 = 1 << 63;
 
@@ -48,13 +44,6 @@ struct Renewal {
     deadline_ms: u64,
 }
 
-/// A proposal that withdraws recorded expiries.
-#[derive(Debug)]
-struct Withdrawal {
-    seq: u64,
-    leases: BTreeSet<u64>,
-}
-
 /// Lease state of the leader.
 #[derive(Debug, Default)]
 pub(super) struct Leases {
@@ -62,8 +51,12 @@ pub(super) struct Leases {
     pub(super) delay: ApplyDelay,
     /// Leases that are not loaded into the clock yet.
     unloaded: Vec<LeaseInfo>,
-    /// See [`RECORD_INHERITED_AFTER_MS`]. `None` afterwards.
-    record_inherited_at_ms: Option<u64>,
+    /// The last index of the log at the start of the clock. The next two fields describe the later entries.
+    inherited_index: u64,
+    /// An upper bound of the timestamps in the log.
+    newest_stamp_ms: u64,
+    /// The IDs that unapplied entries revoke or grant, with the last index of such an entry.
+    changing: BTreeMap<u64, u64>,
     last_token: u64,
     /// Renewals for the next round.
     waiting: Vec<Renewal>,
@@ -77,8 +70,8 @@ pub(super) struct Leases {
     ending: Vec<Renewal>,
     /// Confirmed renewals that wait for the withdrawal of a recorded expiry.
     recorded: Vec<Renewal>,
-    /// The proposal of a withdrawal. Further renewals wait for the next one.
-    withdrawal: Option<Withdrawal>,
+    /// The leases of the withdrawals in flight, by sequence number.
+    withdrawals: BTreeMap<u64, BTreeSet<u64>>,
 }
 
 impl Leases {
@@ -94,7 +87,7 @@ impl Leases {
     }
 
     pub(super) fn needs_withdrawal(&self) -> bool {
-        self.withdrawal.is_none() && !self.recorded.is_empty()
+        self.clock.is_withdrawal_urgent()
     }
 
     /// See [`LeaseClock::next_recorded_end`].
@@ -105,23 +98,34 @@ impl Leases {
 
 impl<F> Replica<F> {
     pub(super) fn note_lease_changes(&mut self, changes: Vec<LeaseChange>) {
-        let is_recorded = self.reader.feature_level() >= level::FIFTH;
-        let mut slow_grants = Vec::new();
         for change in changes {
-            self.leases.clock.handle(change, is_recorded, self.now_ms);
-            if let LeaseChange::Granted { id, ttl_ms } = change
-                && self.runs_lease_clock()
-                && self.is_recorded_too_early(id, ttl_ms)
+            self.leases.clock.handle(change, self.now_ms);
+            if let LeaseChange::Granted { id, ttl_ms: ttl_ms @ 1.. } = change
+                && self.leases.clock.contains(id)
             {
-                slow_grants.push(id);
+                self.note_grant_record(id, ttl_ms);
             }
         }
-        self.record_expiries(slow_grants);
         for renewal in std::mem::take(&mut self.leases.ending) {
             self.renew(renewal);
         }
         if self.leases.clock.can_continue() && self.runs_lease_clock() {
             self.expire_leases();
+        }
+    }
+
+    /// Reads the entries that this member has appended as the leader.
+    pub(super) fn note_appended(&mut self, entries: &[Entry]) {
+        if !self.runs_lease_clock() {
+            return;
+        }
+        for entry in entries {
+            let payload = Payload::of(entry);
+            self.leases.changing.extend(payload.named_leases().map(|id| (id, entry.index)));
+            self.note_appended_withdrawals(payload.proposals_of(self.options.id, self.options.boot));
+            if let Some(Stamp(stamp_ms)) = Stamp::decode(&entry.context) {
+                self.leases.newest_stamp_ms = self.leases.newest_stamp_ms.max(stamp_ms);
+            }
         }
     }
 
@@ -140,14 +144,14 @@ impl<F> Replica<F> {
         if self.leases.clock.term() != Some(view.term) {
             self.leases.clock.lead(view.term);
             self.leases.unloaded = self.reader.leases();
-            self.leases.record_inherited_at_ms = Some(self.now_ms + RECORD_INHERITED_AFTER_MS);
+            self.leases.inherited_index = view.last_index;
+            self.leases.newest_stamp_ms = self.core.stamp().0;
+            self.leases.changing.clear();
         }
         self.load_leases();
         self.expire_leases();
-        if self.leases.record_inherited_at_ms.take_if(|at_ms| *at_ms <= self.now_ms).is_some() {
-            self.pass_on_leases();
-        }
-        self.record_expiries(self.leases.clock.unrenewed(RECORDED_PER_TICK, self.now_ms));
+        self.withdraw_records();
+        self.record_expiries();
     }
 
     fn expire_leases(&mut self) {
@@ -179,112 +183,11 @@ impl<F> Replica<F> {
     fn load_lease(&mut self, id: u64) {
         // The lease can have been removed since the list was read.
         if let Some(info) = self.reader.lease(id) {
-            let left_ms = self.inherited_time(id);
-            self.leases.clock.load(&info, left_ms, self.now_ms);
-        }
-    }
-
-    /// Returns the time that a new leader gives a lease with a recorded expiry.
-    fn inherited_time(&self, id: u64) -> Option<u64> {
-        let ends_ms = self.reader.lease_expiry(id)?;
-        let cluster_ms = self.core.stamp().0;
-        // The holder may have been about to renew. Cluster time passes only under a leader, so the time since the expiry was part of this
-        // grace period, and repeated failovers cannot extend it.
-        let overdue_ms = cluster_ms.saturating_sub(ends_ms);
-        let grace_ms = (GRACE_ELECTIONS * self.election_timeout_ms()).saturating_sub(overdue_ms);
-        Some(
-            ends_ms
-                .saturating_add(self.commit_allowance_ms())
-                .saturating_sub(cluster_ms)
-                .max(grace_ms),
-        )
-    }
-
-    // ---- recorded expiries
-
-    /// Records the remaining times for the next leader.
-    pub(super) fn pass_on_leases(&mut self) {
-        self.record_expiries(self.leases.clock.recordable(RECORDED_PER_TRANSFER));
-    }
-
-    /// Returns the time that a new leader adds to a recorded expiry. A grant counts from the timestamp of its entry, but its client can count
-    /// from the response.
-    fn commit_allowance_ms(&self) -> u64 {
-        self.election_timeout_ms() / 2
-    }
-
-    /// Returns whether a grant has taken so long that its recorded expiry must be postponed.
-    fn is_recorded_too_early(&self, id: u64, ttl_ms: u64) -> bool {
-        let needed_ms = self
-            .core
-            .stamp()
-            .0
-            .saturating_add(ttl_ms)
-            .saturating_sub(self.commit_allowance_ms());
-        ttl_ms != 0 && self.reader.lease_expiry(id).is_some_and(|ends_ms| ends_ms < needed_ms)
-    }
-
-    fn record_expiries(&mut self, leases: Vec<u64>) {
-        if leases.is_empty() || !self.runs_lease_clock() || self.reader.feature_level() < level::FIFTH {
-            return;
-        }
-        // A diverged lease table can have wrong TTLs.
-        if self.reader.divergence(self.options.id).is_some() {
-            return;
-        }
-        let cluster_ms = self.core.stamp().0;
-        let mut changes = Vec::with_capacity(leases.len());
-        for id in leases {
-            if let Some(left_ms) = self.leases.clock.record(id, self.now_ms) {
-                let ends_ms = Some(cluster_ms.saturating_add(left_ms));
-                changes.push(LeaseExpiry { id, ends_ms });
-            }
-        }
-        self.propose_expiries(changes);
-    }
-
-    /// Returns the sequence number of the proposal, unless there are no changes.
-    fn propose_expiries(&mut self, leases: Vec<LeaseExpiry>) -> Option<u64> {
-        if leases.is_empty() {
-            return None;
-        }
-        let term = self.core.leadership().0;
-        self.propose_duty(Body::LeaseExpiries(LeaseExpiries { term, leases }))
-    }
-
-    /// Proposes the withdrawal for which renewals wait.
-    pub(super) fn begin_withdrawal(&mut self) {
-        if !self.leases.needs_withdrawal() || !self.runs_lease_clock() {
-            return;
-        }
-        let leases: BTreeSet<u64> = self.leases.recorded.iter().map(|renewal| renewal.lease).collect();
-        let Some(seq) = self.propose_expiries(leases.iter().map(|&id| LeaseExpiry { id, ends_ms: None }).collect()) else {
-            return;
-        };
-        for &id in &leases {
-            self.leases.clock.begin_withdrawal(id, seq);
-        }
-        self.leases.withdrawal = Some(Withdrawal { seq, leases });
-    }
-
-    /// Continues the waiting renewals if the withdrawal is among these proposals, which were applied or have timed out.
-    pub(super) fn end_withdrawal(&mut self, proposals: &[u64], is_applied: bool) {
-        let Some(Withdrawal { seq, leases }) = self.leases.withdrawal.take_if(|withdrawal| proposals.contains(&withdrawal.seq)) else {
-            return;
-        };
-        for id in leases {
-            self.leases.clock.end_withdrawal(id, seq, is_applied, self.now_ms);
-        }
-        for renewal in std::mem::take(&mut self.leases.recorded) {
-            self.renew(renewal);
-        }
-    }
-
-    /// After a leader change, returns the renewals that wait for a withdrawal to their callers, which try the next leader.
-    pub(super) fn abandon_withdrawal(&mut self) {
-        self.leases.withdrawal = None;
-        for renewal in std::mem::take(&mut self.leases.recorded) {
-            self.finish(renewal.ticket, Err(LeaderError::NoLeader));
+            let inherited = self
+                .reader
+                .lease_expiry(id)
+                .map(|ends_ms| self.inherit_record(ends_ms, info.ttl_ms));
+            self.leases.clock.load(&info, inherited, self.now_ms);
         }
     }
 
@@ -294,7 +197,7 @@ impl<F> Replica<F> {
             .leases
             .clock
             .remaining_ms(lease, self.now_ms)
-            .or_else(|| self.inherited_time(lease));
+            .or_else(|| self.reader.lease_expiry(lease).map(|ends_ms| self.inherited_time(ends_ms)));
         Ok(LeaderReply::Lease {
             ttl_ms: info.ttl_ms,
             remaining_ms: remaining_ms.unwrap_or(info.ttl_ms).min(info.ttl_ms),
@@ -331,15 +234,36 @@ impl<F> Replica<F> {
         if token & RENEWAL_TOKEN == 0 {
             return false;
         }
-        let renewals = self.leases.asked.remove(&token).unwrap_or_default();
+        let mut renewals = self.leases.asked.remove(&token).unwrap_or_default();
+        // Apply can wait for the local disk or a slow command.
+        if index > self.leases.applied_index {
+            let unaffected: Vec<Renewal> = renewals.extract_if(.., |renewal| !self.may_change(renewal.lease)).collect();
+            for renewal in unaffected {
+                self.renew(renewal);
+            }
+        }
         self.leases.confirmed.push_back((index, renewals));
         self.renew_applied(self.leases.applied_index);
         true
     }
 
+    /// Returns whether an entry that has not reached the clock can grant or revoke the lease. A follower can have acknowledged it.
+    fn may_change(&self, id: u64) -> bool {
+        let leases = &self.leases;
+        let has_read_all_entries = self.runs_lease_clock() && leases.applied_index >= leases.inherited_index;
+        if !has_read_all_entries || !leases.clock.contains(id) || leases.changing.contains_key(&id) {
+            return true;
+        }
+        // Any write can remove the lease that belongs to a key.
+        self.reader.lease(id).is_none_or(|lease| lease.owned)
+    }
+
     /// Executes the confirmed renewals up to `applied_index`. The clock must have all lease changes up to that index.
     pub(super) fn renew_applied(&mut self, applied_index: u64) {
-        self.leases.applied_index = self.leases.applied_index.max(applied_index);
+        if applied_index > self.leases.applied_index {
+            self.leases.applied_index = applied_index;
+            self.leases.changing.retain(|_, index| *index > applied_index);
+        }
         while self
             .leases
             .confirmed
@@ -363,14 +287,21 @@ impl<F> Replica<F> {
             term,
             ..
         } = renewal;
-        if self.core.leadership() != (term, self.options.id) {
+        if self.core.leadership() != (term, self.options.id) || !self.runs_lease_clock() {
             return self.finish(ticket, Err(LeaderError::NoLeader));
         }
-        let mut renewed = self.leases.clock.renew(lease, left_ms, self.now_ms);
-        if renewed == RenewOutcome::Gone && !self.leases.unloaded.is_empty() {
+        if !self.leases.unloaded.is_empty() && !self.leases.clock.contains(lease) {
             self.load_lease(lease);
-            renewed = self.leases.clock.renew(lease, left_ms, self.now_ms);
         }
+        // A transfer drops proposals. The successor would keep a record that delays the next renewal, so it gets this one.
+        let cluster_ms = || {
+            if self.core.view().transferring {
+                u64::MAX
+            } else {
+                self.core.stamp().0
+            }
+        };
+        let renewed = self.leases.clock.renew(lease, left_ms, self.now_ms, cluster_ms);
         match renewed {
             RenewOutcome::Renewed { ttl_ms } => self.finish(
                 ticket,

@@ -52,7 +52,7 @@ pub(in crate::state) struct Lease {
     /// The user ID of the creator, or 0.
     #[prost(uint64, tag = "3")]
     pub(in crate::state) user: u64,
-    /// The expiry in cluster time, from feature level 5. The leader withdraws it before it acknowledges a renewal.
+    /// The expiry in cluster time, from feature level 5. The leader withdraws it for a lease that is being renewed.
     #[prost(uint64, optional, tag = "4")]
     pub(in crate::state) ends_ms: Option<u64>,
 }

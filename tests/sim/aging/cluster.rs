@@ -46,6 +46,8 @@ pub struct Cluster {
     last_number: u64,
     results: Vec<(usize, u64, CommandResult)>,
     reply: Option<Result<LeaderReply, LeaderError>>,
+    /// The writes that wait while all disks hang.
+    unsynced: Option<Vec<(usize, Job<()>)>>,
 }
 
 impl Cluster {
@@ -57,6 +59,7 @@ impl Cluster {
             last_number: 0,
             results: Vec::new(),
             reply: None,
+            unsynced: None,
         };
         cluster.replace(None);
         cluster
@@ -177,6 +180,27 @@ impl Cluster {
         self.elect();
     }
 
+    pub fn hang_disks(&mut self) {
+        self.unsynced = Some(Vec::new());
+    }
+
+    pub fn resume_disks(&mut self) {
+        for (slot, job) in self.unsynced.take().unwrap_or_default() {
+            self.execute(slot, job);
+        }
+        self.settle();
+    }
+
+    /// Restarts all members without the writes that wait for the disks.
+    pub fn cut_power(&mut self) {
+        self.unsynced = None;
+        self.restart(true);
+    }
+
+    pub fn term(&self) -> u64 {
+        self.members[self.leader()].replica.view().term
+    }
+
     pub fn transfer(&mut self) {
         let to = (self.leader() as u64 + 1) % self.settings.members + 1;
         self.request(LeaderRequest::Transfer { to }).unwrap();
@@ -225,7 +249,13 @@ impl Cluster {
     }
 
     pub fn request(&mut self, request: LeaderRequest) -> Result<LeaderReply, LeaderError> {
+        self.try_request(request).expect("the request waits for a tick or a disk")
+    }
+
+    /// Returns `None` if the request has no response yet.
+    pub fn try_request(&mut self, request: LeaderRequest) -> Option<Result<LeaderReply, LeaderError>> {
         self.last_number += 1;
+        self.reply = None;
         let slot = self.leader();
         self.members[slot].replica.step(Event::Request {
             ticket: self.last_number,
@@ -234,7 +264,7 @@ impl Cluster {
             is_relayed: true,
         });
         self.settle();
-        self.reply.take().expect("the request waits for a tick")
+        self.reply.take()
     }
 
     /// Lets one tick take `ms`.
@@ -265,6 +295,10 @@ impl Cluster {
 
     /// Returns the messages of the job.
     fn execute(&mut self, slot: usize, job: Job<()>) -> Vec<Message> {
+        if let (Job::Log(_), Some(unsynced)) = (&job, &mut self.unsynced) {
+            unsynced.push((slot, job));
+            return Vec::new();
+        }
         let Member { replica, applier, wal, .. } = &mut self.members[slot];
         match job {
             Job::Send(messages) => return messages,

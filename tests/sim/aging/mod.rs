@@ -1,11 +1,12 @@
 //! Seeded runs over a year of cluster time: steady, bursty and idle periods, failovers, and restores under clients that keep their IDs.
 
 mod cluster;
+mod leases;
 mod oracle;
 
 use std::sync::Arc;
 
-use metcd::replication::replica::{LeaderReply, LeaderRequest};
+use metcd::replication::replica::LeaderRequest;
 use metcd::state::auth::command::{AuthChange, AuthCommand, CreateToken, PutUser};
 use metcd::state::command::{Body, Command, Delete, Idempotency, LeaseGrant, Put};
 use metcd::state::outcome::Success;
@@ -136,13 +137,7 @@ impl Run {
 
     fn renew(&mut self, lease: u64, ttl_ms: u64) {
         match self.cluster.request(LeaderRequest::KeepAlive { lease, left_ms: None }) {
-            // One crash soon after the renewal restarts the TTL.
-            Ok(_) => self.oracle.expect(
-                Item::Lease(lease),
-                ttl_ms,
-                GRACE + (ttl_ms / 2).min(30 * SECOND),
-                self.cluster.now_ms,
-            ),
+            Ok(_) => self.oracle.expect(Item::Lease(lease), ttl_ms, GRACE, self.cluster.now_ms),
             Err(error) => self.oracle.fault("lost lease", format!("{error}, with a TTL of {ttl_ms} ms")),
         }
     }
@@ -162,7 +157,7 @@ impl Run {
             0 => self.cluster.transfer(),
             kind => self.cluster.restart(kind == 1),
         }
-        self.oracle.note_outage(self.cluster.now_ms - began_ms);
+        self.oracle.note_outage(began_ms, self.cluster.now_ms - began_ms);
     }
 
     /// Spreads `writes` over a little more than the retention.
@@ -276,13 +271,6 @@ impl Run {
         self.oracle.check_tables(&self.cluster, KEYS);
         self.oracle
     }
-
-    fn remaining_ms(&mut self, lease: u64) -> u64 {
-        match self.cluster.request(LeaderRequest::TimeToLive { lease }) {
-            Ok(LeaderReply::Lease { remaining_ms, .. }) => remaining_ms,
-            other => panic!("{other:?}"),
-        }
-    }
 }
 
 fn command(body: Body) -> Command {
@@ -329,37 +317,4 @@ fn years_with_each_retention_keep_all_limits() {
     for seed in 0..seeds {
         age(seed, if seed % 5 == 4 { 1 } else { 3 }, 24);
     }
-}
-
-#[test]
-fn short_failovers_pass_on_the_remaining_time_and_a_grace_period() {
-    let mut run = Run::new(0, 3);
-    let lease = run.grant(MINUTE);
-    run.idle(2 * SECOND);
-    run.renew(lease, MINUTE);
-    let index = run.cluster.reader().applied_index();
-    for _ in 0..3 {
-        run.renew(lease, MINUTE);
-        run.idle(20 * SECOND);
-    }
-    assert_eq!(run.cluster.reader().applied_index(), index, "regular renewals need no entries");
-    run.cluster.transfer();
-    assert!((39 * SECOND..=41 * SECOND).contains(&run.remaining_ms(lease)));
-    run.idle(39 * SECOND);
-    run.cluster.restart(true);
-    run.idle(4 * SECOND);
-    run.renew(lease, MINUTE);
-    run.cluster.restart(false);
-    assert!(run.remaining_ms(lease) >= 59 * SECOND);
-    assert_eq!(run.finish().faults, [].into());
-}
-
-#[test]
-fn short_failover_after_a_slow_grant_keeps_the_ttl_from_the_response() {
-    let mut run = Run::new(0, 3);
-    run.cluster
-        .write_slowly(&command(Body::LeaseGrant(LeaseGrant { ttl_ms: MINUTE, id: 7 })), 4 * SECOND);
-    run.idle(10 * SECOND);
-    run.cluster.transfer();
-    assert!((49 * SECOND..=51 * SECOND).contains(&run.remaining_ms(7)));
 }

@@ -46,6 +46,8 @@ struct Lifetime {
     ttl_ms: u64,
     earliest_ms: u64,
     latest_ms: u64,
+    /// The time until which the first failover restarts the TTL of a lease.
+    restarts_until_ms: Option<u64>,
 }
 
 #[derive(Default)]
@@ -85,18 +87,26 @@ impl Oracle {
                 ttl_ms,
                 earliest_ms,
                 latest_ms,
+                restarts_until_ms: Some(now_ms + ttl_ms * 2 / 3 + SECOND),
             },
         );
     }
 
     /// Cluster time stops without a leader, and a crash loses the time since the last entry.
-    pub fn note_outage(&mut self, ms: u64) {
+    pub fn note_outage(&mut self, began_ms: u64, ms: u64) {
         for (item, lifetime) in &mut self.alive {
             let unrecorded_ms = match item {
                 Item::Lease(_) | Item::Token(_) => SECOND,
                 Item::IdempotencyRecord(_) | Item::History(_) => (lifetime.ttl_ms / 50).clamp(SECOND, 30 * SECOND),
             };
             lifetime.latest_ms += ms + unrecorded_ms;
+            if let Item::Lease(_) = item
+                && lifetime.restarts_until_ms.take().is_some_and(|until_ms| began_ms <= until_ms)
+            {
+                let elapsed_ms = began_ms - (lifetime.earliest_ms - lifetime.ttl_ms);
+                // Further failovers can add half the TTL.
+                lifetime.latest_ms += elapsed_ms + lifetime.ttl_ms / 2 + SECOND;
+            }
         }
     }
 
@@ -104,13 +114,10 @@ impl Oracle {
     pub fn note_restore(&mut self, cluster: &Cluster, began_ms: u64) {
         self.alive.clear();
         for lease in cluster.reader().leases() {
-            self.expect(
-                Item::Lease(lease.id),
-                lease.ttl_ms,
-                cluster.now_ms - began_ms + 6 * SECOND,
-                began_ms,
-            );
+            let item = Item::Lease(lease.id);
+            self.expect(item, lease.ttl_ms, 6 * SECOND, began_ms);
         }
+        self.note_outage(began_ms, cluster.now_ms - began_ms);
     }
 
     /// Returns the longest tick that does not distort a time limit.

@@ -1,4 +1,5 @@
 //! Checks that no lease expires early. After each acknowledged grant or renewal, it must last its full TTL on the fastest clock.
+//! The lease of a punctual holder with access to a quorum must not expire at all.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +16,8 @@ struct Lease {
     removed: Option<Micros>,
     /// A client requested the revocation.
     is_revoked: bool,
+    /// A punctual holder renews it.
+    is_held: bool,
 }
 
 #[derive(Default)]
@@ -67,6 +70,11 @@ impl LeaseOracle {
         }
     }
 
+    pub fn note_held(&mut self, id: u64, is_held: bool) {
+        self.leases.entry(id).or_default().is_held = is_held;
+        self.check(id);
+    }
+
     pub fn note_revoked(&mut self, id: u64) {
         self.leases.entry(id).or_default().is_revoked = true;
     }
@@ -91,6 +99,11 @@ impl LeaseOracle {
     fn check(&mut self, id: u64) {
         let Some(lease) = self.leases.get(&id) else { return };
         if let Some(removed) = lease.removed
+            && lease.is_held
+        {
+            self.fault = Some(format!("a punctual holder lost lease {id} at {}", at(removed)));
+        }
+        if let Some(removed) = lease.removed
             && removed < lease.until
             && !lease.is_revoked
         {
@@ -103,6 +116,16 @@ impl LeaseOracle {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn loss_of_a_held_lease_is_detected() {
+        let mut oracle = LeaseOracle::default();
+        oracle.note_change(0, LeaseChange::Removed { id: 7 });
+        assert_eq!(oracle.take_fault(), None);
+        oracle.note_held(8, true);
+        oracle.note_change(0, LeaseChange::Removed { id: 8 });
+        assert!(oracle.take_fault().is_some());
+    }
 
     #[test]
     fn duplicate_grant_is_detected() {

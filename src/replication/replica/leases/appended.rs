@@ -1,0 +1,88 @@
+//! Reads the facts about leases from an entry that the leader has appended. The decoder skips all other fields.
+
+use prost::Message as _;
+use raft::eraftpb::{Entry, EntryType};
+
+use crate::state::command::{LeaseGrant, LeaseRevoke};
+
+/// A subset of the fields of `EntryPayload`.
+#[derive(prost::Message)]
+pub(super) struct Payload {
+    #[prost(uint64, tag = "2")]
+    member: u64,
+    #[prost(uint64, tag = "3")]
+    boot: u64,
+    /// Protobuf merges the elements of a repeated field if the field is declared as a single message.
+    #[prost(message, optional, tag = "5")]
+    commands: Option<MergedCommands>,
+}
+
+#[derive(prost::Message)]
+struct MergedCommands {
+    #[prost(uint64, repeated, tag = "1")]
+    seqs: Vec<u64>,
+    #[prost(message, repeated, tag = "14")]
+    grants: Vec<LeaseGrant>,
+    #[prost(message, repeated, tag = "15")]
+    revocations: Vec<LeaseRevoke>,
+}
+
+impl Payload {
+    /// An entry that cannot be decoded has no commands. The state machine reports it.
+    pub(super) fn of(entry: &Entry) -> Payload {
+        if entry.get_entry_type() != EntryType::EntryNormal {
+            return Payload::default();
+        }
+        Payload::decode(&entry.data[..]).unwrap_or_default()
+    }
+
+    /// Returns the sequence numbers of the commands that a process has proposed.
+    pub(super) fn proposals_of(&self, member: u64, boot: u64) -> &[u64] {
+        match &self.commands {
+            Some(commands) if self.member == member && self.boot == boot => &commands.seqs,
+            Some(_) | None => &[],
+        }
+    }
+
+    /// Returns the IDs that the commands revoke or request.
+    pub(super) fn named_leases(&self) -> impl Iterator<Item = u64> {
+        self.commands.iter().flat_map(|commands| {
+            let requested = commands.grants.iter().map(|grant| grant.id).filter(|id| *id != 0);
+            requested.chain(commands.revocations.iter().map(|revocation| revocation.id))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::command::{Body, Command, EntryPayload, Put};
+
+    #[test]
+    fn payload_has_the_proposals_and_the_named_leases() {
+        let bodies = [
+            Body::LeaseRevoke(LeaseRevoke { id: 7 }),
+            Body::Put(Put::default()),
+            Body::LeaseGrant(LeaseGrant { ttl_ms: 1, id: 8 }),
+            Body::LeaseGrant(LeaseGrant { ttl_ms: 1, id: 0 }),
+        ];
+        let command = |(seq, body)| Command {
+            seq,
+            body: Some(body),
+            ..Command::default()
+        };
+        let payload = EntryPayload {
+            member: 2,
+            boot: 3,
+            commands: (11..).zip(bodies).map(command).collect(),
+            ..EntryPayload::default()
+        };
+        let payload = Payload::of(&Entry {
+            data: payload.encode_to_vec().into(),
+            ..Entry::default()
+        });
+        assert_eq!(payload.proposals_of(2, 3), [11, 12, 13, 14]);
+        assert!(payload.proposals_of(2, 4).is_empty());
+        assert_eq!(payload.named_leases().collect::<Vec<_>>(), [8, 7]);
+    }
+}

@@ -1,0 +1,163 @@
+//! Recorded expiries, from which the next leader continues. Without them, leader changes could keep an abandoned lease forever.
+//!
+//! From feature level 5, the state can have the expiry of a lease in cluster time. Each release since 0.4.0 trusts it.
+//!
+//! | Record | Written by | Withdrawn |
+//! |---|---|---|
+//! | Final | The leader, for a lease that has missed its renewal | For a late renewal, which waits for that commit |
+//! | Provisional | A new leader, for a lease without a record. It is half a TTL too late | For a renewal, which does not wait |
+//! | Premature | The apply of a grant, or 0.4.0 for a lease that is being renewed | Without a request |
+//!
+//! A record *covers* a renewal if each later leader still gives the lease its TTL from the arrival of that renewal. This holds up to
+//! one TTL before the recorded time. It holds permanently if the withdrawal is appended by then, even without a commit: a log that
+//! lacks the withdrawal also lacks all later timestamps of this leader, so its cluster time is still early enough.
+//!
+//! This relies on the order of a leader's own proposals: within its term, they are applied in order or never.
+
+use crate::replication::replica::Replica;
+use crate::replication::replica::lease_clock::Inherited;
+use crate::state::command::{Body, LeaseExpiries, LeaseExpiry};
+use crate::state::level;
+
+/// Maximum number of expiries that are recorded per tick.
+const RECORDED_PER_TICK: usize = 2_000;
+/// Time for a holder to find a new leader and renew, in election timeouts.
+const GRACE_ELECTIONS: u64 = 5;
+/// Marks provisional records, which are multiples of this number. A premature record that is one by chance costs its holder a commit.
+const PROVISIONAL_STEP_MS: u64 = 1_024;
+
+impl<F> Replica<F> {
+    /// Returns the time that a new leader gives a lease with a recorded expiry.
+    pub(super) fn inherited_time(&self, ends_ms: u64) -> u64 {
+        let cluster_ms = self.core.stamp().0;
+        // The holder may have been about to renew. Cluster time passes only under a leader, so the time since the expiry was part of this
+        // grace period, and repeated failovers cannot extend it.
+        let overdue_ms = cluster_ms.saturating_sub(ends_ms);
+        let grace_ms = (GRACE_ELECTIONS * self.election_timeout_ms()).saturating_sub(overdue_ms);
+        self.earliest_expiry(ends_ms).saturating_sub(cluster_ms).max(grace_ms)
+    }
+
+    /// Returns the cluster time before which no leader expires a lease with this record. 0.4.0 adds the same margin.
+    fn earliest_expiry(&self, ends_ms: u64) -> u64 {
+        ends_ms.saturating_add(self.election_timeout_ms() / 2)
+    }
+
+    fn covers_until(&self, ends_ms: u64, ttl_ms: u64) -> u64 {
+        self.earliest_expiry(ends_ms).saturating_sub(ttl_ms)
+    }
+
+    pub(super) fn inherit_record(&self, ends_ms: u64, ttl_ms: u64) -> Inherited {
+        let is_provisional = ends_ms.is_multiple_of(PROVISIONAL_STEP_MS);
+        Inherited {
+            left_ms: self.inherited_time(ends_ms),
+            covers_until_ms: self.covers_until(ends_ms, ttl_ms),
+            is_premature: !is_provisional && ends_ms.saturating_sub(self.core.stamp().0) > ttl_ms / 2,
+        }
+    }
+
+    /// Notes the record that a grant has written.
+    pub(super) fn note_grant_record(&mut self, id: u64, ttl_ms: u64) {
+        if self.reader.feature_level() < level::FIFTH {
+            return;
+        }
+        // Without a record in the state, a proposal for an earlier lease with this ID can still add one.
+        let ends_ms = self.reader.lease_expiry(id).unwrap_or(0);
+        self.leases.clock.note_premature_record(id, self.covers_until(ends_ms, ttl_ms));
+        // The grants of one tick share a withdrawal, unless a slow commit has used up a part of the covered time.
+        let granted_ms = ends_ms.saturating_sub(ttl_ms);
+        if self.core.stamp().0.saturating_sub(granted_ms) > self.options.tick_ms {
+            self.leases.clock.hurry_withdrawal();
+        }
+    }
+
+    pub(super) fn record_expiries(&mut self) {
+        // A diverged lease table can have wrong TTLs.
+        if !self.runs_lease_clock() || self.reader.feature_level() < level::FIFTH || self.reader.divergence(self.options.id).is_some() {
+            return;
+        }
+        let cluster_ms = self.core.stamp().0;
+        let settled_ms = self.leases.delay.settled_ms(self.now_ms);
+        let mut changes = Vec::new();
+        for lease in self.leases.clock.unrenewed(RECORDED_PER_TICK, settled_ms) {
+            let mut ends_ms = cluster_ms.saturating_add(lease.ends_ms.saturating_sub(self.now_ms).min(lease.ttl_ms));
+            if lease.may_be_punctual {
+                ends_ms = ends_ms.saturating_add(lease.ttl_ms / 2);
+                ends_ms = ends_ms.checked_next_multiple_of(PROVISIONAL_STEP_MS).unwrap_or(ends_ms);
+            }
+            self.leases.clock.note_record(lease.id, self.covers_until(ends_ms, lease.ttl_ms));
+            changes.push(LeaseExpiry {
+                id: lease.id,
+                ends_ms: Some(ends_ms),
+            });
+        }
+        self.propose_expiries(changes);
+    }
+
+    /// Returns the sequence number of the proposal, unless there are no changes.
+    fn propose_expiries(&mut self, leases: Vec<LeaseExpiry>) -> Option<u64> {
+        if leases.is_empty() {
+            return None;
+        }
+        let term = self.core.leadership().0;
+        self.propose_duty(Body::LeaseExpiries(LeaseExpiries { term, leases }))
+    }
+
+    /// Proposes the withdrawal that cannot wait for the next tick.
+    pub(in crate::replication::replica) fn begin_withdrawal(&mut self) {
+        if self.leases.needs_withdrawal() {
+            self.withdraw_records();
+        }
+    }
+
+    pub(super) fn withdraw_records(&mut self) {
+        let leases = self.leases.clock.take_unwanted_records();
+        if !self.runs_lease_clock() || mutant!(KeepRecordedExpiry) {
+            return;
+        }
+        let Some(seq) = self.propose_expiries(leases.iter().map(|&id| LeaseExpiry { id, ends_ms: None }).collect()) else {
+            return;
+        };
+        self.leases.clock.begin_withdrawal(&leases, seq);
+        self.leases.withdrawals.insert(seq, leases);
+    }
+
+    /// Handles the withdrawals among these proposals, which follow the newest timestamp in the log.
+    pub(super) fn note_appended_withdrawals(&mut self, proposals: &[u64]) {
+        let mut has_withdrawal = false;
+        for seq in proposals {
+            if let Some(leases) = self.leases.withdrawals.get(seq) {
+                self.leases.clock.note_appended(leases, *seq, self.leases.newest_stamp_ms);
+                has_withdrawal = true;
+            }
+        }
+        if has_withdrawal {
+            self.retry_recorded_renewals();
+        }
+    }
+
+    /// Handles the withdrawals among these proposals, which were applied or have timed out.
+    pub(in crate::replication::replica) fn end_withdrawal(&mut self, proposals: &[u64], is_applied: bool) {
+        let mut has_withdrawal = false;
+        for seq in proposals {
+            if let Some(leases) = self.leases.withdrawals.remove(seq) {
+                self.leases.clock.end_withdrawal(&leases, *seq, is_applied);
+                has_withdrawal = true;
+            }
+        }
+        if has_withdrawal {
+            self.retry_recorded_renewals();
+        }
+    }
+
+    /// After a leader change, returns the renewals that wait for a withdrawal to their callers, which try the next leader.
+    pub(in crate::replication::replica) fn abandon_withdrawal(&mut self) {
+        self.leases.withdrawals.clear();
+        self.retry_recorded_renewals();
+    }
+
+    fn retry_recorded_renewals(&mut self) {
+        for renewal in std::mem::take(&mut self.leases.recorded) {
+            self.renew(renewal);
+        }
+    }
+}

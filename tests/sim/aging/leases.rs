@@ -1,0 +1,137 @@
+//! Scripted histories of one lease, with leader changes and hung disks.
+
+use metcd::replication::replica::{LeaderReply, LeaderRequest};
+use metcd::state::command::{Body, LeaseExpiries, LeaseExpiry, LeaseGrant};
+
+use super::cluster::Cluster;
+use super::{HOUR, MINUTE, Run, SECOND, command};
+
+const FAILOVERS: [fn(&mut Cluster); 3] = [Cluster::transfer, |cluster| cluster.restart(false), |cluster| cluster.restart(true)];
+
+impl Run {
+    fn remaining_ms(&mut self, lease: u64) -> u64 {
+        match self.cluster.request(LeaderRequest::TimeToLive { lease }) {
+            Ok(LeaderReply::Lease { remaining_ms, .. }) => remaining_ms,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Renews three times, with pauses of half the TTL, while no disk completes a write.
+    fn renew_on_hung_disks(&mut self, lease: u64, ttl_ms: u64) {
+        self.cluster.hang_disks();
+        self.renew(lease, ttl_ms);
+        for _ in 0..2 {
+            self.idle(ttl_ms / 2);
+            self.renew(lease, ttl_ms);
+        }
+    }
+}
+
+#[test]
+fn short_punctual_holder_needs_no_commit_after_a_grant() {
+    for ttl_ms in [10 * SECOND, HOUR] {
+        for pause_ms in [0, ttl_ms / 2] {
+            let mut run = Run::new(0, 3);
+            let lease = run.grant(ttl_ms);
+            run.idle(pause_ms);
+            run.renew_on_hung_disks(lease, ttl_ms);
+            run.cluster.cut_power();
+            assert!(run.remaining_ms(lease) >= ttl_ms - 200, "the withdrawal can have been lost");
+        }
+    }
+}
+
+#[test]
+fn short_punctual_holder_needs_no_commit_after_failovers() {
+    for fail_over in FAILOVERS {
+        let mut run = Run::new(0, 3);
+        let lease = run.grant(MINUTE);
+        for _ in 0..2 {
+            run.idle(10 * SECOND);
+            fail_over(&mut run.cluster);
+        }
+        run.idle(19 * SECOND);
+        run.renew_on_hung_disks(lease, MINUTE);
+        run.cluster.cut_power();
+        assert!(run.remaining_ms(lease) >= MINUTE - 200);
+    }
+}
+
+#[test]
+fn short_record_that_the_previous_release_passes_on_is_withdrawn() {
+    let mut run = Run::new(0, 3);
+    let lease = run.grant(MINUTE);
+    run.idle(10 * SECOND);
+    let ends_ms = Some(run.cluster.reader().cluster_time_ms() + MINUTE);
+    run.write(Body::LeaseExpiries(LeaseExpiries {
+        term: run.cluster.term(),
+        leases: vec![LeaseExpiry { id: lease, ends_ms }],
+    }));
+    run.cluster.transfer();
+    run.idle(15 * SECOND);
+    run.renew_on_hung_disks(lease, MINUTE);
+}
+
+#[test]
+fn short_late_renewal_waits_for_a_commit_and_delays_no_other_lease() {
+    let mut run = Run::new(0, 3);
+    let (late, punctual) = (run.grant(MINUTE), run.grant(HOUR));
+    run.idle(40 * SECOND);
+    run.cluster.hang_disks();
+    let renewal = LeaderRequest::KeepAlive {
+        lease: late,
+        left_ms: None,
+    };
+    assert_eq!(run.cluster.try_request(renewal), None);
+    run.renew(punctual, HOUR);
+    run.cluster.resume_disks();
+    assert_eq!(run.remaining_ms(late), MINUTE);
+    assert_eq!(run.cluster.reader().lease_expiry(late), None);
+}
+
+#[test]
+fn short_abandoned_lease_expires_despite_constant_failovers() {
+    for fail_over in FAILOVERS {
+        let mut run = Run::new(0, 3);
+        let lease = run.grant(MINUTE);
+        let mut led_ms = 0;
+        while run.cluster.reader().lease(lease).is_some() {
+            assert!(led_ms < 2 * MINUTE);
+            run.idle(3 * SECOND);
+            led_ms += 3 * SECOND;
+            fail_over(&mut run.cluster);
+        }
+    }
+}
+
+#[test]
+fn short_failovers_pass_on_the_remaining_time_and_a_grace_period() {
+    let mut run = Run::new(0, 3);
+    let lease = run.grant(MINUTE);
+    run.idle(2 * SECOND);
+    let index = run.cluster.reader().applied_index();
+    for _ in 0..3 {
+        run.renew(lease, MINUTE);
+        run.idle(20 * SECOND);
+    }
+    assert_eq!(run.cluster.reader().applied_index(), index, "regular renewals need no entries");
+    run.idle(20 * SECOND);
+    run.cluster.transfer();
+    assert!((19 * SECOND..=21 * SECOND).contains(&run.remaining_ms(lease)));
+    run.idle(19 * SECOND);
+    run.cluster.restart(true);
+    run.idle(4 * SECOND);
+    run.renew(lease, MINUTE);
+    run.fail_over();
+    assert!(run.remaining_ms(lease) >= 59 * SECOND);
+    assert_eq!(run.finish().faults, [].into());
+}
+
+#[test]
+fn short_failover_after_a_slow_grant_keeps_the_ttl_from_the_response() {
+    let mut run = Run::new(0, 3);
+    run.cluster
+        .write_slowly(&command(Body::LeaseGrant(LeaseGrant { ttl_ms: MINUTE, id: 7 })), 4 * SECOND);
+    run.cluster.restart(true);
+    assert!(run.remaining_ms(7) >= 59 * SECOND);
+}

@@ -270,8 +270,12 @@ impl Cluster {
     /// Lets one tick take `ms`.
     pub fn pass(&mut self, ms: u64) {
         self.now_ms += ms;
-        for member in &mut self.members {
-            member.replica.tick(1, self.now_ms - member.started_ms, Observed::default());
+        for (slot, member) in self.members.iter_mut().enumerate() {
+            let mut observed = Observed::default();
+            if self.unsynced.iter().flatten().any(|(waiting, _)| *waiting == slot) {
+                observed.vitals.log_operation = Some(1);
+            }
+            member.replica.tick(1, self.now_ms - member.started_ms, observed);
         }
         self.settle();
     }

@@ -104,8 +104,8 @@ impl Oracle {
                 && lifetime.restarts_until_ms.take().is_some_and(|until_ms| began_ms <= until_ms)
             {
                 let elapsed_ms = began_ms - (lifetime.earliest_ms - lifetime.ttl_ms);
-                // Further failovers can add half the TTL.
-                lifetime.latest_ms += elapsed_ms + lifetime.ttl_ms / 2 + SECOND;
+                // Further failovers can add three quarters of the TTL.
+                lifetime.latest_ms += elapsed_ms + lifetime.ttl_ms * 3 / 4 + SECOND;
             }
         }
     }

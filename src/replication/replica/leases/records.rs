@@ -5,7 +5,7 @@
 //! | Record | Written by | Withdrawn |
 //! |---|---|---|
 //! | Final | The leader, for a lease that has missed its renewal | For a late renewal, which waits for that commit |
-//! | Provisional | A new leader, for a lease without a record. It is half a TTL too late | For a renewal, which does not wait |
+//! | Provisional | A new leader, for a lease without a record. It is later than the expiry | For a renewal, which does not wait |
 //! | Premature | The apply of a grant, or 0.4.0 for a lease that is being renewed | Without a request |
 //!
 //! A record *covers* a renewal if each later leader still gives the lease its TTL from the arrival of that renewal. This holds up to
@@ -23,18 +23,28 @@ use crate::state::level;
 const RECORDED_PER_TICK: usize = 2_000;
 /// Time for a holder to find a new leader and renew, in election timeouts.
 const GRACE_ELECTIONS: u64 = 5;
-/// Marks provisional records, which are multiples of this number. A premature record that is one by chance costs its holder a commit.
+/// The part of the TTL that a provisional record adds. A holder needs more than half, because its new leader can be further away.
+const PROVISIONAL_PERCENT: u64 = 75;
+/// Marks provisional records, which are multiples of this number. Mistaking another record for one cannot make a lease expire early.
 const PROVISIONAL_STEP_MS: u64 = 1_024;
+
+fn is_provisional(ends_ms: u64) -> bool {
+    ends_ms.is_multiple_of(PROVISIONAL_STEP_MS)
+}
 
 impl<F> Replica<F> {
     /// Returns the time that a new leader gives a lease with a recorded expiry.
     pub(super) fn inherited_time(&self, ends_ms: u64) -> u64 {
         let cluster_ms = self.core.stamp().0;
+        let left_ms = self.earliest_expiry(ends_ms).saturating_sub(cluster_ms);
+        if is_provisional(ends_ms) {
+            return left_ms;
+        }
         // The holder may have been about to renew. Cluster time passes only under a leader, so the time since the expiry was part of this
         // grace period, and repeated failovers cannot extend it.
         let overdue_ms = cluster_ms.saturating_sub(ends_ms);
         let grace_ms = (GRACE_ELECTIONS * self.election_timeout_ms()).saturating_sub(overdue_ms);
-        self.earliest_expiry(ends_ms).saturating_sub(cluster_ms).max(grace_ms)
+        left_ms.max(grace_ms)
     }
 
     /// Returns the cluster time before which no leader expires a lease with this record. 0.4.0 adds the same margin.
@@ -47,11 +57,10 @@ impl<F> Replica<F> {
     }
 
     pub(super) fn inherit_record(&self, ends_ms: u64, ttl_ms: u64) -> Inherited {
-        let is_provisional = ends_ms.is_multiple_of(PROVISIONAL_STEP_MS);
         Inherited {
             left_ms: self.inherited_time(ends_ms),
             covers_until_ms: self.covers_until(ends_ms, ttl_ms),
-            is_premature: !is_provisional && ends_ms.saturating_sub(self.core.stamp().0) > ttl_ms / 2,
+            is_premature: !is_provisional(ends_ms) && ends_ms.saturating_sub(self.core.stamp().0) > ttl_ms / 2,
         }
     }
 
@@ -81,8 +90,10 @@ impl<F> Replica<F> {
         for lease in self.leases.clock.unrenewed(RECORDED_PER_TICK, settled_ms) {
             let mut ends_ms = cluster_ms.saturating_add(lease.ends_ms.saturating_sub(self.now_ms).min(lease.ttl_ms));
             if lease.may_be_punctual {
-                ends_ms = ends_ms.saturating_add(lease.ttl_ms / 2);
+                ends_ms = ends_ms.saturating_add(lease.ttl_ms.saturating_mul(PROVISIONAL_PERCENT) / 100);
                 ends_ms = ends_ms.checked_next_multiple_of(PROVISIONAL_STEP_MS).unwrap_or(ends_ms);
+            } else if is_provisional(ends_ms) {
+                ends_ms += 1;
             }
             self.leases.clock.note_record(lease.id, self.covers_until(ends_ms, lease.ttl_ms));
             changes.push(LeaseExpiry {

@@ -90,7 +90,7 @@ mod switch {
         TrustLeaps,
         /// A new leader halves the TTL of leases.
         ShortLeases,
-        /// A renewal is acknowledged although the lease keeps its recorded expiry.
+        /// Recorded expiries are never withdrawn, and renewals do not wait for that.
         KeepRecordedExpiry,
         /// A lease is renewed after its expiry was proposed.
         RenewExpiring,

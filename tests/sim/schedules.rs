@@ -38,8 +38,12 @@ impl World {
             Schedule::LaggingCopy => self.lose_leader_beside_lagging_copy(leader),
             Schedule::OutrunMember => self.reconnect_outrun_member(leader),
             Schedule::Impairment(fault, victim) => {
+                self.start_holders(fault);
                 self.run_until(self.now + 5 * SECOND);
-                return self.play_impairment(fault, victim, leader);
+                self.play_impairment(fault, victim, leader);
+                // An expiry that the impairment has delayed is applied now.
+                self.run_until(self.now + 5 * SECOND);
+                return self.stop_holders();
             }
         }
         self.stats.schedules += 1;

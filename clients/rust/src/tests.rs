@@ -509,3 +509,12 @@ async fn token_function_is_called_after_its_failure_and_after_a_rejection() {
         assert!(request.contains(&format!("Bearer {token}")), "{request}");
     }
 }
+
+#[tokio::test]
+async fn lease_that_expired_before_the_response_to_its_grant_is_not_returned() {
+    let replayed = Step::Answer(201, "", r#"{"id":"7","ttl":0.03}"#);
+    let gone = Step::Answer(404, "", r#"{"status":404,"code":"lease_not_found","detail":"d"}"#);
+    let server = Scripted::new(&[OVERLOADED, replayed, gone]).await;
+    let error = client(&[&server.url]).keep_lease(Duration::from_millis(30)).await.unwrap_err();
+    assert_eq!(error.code(), Some("lease_not_found"));
+}

@@ -24,7 +24,7 @@ use crate::replication::replica::{self, LeaderRequest, Replica};
 use crate::replication::transport::{Identity, PeerEvents, SenderIdentity, Transport, TransportLimits};
 use crate::snapshot::{self, files as snapshot_files};
 use crate::state::State;
-use crate::state::command::{Body, LeaseGrant, MemberRecord, Put};
+use crate::state::command::{Body, LeaseGrant, LeaseRevoke, MemberRecord, Put};
 use crate::storage::store::{KeyRange, KvStore, MemoryStore, Order, StoreError, Table, Visitor, WriteBatch};
 use crate::storage::wal::memory::{self, Disk, FaultAt, MemoryWal};
 use crate::storage::wal::{LogStart, Recovered, Wal, WalBatch, WalError, WalStats};
@@ -576,6 +576,37 @@ async fn slow_apply_does_not_expire_renewed_leases() {
     let reader = member.node.reader();
     let expired = tokio::time::timeout_at(deadline, reader.wait_until(|| reader.lease(3).is_none()));
     expired.await.expect("a lease without renewals expires");
+    member.end().await;
+}
+
+#[tokio::test]
+async fn renewal_waits_only_for_the_apply_of_entries_about_its_lease() {
+    let member = begin();
+    member.settled().await;
+    let deadline = Instant::now() + TIMEOUT;
+    let renew = |lease| member.node.call_leader(LeaderRequest::KeepAlive { lease, left_ms: None }, deadline);
+    for id in [1, 2] {
+        let grant = Body::LeaseGrant(LeaseGrant { ttl_ms: 600_000, id });
+        let granted = member.node.propose(grant, None, deadline, &Stages::default()).await;
+        granted.expect("granted");
+        renew(id).await.expect("the lease exists");
+    }
+    let held = hold(member.store_gate.clone());
+    let (node, applied_index) = (member.node.clone(), member.node.reader().applied_index());
+    let revocation = tokio::spawn(async move {
+        let revoke = Body::LeaseRevoke(LeaseRevoke { id: 2 });
+        node.propose(revoke, None, deadline, &Stages::default()).await.map(drop)
+    });
+    while member.node.status().commit_index <= applied_index {
+        assert!(Instant::now() < deadline, "the revocation was not committed");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    let (revoked, ()) = tokio::join!(biased; renew(2), async {
+        renew(1).await.expect("no entry changes this lease");
+        drop(held);
+    });
+    assert_eq!(revoked, Err(replica::LeaderError::LeaseNotFound { id: 2 }));
+    revocation.await.expect("no panic").expect("revoked");
     member.end().await;
 }
 

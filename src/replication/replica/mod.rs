@@ -370,6 +370,7 @@ impl<F> Replica<F> {
             {
                 self.jobs.push(Job::SetAuthBarrier(barrier));
             }
+            self.note_appended(&unit.entries);
             self.persist(unit);
         }
         if self.options.applies_unsynced {

@@ -64,10 +64,9 @@ impl<F> Replica<F> {
         Poll::Pending
     }
 
-    /// Starts a transfer for any reason. Raft first replicates the whole log to the target, including the times that are recorded here.
+    /// Starts a transfer for any reason. Raft first replicates the whole log to the target, including the time that is recorded here.
     pub(super) fn transfer_to(&mut self, to: u64) {
         if !self.core.view().transferring {
-            self.pass_on_leases();
             self.pass_on_time();
         }
         self.core.step(Input::TransferLeader(to));

@@ -92,6 +92,8 @@ mod switch {
         ShortLeases,
         /// Recorded expiries are never withdrawn, and renewals do not wait for that.
         KeepRecordedExpiry,
+        /// Each renewal of a recorded lease waits for its own commit, as in 0.4.0.
+        WithdrawEachRecord,
         /// A lease is renewed after its expiry was proposed.
         RenewExpiring,
         /// A renewal is acknowledged but has no effect.

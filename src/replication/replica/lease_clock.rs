@@ -37,8 +37,7 @@ pub enum RenewOutcome {
 #[derive(Debug, Clone, Copy)]
 pub struct Inherited {
     pub left_ms: u64,
-    /// The last cluster time at which the record covers a renewal.
-    pub covers_until_ms: u64,
+    pub record: Record,
     /// The record would delay a punctual holder.
     pub is_premature: bool,
 }
@@ -55,17 +54,20 @@ pub struct Unrenewed {
 
 /// An expiry that the replicated state has, or that a proposal can still add.
 #[derive(Debug, Clone, Copy)]
-struct Record {
+pub struct Record {
     /// The last cluster time at which the record covers a renewal.
     covers_until_ms: u64,
+    /// After a late renewal of any lease, an extended record replaces it.
+    is_extensible: bool,
     /// The sequence number of the proposal that withdraws it.
     withdrawal: Option<u64>,
 }
 
 impl Record {
-    fn covering(covers_until_ms: u64) -> Record {
+    pub fn new(covers_until_ms: u64, is_extensible: bool) -> Record {
         Record {
             covers_until_ms,
+            is_extensible,
             withdrawal: None,
         }
     }
@@ -97,6 +99,10 @@ pub struct LeaseClock {
     by_retry: BTreeSet<(u64, u64)>,
     /// ([`Running::missed_ms`], ID) of the leases without a record.
     unrecorded: BTreeSet<(u64, u64)>,
+    /// (expiry time, ID) of the leases with an extensible record.
+    extensible: BTreeSet<(u64, u64)>,
+    /// One TTL after the last late renewal. Its client can renew other leases late until then.
+    late_holder_until_ms: u64,
     /// The leases whose record needs a withdrawal.
     unwanted: BTreeSet<u64>,
     is_withdrawal_urgent: bool,
@@ -129,7 +135,7 @@ impl LeaseClock {
             ends_ms: end_of(ttl_ms, inherited.map(|inherited| inherited.left_ms), now_ms),
             missed_ms: 0,
             expiring: None,
-            record: inherited.map(|inherited| Record::covering(inherited.covers_until_ms)),
+            record: inherited.map(|inherited| inherited.record),
         };
         self.insert(lease.id, running);
         if inherited.is_some_and(|inherited| inherited.is_premature) {
@@ -175,6 +181,9 @@ impl LeaseClock {
         if lease.record.is_none() && lease.ttl_ms != 0 {
             self.unrecorded.insert((lease.missed_ms, id));
         }
+        if lease.record.is_some_and(|record| record.is_extensible) {
+            self.extensible.insert((lease.ends_ms, id));
+        }
         self.leases.insert(id, lease);
     }
 
@@ -182,9 +191,10 @@ impl LeaseClock {
         let lease = self.leases.remove(&id)?;
         self.expiring_keys -= lease.expiring.unwrap_or(0);
         self.queue_of(lease).remove(&(lease.ends_ms, id));
-        if lease.record.is_none() {
-            self.unrecorded.remove(&(lease.missed_ms, id));
-        }
+        match lease.record {
+            None => self.unrecorded.remove(&(lease.missed_ms, id)),
+            Some(_) => self.extensible.remove(&(lease.ends_ms, id)),
+        };
         Some(lease)
     }
 
@@ -207,7 +217,8 @@ impl LeaseClock {
         if self.term.is_none() {
             return RenewOutcome::NotLeader;
         }
-        let is_too_early = |record: Record| record.covers_until_ms < cluster_ms() && !mutant!(KeepRecordedExpiry);
+        let is_too_early =
+            |record: Record| (record.covers_until_ms < cluster_ms() || mutant!(WithdrawEachRecord)) && !mutant!(KeepRecordedExpiry);
         match self.leases.get(&id).copied() {
             None | Some(Running { ttl_ms: 0, .. }) => RenewOutcome::Gone,
             Some(lease) if mutant!(RenewNothing) => RenewOutcome::Renewed { ttl_ms: lease.ttl_ms },
@@ -249,6 +260,37 @@ impl LeaseClock {
         }
     }
 
+    /// Notes that a renewal waits for a withdrawal. It is late if its record is extensible. Otherwise the grant was slow.
+    pub fn note_waiting_renewal(&mut self, id: u64, now_ms: u64) {
+        if let Some(lease) = self.leases.get(&id)
+            && lease.record.is_some_and(|record| record.is_extensible)
+            && !mutant!(WithdrawEachRecord)
+        {
+            self.late_holder_until_ms = self.late_holder_until_ms.max(now_ms.saturating_add(lease.ttl_ms));
+        }
+    }
+
+    /// Returns whether new records must be extended ones.
+    pub fn has_late_holder(&self, now_ms: u64) -> bool {
+        now_ms < self.late_holder_until_ms
+    }
+
+    /// After a late renewal, requests the withdrawal of at most `max` extensible records. Their leases are then recorded again.
+    pub fn extend_records(&mut self, max: usize, now_ms: u64) {
+        if !self.has_late_holder(now_ms) {
+            return;
+        }
+        for _ in 0..max {
+            let Some((_, id)) = self.extensible.pop_first() else { break };
+            if let Some(Running { record: Some(record), .. }) = self.leases.get_mut(&id) {
+                record.is_extensible = false;
+                if record.withdrawal.is_none() {
+                    self.unwanted.insert(id);
+                }
+            }
+        }
+    }
+
     fn record_of(&self, id: u64) -> Option<Record> {
         self.leases.get(&id)?.record
     }
@@ -271,15 +313,15 @@ impl LeaseClock {
             .collect()
     }
 
-    /// Notes a record that covers renewals up to the cluster time `covers_until_ms`.
-    pub fn note_record(&mut self, id: u64, covers_until_ms: u64) {
-        self.update(id, |lease| lease.record = Some(Record::covering(covers_until_ms)));
+    /// Notes a record that the state has or can get.
+    pub fn note_record(&mut self, id: u64, record: Record) {
+        self.update(id, |lease| lease.record = Some(record));
     }
 
-    /// Like [`note_record`](Self::note_record), and requests the withdrawal.
+    /// Notes a record that covers renewals up to the cluster time `covers_until_ms`, and requests its withdrawal.
     pub fn note_premature_record(&mut self, id: u64, covers_until_ms: u64) {
         if self.contains(id) {
-            self.note_record(id, covers_until_ms);
+            self.note_record(id, Record::new(covers_until_ms, false));
             self.unwanted.insert(id);
         }
     }
@@ -529,7 +571,7 @@ mod tests {
         }
         assert_eq!(clock.next_recorded_end(), None);
         assert_eq!(unrenewed(&clock, 161_000), [(7, false)]);
-        clock.note_record(7, 0);
+        clock.note_record(7, Record::new(0, true));
         assert_eq!(clock.next_recorded_end(), Some(201_000));
     }
 
@@ -544,7 +586,7 @@ mod tests {
     fn record_covers_renewals_permanently_if_its_withdrawal_is_appended_in_time() {
         for (appended_after_ms, is_covered) in [(200, true), (201, false)] {
             let mut clock = leading(500);
-            clock.note_record(7, 200);
+            clock.note_record(7, Record::new(200, true));
             assert!(!waits(&mut clock, 200));
             assert!(clock.is_withdrawal_urgent());
             let ids = withdraw(&mut clock, 1);
@@ -558,7 +600,7 @@ mod tests {
     #[test]
     fn late_renewal_waits_until_the_record_is_withdrawn() {
         let mut clock = leading(500);
-        clock.note_record(7, 200);
+        clock.note_record(7, Record::new(200, true));
         assert!(waits(&mut clock, 300));
         let ids = withdraw(&mut clock, 1);
         clock.end_withdrawal(&ids, 1, false);

@@ -150,8 +150,7 @@ impl<F> Replica<F> {
         }
         self.load_leases();
         self.expire_leases();
-        self.withdraw_records();
-        self.record_expiries();
+        self.update_records();
     }
 
     fn expire_leases(&mut self) {
@@ -193,11 +192,11 @@ impl<F> Replica<F> {
 
     pub(super) fn remaining_of_lease(&self, lease: u64) -> Result<LeaderReply, LeaderError> {
         let info = self.reader.lease(lease).ok_or(LeaderError::LeaseNotFound { id: lease })?;
-        let remaining_ms = self
-            .leases
-            .clock
-            .remaining_ms(lease, self.now_ms)
-            .or_else(|| self.reader.lease_expiry(lease).map(|ends_ms| self.inherited_time(ends_ms)));
+        let remaining_ms = self.leases.clock.remaining_ms(lease, self.now_ms).or_else(|| {
+            self.reader
+                .lease_expiry(lease)
+                .map(|ends_ms| self.inherited_time(ends_ms, info.ttl_ms))
+        });
         Ok(LeaderReply::Lease {
             ttl_ms: info.ttl_ms,
             remaining_ms: remaining_ms.unwrap_or(info.ttl_ms).min(info.ttl_ms),
@@ -313,6 +312,9 @@ impl<F> Replica<F> {
             RenewOutcome::Gone => self.finish(ticket, Err(LeaderError::LeaseNotFound { id: lease })),
             RenewOutcome::Expiring => self.leases.ending.push(renewal),
             RenewOutcome::Recorded => {
+                if !self.core.view().transferring {
+                    self.leases.clock.note_waiting_renewal(lease, self.now_ms);
+                }
                 // The lease may not have been loaded when the renewal arrived.
                 self.leases.clock.hold(lease, left_ms, renewal.deadline_ms);
                 self.leases.recorded.push(renewal);

@@ -77,7 +77,7 @@ async fn empty_data_frames_are_ignored() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn repeated_keep_alives_during_an_election_get_responses_in_order() {
+async fn repeated_keep_alives_during_an_election_each_get_a_response() {
     #[derive(prost::Message)]
     struct KeepAliveResponse {
         #[prost(int64, tag = "2")]
@@ -106,6 +106,13 @@ async fn repeated_keep_alives_during_an_election_get_responses_in_order() {
     client.frame(DATA, END_STREAM, stream, b"");
     let response = client.wait(stream, |_| false);
     assert_eq!(response.status, OK);
-    let expected = [(7, true), (9, false)].repeat(10_000).into_iter().chain([(7, false)]);
-    assert!(response.messages.iter().map(lease_exists).eq(expected));
+    let mut responses: Vec<(i64, bool)> = response.messages.iter().map(lease_exists).collect();
+    assert_eq!(responses.pop(), Some((7, false)));
+    // The responses for one lease can overtake a slow renewal of the other.
+    responses.sort_unstable();
+    assert!(
+        responses
+            .into_iter()
+            .eq([(7, true); 10_000].into_iter().chain([(9, false); 10_000]))
+    );
 }

@@ -41,6 +41,8 @@ struct Member {
 pub struct Cluster {
     pub settings: Settings,
     pub now_ms: u64,
+    /// Applies to each member from its next start.
+    pub election_ticks: u64,
     members: Vec<Member>,
     /// Source of boot counters, tickets and cluster IDs.
     last_number: u64,
@@ -55,6 +57,7 @@ impl Cluster {
         let mut cluster = Cluster {
             settings,
             now_ms: 0,
+            election_ticks: 10,
             members: Vec::new(),
             last_number: 0,
             results: Vec::new(),
@@ -105,7 +108,7 @@ impl Cluster {
             id,
             boot,
             heartbeat_ticks: 3,
-            election_ticks: 10,
+            election_ticks: self.election_ticks as usize,
             max_inflight: 256,
             max_message_bytes: 1 << 20,
             linger_ticks: 100,
@@ -123,7 +126,7 @@ impl Cluster {
             feature_level: FEATURE_LEVEL,
             tick_ms: TICK_MS,
             heartbeat_ticks: 3,
-            election_ticks: 10,
+            election_ticks: self.election_ticks,
             snapshot_entries: 200,
             keep_entries: 50,
             offer_ticks: 50,
@@ -158,7 +161,7 @@ impl Cluster {
     }
 
     fn elect(&mut self) {
-        for _ in 0..100 {
+        for _ in 0..10 * self.election_ticks {
             self.pass(TICK_MS);
             if self.find_leader().is_some() {
                 return self.pass(TICK_MS);
@@ -265,6 +268,14 @@ impl Cluster {
         });
         self.settle();
         self.reply.take()
+    }
+
+    /// Advances the time without a tick.
+    pub fn set_now(&mut self, now_ms: u64) {
+        self.now_ms = now_ms;
+        for member in &mut self.members {
+            member.replica.set_now(now_ms - member.started_ms);
+        }
     }
 
     /// Lets one tick take `ms`.

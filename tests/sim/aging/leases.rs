@@ -16,6 +16,27 @@ impl Run {
         }
     }
 
+    /// Returns whether a renewal needs a commit. It has succeeded afterwards.
+    fn renewal_waits(&mut self, lease: u64) -> bool {
+        self.cluster.hang_disks();
+        let response = self.cluster.try_request(LeaderRequest::KeepAlive { lease, left_ms: None });
+        // The commit takes a tick.
+        self.cluster.pass(100);
+        self.cluster.resume_disks();
+        assert!(self.cluster.reader().lease(lease).is_some());
+        response.is_none()
+    }
+
+    /// Grants a lease whose expiry the oracle does not check.
+    fn grant_unchecked(&mut self, ttl_ms: u64) -> u64 {
+        let granted = self.write(Body::LeaseGrant(LeaseGrant { ttl_ms, id: 0 }));
+        granted.into_lease_grant().unwrap().id
+    }
+
+    fn pass_seconds(&mut self, seconds: u64) {
+        (0..seconds).for_each(|_| self.cluster.pass(SECOND));
+    }
+
     /// Renews three times, with pauses of half the TTL, while no disk completes a write.
     fn renew_on_hung_disks(&mut self, lease: u64, ttl_ms: u64) {
         self.cluster.hang_disks();
@@ -87,6 +108,92 @@ fn short_late_renewal_waits_for_a_commit_and_delays_no_other_lease() {
     run.cluster.resume_disks();
     assert_eq!(run.remaining_ms(late), MINUTE);
     assert_eq!(run.cluster.reader().lease_expiry(late), None);
+}
+
+#[test]
+fn short_late_holder_of_many_leases_waits_for_one_commit_per_round() {
+    for fail_over in [
+        |_: &mut Cluster| {},
+        Cluster::transfer,
+        |cluster: &mut Cluster| cluster.restart(false),
+    ] {
+        let mut run = Run::new(0, 3);
+        let leases: Vec<u64> = (0..10).map(|_| run.grant_unchecked(MINUTE)).collect();
+        for _ in 0..4 {
+            run.pass_seconds(40);
+            fail_over(&mut run.cluster);
+            let mut waits = 0;
+            for &lease in &leases {
+                waits += u32::from(run.renewal_waits(lease));
+                run.pass_seconds(1);
+            }
+            assert!(waits <= 1, "{waits} renewals have waited");
+        }
+    }
+}
+
+#[test]
+fn short_holder_that_misses_several_leaders_waits_for_one_commit() {
+    for fail_over in FAILOVERS {
+        let mut run = Run::new(0, 3);
+        let leases: Vec<u64> = (0..10).map(|_| run.grant_unchecked(MINUTE)).collect();
+        for _ in 0..3 {
+            run.pass_seconds(20);
+            fail_over(&mut run.cluster);
+        }
+        run.pass_seconds(20);
+        assert_eq!(leases.iter().filter(|lease| run.renewal_waits(**lease)).count(), 1);
+    }
+}
+
+#[test]
+fn short_abandoned_lease_expires_despite_late_holders_and_failovers() {
+    let mut run = Run::new(0, 3);
+    let abandoned = run.grant_unchecked(MINUTE);
+    let mut led_ms = 0;
+    while run.cluster.reader().lease(abandoned).is_some() {
+        assert!(led_ms < 7 * MINUTE / 2);
+        let late = run.grant_unchecked(10 * SECOND);
+        run.pass_seconds(8);
+        run.renewal_waits(late);
+        run.pass_seconds(2);
+        led_ms += 10 * SECOND;
+        run.cluster.transfer();
+    }
+}
+
+#[test]
+fn short_successor_with_another_election_timeout_keeps_the_ttl_of_a_renewal() {
+    for (ticks, successor_ticks) in [(100, 10), (10, 4)] {
+        for pause_ms in [400, 4 * SECOND] {
+            let mut run = Run::new(0, 3);
+            run.cluster.election_ticks = ticks;
+            run.cluster.restart(true);
+            run.cluster.election_ticks = successor_ticks;
+            // Another client writes between the grant and its withdrawal.
+            let grant = command(Body::LeaseGrant(LeaseGrant { ttl_ms: MINUTE, id: 7 }));
+            run.cluster.write(&grant);
+            run.cluster.set_now(run.cluster.now_ms + pause_ms);
+            run.change_key(false);
+            run.cluster.hang_disks();
+            let response = run.cluster.try_request(LeaderRequest::KeepAlive { lease: 7, left_ms: None });
+            run.cluster.cut_power();
+            let remaining_ms = run.remaining_ms(7);
+            assert!(response.is_none() || remaining_ms >= MINUTE - 200, "{remaining_ms} ms remain");
+        }
+    }
+}
+
+#[test]
+fn short_failovers_give_a_short_lease_the_grace_period() {
+    let mut run = Run::new(0, 3);
+    let lease = run.grant_unchecked(2 * SECOND);
+    for _ in 0..4 {
+        run.pass_seconds(1);
+        run.cluster.transfer();
+        assert!(run.remaining_ms(lease) >= 1_800);
+        run.cluster.pass(100);
+    }
 }
 
 #[test]

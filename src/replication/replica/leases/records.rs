@@ -6,61 +6,101 @@
 //! |---|---|---|
 //! | Final | The leader, for a lease that has missed its renewal | For a late renewal, which waits for that commit |
 //! | Provisional | A new leader, for a lease without a record. It is later than the expiry | For a renewal, which does not wait |
+//! | Extended | The leader, instead of both after a late renewal. It is one TTL later than the expiry | The same |
 //! | Premature | The apply of a grant, or 0.4.0 for a lease that is being renewed | Without a request |
 //!
 //! A record *covers* a renewal if each later leader still gives the lease its TTL from the arrival of that renewal. This holds up to
 //! one TTL before the recorded time. It holds permanently if the withdrawal is appended by then, even without a commit: a log that
 //! lacks the withdrawal also lacks all later timestamps of this leader, so its cluster time is still early enough.
 //!
+//! A client that renews many leases in turn would pay one commit for each, and fall further behind. One late renewal therefore replaces
+//! all records with extended ones. These are not replaced again, so an abandoned lease still expires.
+//!
 //! This relies on the order of a leader's own proposals: within its term, they are applied in order or never.
 
 use crate::replication::replica::Replica;
-use crate::replication::replica::lease_clock::Inherited;
+use crate::replication::replica::lease_clock::{Inherited, Record};
 use crate::state::command::{Body, LeaseExpiries, LeaseExpiry};
 use crate::state::level;
 
-/// Maximum number of expiries that are recorded per tick.
+/// Maximum number of expiries that are recorded per tick, and of records that are withdrawn for an extension.
 const RECORDED_PER_TICK: usize = 2_000;
 /// Time for a holder to find a new leader and renew, in election timeouts.
 const GRACE_ELECTIONS: u64 = 5;
-/// The part of the TTL that a provisional record adds. A holder needs more than half, because its new leader can be further away.
-const PROVISIONAL_PERCENT: u64 = 75;
-/// Marks provisional records, which are multiples of this number. Mistaking another record for one cannot make a lease expire early.
-const PROVISIONAL_STEP_MS: u64 = 1_024;
+/// The time that a new leader adds to each record. 0.4.0 adds half of its election timeout, which is the same by default.
+const MARGIN_MS: u64 = 500;
+/// The remainder of a recorded time by this number gives its [`Kind`]. A wrong kind cannot make a lease expire early.
+const KIND_STEP_MS: u64 = 1_024;
 
-fn is_provisional(ends_ms: u64) -> bool {
-    ends_ms.is_multiple_of(PROVISIONAL_STEP_MS)
+/// A premature record looks like a final one that has more time left.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Final,
+    Provisional,
+    Extended,
+}
+
+impl Kind {
+    fn of(ends_ms: u64) -> Kind {
+        match ends_ms % KIND_STEP_MS {
+            0 => Kind::Provisional,
+            1 => Kind::Extended,
+            _ => Kind::Final,
+        }
+    }
+
+    /// Returns the time that the record adds to the expiry.
+    fn added_ms(self, ttl_ms: u64) -> u64 {
+        match self {
+            Kind::Final => 0,
+            // A holder needs more than half, because its new leader can be further away.
+            Kind::Provisional => ttl_ms - ttl_ms / 4,
+            Kind::Extended => ttl_ms,
+        }
+    }
+
+    /// Returns the time to record for a lease that expires at `expiry_ms`.
+    fn recorded_time(self, expiry_ms: u64, ttl_ms: u64) -> u64 {
+        let ends_ms = expiry_ms.saturating_add(self.added_ms(ttl_ms));
+        let step_ms = ends_ms.checked_next_multiple_of(KIND_STEP_MS).unwrap_or(ends_ms);
+        match self {
+            Kind::Final if Kind::of(ends_ms) == Kind::Final => ends_ms,
+            Kind::Final => ends_ms.saturating_add(2),
+            Kind::Provisional => step_ms,
+            Kind::Extended => step_ms.saturating_add(1),
+        }
+    }
 }
 
 impl<F> Replica<F> {
     /// Returns the time that a new leader gives a lease with a recorded expiry.
-    pub(super) fn inherited_time(&self, ends_ms: u64) -> u64 {
+    pub(super) fn inherited_time(&self, ends_ms: u64, ttl_ms: u64) -> u64 {
         let cluster_ms = self.core.stamp().0;
-        let left_ms = self.earliest_expiry(ends_ms).saturating_sub(cluster_ms);
-        if is_provisional(ends_ms) {
-            return left_ms;
-        }
+        // A leader of 0.4.0 with the same election timeout has counted on half of it for its grants.
+        let margin_ms = MARGIN_MS.max(self.election_timeout_ms() / 2);
+        let left_ms = ends_ms.saturating_add(margin_ms).saturating_sub(cluster_ms);
         // The holder may have been about to renew. Cluster time passes only under a leader, so the time since the expiry was part of this
         // grace period, and repeated failovers cannot extend it.
-        let overdue_ms = cluster_ms.saturating_sub(ends_ms);
+        let expiry_ms = ends_ms.saturating_sub(Kind::of(ends_ms).added_ms(ttl_ms));
+        let overdue_ms = cluster_ms.saturating_sub(expiry_ms);
         let grace_ms = (GRACE_ELECTIONS * self.election_timeout_ms()).saturating_sub(overdue_ms);
         left_ms.max(grace_ms)
     }
 
-    /// Returns the cluster time before which no leader expires a lease with this record. 0.4.0 adds the same margin.
-    fn earliest_expiry(&self, ends_ms: u64) -> u64 {
-        ends_ms.saturating_add(self.election_timeout_ms() / 2)
-    }
-
+    /// Returns the last cluster time at which a record covers a renewal.
     fn covers_until(&self, ends_ms: u64, ttl_ms: u64) -> u64 {
-        self.earliest_expiry(ends_ms).saturating_sub(ttl_ms)
+        // The next leader can have another election timeout, or run 0.4.0.
+        let margin_ms = MARGIN_MS.min(self.election_timeout_ms() / 2);
+        ends_ms.saturating_add(margin_ms).saturating_sub(ttl_ms)
     }
 
     pub(super) fn inherit_record(&self, ends_ms: u64, ttl_ms: u64) -> Inherited {
+        let kind = Kind::of(ends_ms);
+        let is_premature = kind == Kind::Final && ends_ms.saturating_sub(self.core.stamp().0) > ttl_ms / 2;
         Inherited {
-            left_ms: self.inherited_time(ends_ms),
-            covers_until_ms: self.covers_until(ends_ms, ttl_ms),
-            is_premature: !is_provisional(ends_ms) && ends_ms.saturating_sub(self.core.stamp().0) > ttl_ms / 2,
+            left_ms: self.inherited_time(ends_ms, ttl_ms),
+            record: Record::new(self.covers_until(ends_ms, ttl_ms), kind != Kind::Extended && !is_premature),
+            is_premature,
         }
     }
 
@@ -79,7 +119,14 @@ impl<F> Replica<F> {
         }
     }
 
-    pub(super) fn record_expiries(&mut self) {
+    /// Withdraws the unwanted records and writes the missing ones. Called on every tick.
+    pub(super) fn update_records(&mut self) {
+        self.leases.clock.extend_records(RECORDED_PER_TICK, self.now_ms);
+        self.withdraw_records();
+        self.record_expiries();
+    }
+
+    fn record_expiries(&mut self) {
         // A diverged lease table can have wrong TTLs.
         if !self.runs_lease_clock() || self.reader.feature_level() < level::FIFTH || self.reader.divergence(self.options.id).is_some() {
             return;
@@ -88,14 +135,17 @@ impl<F> Replica<F> {
         let settled_ms = self.leases.delay.settled_ms(self.now_ms);
         let mut changes = Vec::new();
         for lease in self.leases.clock.unrenewed(RECORDED_PER_TICK, settled_ms) {
-            let mut ends_ms = cluster_ms.saturating_add(lease.ends_ms.saturating_sub(self.now_ms).min(lease.ttl_ms));
-            if lease.may_be_punctual {
-                ends_ms = ends_ms.saturating_add(lease.ttl_ms.saturating_mul(PROVISIONAL_PERCENT) / 100);
-                ends_ms = ends_ms.checked_next_multiple_of(PROVISIONAL_STEP_MS).unwrap_or(ends_ms);
-            } else if is_provisional(ends_ms) {
-                ends_ms += 1;
-            }
-            self.leases.clock.note_record(lease.id, self.covers_until(ends_ms, lease.ttl_ms));
+            let kind = if self.leases.clock.has_late_holder(self.now_ms) {
+                Kind::Extended
+            } else if lease.may_be_punctual {
+                Kind::Provisional
+            } else {
+                Kind::Final
+            };
+            let left_ms = lease.ends_ms.saturating_sub(self.now_ms).min(lease.ttl_ms);
+            let ends_ms = kind.recorded_time(cluster_ms.saturating_add(left_ms), lease.ttl_ms);
+            let record = Record::new(self.covers_until(ends_ms, lease.ttl_ms), kind != Kind::Extended);
+            self.leases.clock.note_record(lease.id, record);
             changes.push(LeaseExpiry {
                 id: lease.id,
                 ends_ms: Some(ends_ms),
@@ -120,7 +170,7 @@ impl<F> Replica<F> {
         }
     }
 
-    pub(super) fn withdraw_records(&mut self) {
+    fn withdraw_records(&mut self) {
         let leases = self.leases.clock.take_unwanted_records();
         if !self.runs_lease_clock() || mutant!(KeepRecordedExpiry) {
             return;

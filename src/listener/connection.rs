@@ -105,7 +105,8 @@ async fn secure(socket: TcpStream, protocol: Protocol, remote: SocketAddr, tls: 
     match accepted {
         Ok(Ok(Accepted::Served(socket))) => return Some(socket),
         Ok(Ok(Accepted::Plain(socket))) => problem::reject_plain(socket, remote, &shared.limits.member, tls).await,
-        Ok(Err(error)) if tls.is_for_members() && tls.may_warn() => {
+        // A peer closes its connection during the handshake if this member was paused or unreachable.
+        Ok(Err(error)) if is_rejected(&error) && tls.is_for_members() && tls.may_warn() => {
             tracing::warn!(
                 %remote, %error,
                 "rejected connection on peer endpoint. TLS handshake failed on the peer port: all members need the same \

@@ -1,8 +1,13 @@
 //! Members and clients that are impaired but not dead. `scripts/chaos --impair` adds disks, packets and the time limits.
 
+use std::time::Duration;
+
 use http_body_util::{BodyExt as _, Empty};
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
+use reqwest::Method;
 use serde_json::json;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 
 use crate::harness::{Cluster, SOON, Setup, eventually};
 
@@ -69,6 +74,45 @@ async fn a_leader_that_receives_no_writes_resigns() {
     })
     .await;
     assert_ne!(cluster.leader_of(&[2, 3]).await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stopping_leader_selects_the_successor_at_its_site() {
+    let mut cluster = Cluster::prepare(Setup::of(3).proxied()).await;
+    cluster.links.set_remote_site(&[2], Duration::from_millis(100));
+    cluster.nodes.iter_mut().for_each(|node| node.start());
+    cluster.all_ready().await;
+    cluster.have_lead(1, 1).await;
+    for id in [2, 3, 2, 3] {
+        assert!(cluster.put(id, "k", "v").await.unwrap().is_success());
+    }
+    cluster.node(1).terminate();
+    cluster.node(1).ended(SOON).await;
+    assert_eq!(cluster.leader_of(&[2, 3]).await, 3);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_aborted_handshake_and_a_removal_are_not_reported_as_configuration_errors() {
+    let mut cluster = Cluster::start(Setup::of(3).secured(true)).await;
+    cluster.have_lead(1, 1).await;
+    // The start of a TLS record, as from a peer that gives up during a pause of this member.
+    let mut socket = TcpStream::connect(("127.0.0.1", cluster.node(1).peer_port)).await.unwrap();
+    socket.write_all(&[0x16, 3, 1]).await.unwrap();
+    socket.shutdown().await.unwrap();
+    let _ = socket.read_to_end(&mut Vec::new()).await;
+    assert_eq!(cluster.call(Method::DELETE, 1, "/members/3", None).await.0, 200);
+    cluster.node(3).ended(SOON).await;
+    for node in &mut cluster.nodes {
+        if node.is_running() {
+            node.terminate();
+            node.ended(SOON).await;
+        }
+        let log = node.log_text();
+        assert!(
+            !log.contains("between peers was rejected") && !log.contains("tls.peer.secret_file, or"),
+            "{log}"
+        );
+    }
 }
 
 /// Four responses of 15 MiB fill the budget.

@@ -2,6 +2,7 @@
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::time::Duration;
 
 use reqwest::Method;
 use serde_json::json;
@@ -65,6 +66,23 @@ async fn permanent_learner_is_ready_while_it_has_a_leader() {
     cluster.node(1).pause();
     reason_becomes(&cluster, 2, "leader").await;
     assert_eq!(probes(&mut cluster, 2).await, [false; 4]);
+}
+
+/// Each read barrier takes more than half an election timeout.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn distant_member_is_ready() {
+    let cluster = Cluster::start(Setup::of(3).proxied()).await;
+    cluster.have_lead(1, 1).await;
+    cluster.links.set_remote_site(&[3], Duration::from_millis(600));
+    eventually("three successful probes in a row", SOON, async || {
+        for _ in 0..3 {
+            if cluster.get(3, "readyz").await.0 != 200 {
+                return None;
+            }
+        }
+        Some(())
+    })
+    .await;
 }
 
 /// Heartbeats and linearizable reads keep working, so only the missing commit shows the outage.

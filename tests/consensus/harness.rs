@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use metcd::replication::consensus::proposals::{Gate, Proposal};
-use metcd::replication::consensus::{ConfChangeError, Consensus, Effects, Input, LogImage, Options, Persist, StartError, View};
+use metcd::replication::consensus::{ConfChangeError, Consensus, Effects, Input, LogImage, Options, Persist, StartError, View, Vitals};
 use metcd::state::LogPosition;
 use metcd::state::command::{Body, Command, Delete, EntryPayload};
 use metcd::storage::wal::{LogStart, Recovered};
@@ -47,6 +47,8 @@ pub struct Member {
     pub holds_applies: bool,
     /// Applies committed entries before their sync.
     pub applies_unsynced: bool,
+    /// The input of the health check, which adds the pending sync.
+    pub vitals: Vitals,
     /// The gates that the callers of pending commands hold.
     pub callers: BTreeMap<u64, Arc<Gate>>,
 }
@@ -202,6 +204,7 @@ impl Cluster {
             holds_syncs: false,
             holds_applies: false,
             applies_unsynced: false,
+            vitals: Vitals::default(),
             callers: BTreeMap::new(),
         };
         self.members.insert(id, member);
@@ -249,6 +252,19 @@ impl Cluster {
                 member.core.step(Input::Tick);
             }
             self.pass_ms(BATCH_DELAY_MS);
+        }
+    }
+
+    /// Like [`tick`](Self::tick), with a health check after each tick. An election timeout counts as one second.
+    pub fn tick_with_health(&mut self, ticks: u64) {
+        for _ in 0..ticks {
+            self.tick(1);
+            for member in self.members.values_mut() {
+                member.vitals.log_operation = member.unsynced.front().map(|unit| unit.number);
+                member.core.check_health(1_000 / ELECTION_TICKS, &member.vitals, &[]);
+                member.core.resign_if_impaired(|_| true);
+            }
+            self.settle();
         }
     }
 

@@ -341,7 +341,13 @@ impl World {
             let at = self.now + self.rng.range(0, 2 * MS);
             self.schedule(at, event);
         }
-        self.with_process(slot, |process, world| process.tick(world, 3));
+        self.with_process(slot, |process, world| {
+            process.tick(world, 3);
+            // The event loop can take all messages of the pause at once.
+            if world.rng.chance(500) {
+                process.wake_at(world, world.now + 2 * MS);
+            }
+        });
     }
 
     /// Heals all links, clocks and disks, and restarts all processes that can run.

@@ -1,5 +1,6 @@
-//! Schedules with a lasting impairment. Their oracles apply while it lasts: healthy members serve and keep their watches, an impaired leader
-//! is replaced in time, the culprit is named, and no leader changes without need.
+//! Schedules with a lasting impairment. Their oracles apply while it lasts: healthy members serve and keep their watches, a leader that
+//! delays requests is replaced in time, the culprit is named, and no leader changes without need. With the memory store, a member with a
+//! slow or hung disk counts as healthy.
 
 use metcd::replication::consensus::{HealthVerdict, Resource};
 
@@ -31,6 +32,10 @@ pub enum Fault {
 pub enum Victim {
     Leader,
     LeaderBesideWitness,
+    /// Each entry is applied after its local sync.
+    LeaderWithStoreOnDisk,
+    /// Two of five members, with the memory store.
+    LeaderAndFollower,
     /// All members have been reporting a slow disk.
     LeaderAmongSlowDisks,
     /// One of the two followers is down.
@@ -52,7 +57,7 @@ impl Victim {
     }
 }
 
-pub const CASES: [(Fault, Victim); 22] = [
+pub const CASES: [(Fault, Victim); 25] = [
     (Fault::HungDisk, Victim::Leader),
     (Fault::HungStore, Victim::Leader),
     (Fault::SlowDisk, Victim::Leader),
@@ -63,8 +68,8 @@ pub const CASES: [(Fault, Victim); 22] = [
     (Fault::Throttled, Victim::LeaderBesideWitness),
     (Fault::LosesLarge, Victim::LeaderBesideWitness),
     (Fault::LosesLarge, Victim::LeaderAmongSlowDisks),
-    (Fault::SlowDisk, Victim::NeededLeader),
-    (Fault::SlowDisk, Victim::OnlyCurrentMember),
+    (Fault::Throttled, Victim::NeededLeader),
+    (Fault::Throttled, Victim::OnlyCurrentMember),
     (Fault::HungDisk, Victim::Follower),
     (Fault::HungStore, Victim::Follower),
     (Fault::LosesLarge, Victim::Follower),
@@ -75,6 +80,9 @@ pub const CASES: [(Fault, Victim); 22] = [
     (Fault::FullLinks, Victim::All),
     (Fault::SlowDisk, Victim::AllAndLeaderCrashes),
     (Fault::None, Victim::AllAndLeaderCrashes),
+    (Fault::HungDisk, Victim::LeaderWithStoreOnDisk),
+    (Fault::SlowDisk, Victim::LeaderWithStoreOnDisk),
+    (Fault::HungDisk, Victim::LeaderAndFollower),
 ];
 
 impl Fault {
@@ -130,15 +138,20 @@ impl World {
         let follower = usize::from(leader == 0);
         let impaired = match victim {
             Victim::Follower => vec![follower],
+            Victim::LeaderAndFollower => vec![leader, follower],
             Victim::All | Victim::AllAndLeaderCrashes => all.clone(),
             _ => vec![leader],
         };
-        let must_resign = matches!(victim, Victim::Leader | Victim::LeaderBesideWitness | Victim::LeaderAmongSlowDisks);
+        let is_harmless = fault.resource() == Resource::Disk && self.plan.applies_unsynced;
         let absent = match victim {
-            Victim::Leader | Victim::LeaderBesideWitness | Victim::LeaderAmongSlowDisks | Victim::AllAndLeaderCrashes => Some(leader),
-            Victim::NeededLeader | Victim::OnlyCurrentMember | Victim::Follower => Some(follower),
+            Victim::AllAndLeaderCrashes => Some(leader),
+            Victim::NeededLeader | Victim::OnlyCurrentMember => Some(follower),
             Victim::All => None,
+            _ if is_harmless => None,
+            Victim::Follower => Some(follower),
+            _ => Some(leader),
         };
+        let must_resign = absent == Some(leader) && victim != Victim::AllAndLeaderCrashes;
         let mut serving = all.clone();
         serving.retain(|slot| Some(*slot) != absent && !self.machines[*slot].is_witness);
 
@@ -169,7 +182,7 @@ impl World {
         let may_change = must_resign || victim == Victim::AllAndLeaderCrashes || (is_outage && fault == Fault::LosesLarge);
         let changes = self.oracle.raft.elections() - elections;
         let lacks_changes = victim == Victim::Follower && fault != Fault::HungDisk;
-        let is_ordinary = impaired.len() == 1 && fault != Fault::SlowDisk || fault == Fault::None;
+        let is_ordinary = (impaired.len() < all.len() && fault != Fault::SlowDisk) || fault == Fault::None;
         let problem = if must_resign
             && seen
                 .replaced_after

@@ -1,6 +1,6 @@
 //! Run parameters derived from the seed: cluster size, latencies and fault kinds.
 
-use crate::impairments::CASES;
+use crate::impairments::{CASES, Victim};
 use crate::rng::Rng;
 use crate::schedules::Schedule;
 
@@ -256,6 +256,11 @@ impl Plan {
             } else {
                 plan.initial_members.clamp(3, 5)
             };
+            match victim {
+                Victim::LeaderWithStoreOnDisk => plan.applies_unsynced = false,
+                Victim::LeaderAndFollower => (plan.initial_members, plan.applies_unsynced) = (5, true),
+                _ => {}
+            }
             // The limits in seconds do not hold for a cluster that replicates one entry per round trip or retains no entries.
             (plan.max_inflight, plan.max_message_bytes, plan.keep_entries) = (64, 1 << 20, 100);
         }

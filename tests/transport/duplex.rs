@@ -1,5 +1,7 @@
 //! A stream sends its batches in a duplex request, with the same order and checks as single requests.
 
+use std::time::Duration;
+
 use metcd::replication::transport::{MEMBER_REMOVED, Peer, PeerRejection, Transport};
 use raft::eraftpb::MessageType;
 use tokio::net::TcpListener;
@@ -105,6 +107,21 @@ async fn older_peers_and_proxies_without_duplex_requests_lose_no_batch() {
         check_arrival(&node, &transport, sent).await;
         assert_eq!(duplex_batches(&transport), 0, "{response}");
     }
+}
+
+/// HAProxy in HTTP mode waits for more data before it forwards a part of a body.
+#[tokio::test]
+async fn proxy_that_delays_frames_gets_single_requests() {
+    let node = Node::start(2).await;
+    let proxy = Proxy::start(&node).await;
+    let (transport, _) = transport(1, long_timeouts(), vec![proxy.peer.clone()]);
+    proxy.faults.lock().duplex_delay = Duration::from_millis(400);
+    let sent = keep_busy(&transport, "the end of the handshake", || {
+        assert_eq!(duplex_batches(&transport), 0);
+        proxy.faults.lock().closed_duplex_requests > 0
+    })
+    .await;
+    check_arrival(&node, &transport, sent).await;
 }
 
 #[tokio::test]

@@ -146,30 +146,27 @@ async fn slow_append_outlasts_all_timeouts_while_it_makes_progress() {
 }
 
 #[tokio::test]
-async fn append_in_flight_is_not_repeated_and_delays_no_heartbeat_or_renewal() {
+async fn append_in_flight_delays_no_heartbeat_or_renewal() {
     let link = Link::with_duplex(long_timeouts()).await;
     link.proxy.faults.lock().holds_appends = true;
-    let probe = append(1, 2, 1 << 20, 100_000);
-    for _ in 0..5 {
-        link.transport.send(vec![probe.clone()]);
-        assert!(link.transport.call(2, &RENEWAL, TIMEOUT).await.is_ok());
-    }
+    link.transport.send(vec![append(1, 2, 1 << 20, 100_000)]);
+    assert!(link.transport.call(2, &RENEWAL, TIMEOUT).await.is_ok());
     link.deliver(&heartbeat()).await;
     link.proxy.faults.lock().holds_appends = false;
-    link.deliver(&message(MessageType::MsgAppend, 1, 2, 0)).await;
-    assert_eq!(
-        link.node
-            .recorder
-            .stepped
-            .lock()
-            .iter()
-            .filter(|message| **message == probe)
-            .count(),
-        1
-    );
-    // The receiver can drop an append, so a later repetition passes.
-    link.node.recorder.stepped.lock().clear();
-    link.deliver(&probe).await;
+    eventually("the append", || link.node.recorder.indexes().contains(&(1 << 20))).await;
+}
+
+#[tokio::test]
+async fn entries_that_are_dropped_during_a_backoff_are_reported_as_lost() {
+    let url = crate::ports::nowhere();
+    let (transport, events) = transport(1, long_timeouts(), vec![Peer { id: 2, url, boot: 0 }]);
+    // The streams cannot run between the two counts, because this test has one thread.
+    eventually("a report", || {
+        let before = events.unreachable_count(2);
+        transport.send(vec![append(1, 2, 1, 10)]);
+        events.unreachable_count(2) > before
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -16,6 +16,10 @@ pub struct Faults {
     /// Sent instead of forwarding a duplex request.
     pub duplex_response: Option<&'static str>,
     pub duplex_requests: usize,
+    /// Delay for each chunk of a duplex request.
+    pub duplex_delay: Duration,
+    /// Duplex requests that their sender has closed.
+    pub closed_duplex_requests: usize,
     /// The next occurrence of this text loses a bit of its last byte.
     pub corrupts: Option<&'static str>,
     /// Delay for each 16 KiB of appends.
@@ -81,6 +85,7 @@ async fn carry(mut client: TcpStream, mut node: TcpStream, number: usize, faults
     let mut request = vec![0; 16 << 10];
     let mut response = vec![0; 16 << 10];
     let mut has_appends = false;
+    let mut is_duplex = false;
     loop {
         let chunk = tokio::select! {
             biased;
@@ -96,16 +101,24 @@ async fn carry(mut client: TcpStream, mut node: TcpStream, number: usize, faults
             length = client.read(&mut request) => &mut request[..length?],
         };
         has_appends = has_appends || find(chunk, "metcd-stream:").is_some();
+        if chunk.is_empty() && is_duplex {
+            faults.lock().closed_duplex_requests += 1;
+        }
         if chunk.is_empty() || number <= faults.lock().forgotten {
             break;
         }
         if chunk.starts_with(b"POST /raft/stream") {
+            is_duplex = true;
             faults.lock().duplex_requests += 1;
             let response = faults.lock().duplex_response;
             if let Some(response) = response {
                 client.write_all(response.as_bytes()).await?;
                 break;
             }
+        }
+        let delay = faults.lock().duplex_delay;
+        if is_duplex && !delay.is_zero() {
+            tokio::time::sleep(delay).await;
         }
         if has_appends {
             eventually("the release of the appends", || !faults.lock().holds_appends).await;

@@ -2,20 +2,22 @@
 //!
 //! Readiness has one definition, which all probes and metrics use.
 
+use std::pin::pin;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::context::{Caller, Context, IdempotencyKey, Written};
 use super::error::{FailedRequest, RequestError};
 use super::node::{AWAITS_PROMOTION, NodeStatus, UNPUBLISHED};
 use super::request::Request;
 use super::{Api, BackupStatus, TimeoutCause, Unavailable, blocking};
+use crate::replication::consensus::stall_limit;
 use crate::state::command::{Body, Compact, FEATURE_LEVEL, RevisionJump};
 use crate::state::outcome::Success;
 
-/// Timeout of the read barrier in [`Api::ready`]: several heartbeats.
-const READY_WITHIN: Duration = Duration::from_millis(500);
+/// Interval at which [`Api::ready`] looks for a fault while it waits for its read barrier. A leadership transfer takes less time.
+const FAULT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The status of a member.
 #[derive(Debug, Clone)]
@@ -118,10 +120,21 @@ impl Api {
         if self.0.config.node.witness {
             return Ok(());
         }
-        let caught_up = self.0.access.catch_up(Instant::now() + READY_WITHIN).await;
-        caught_up.map_err(|_| RequestError::not_ready("not caught up with the commit index of the leader yet"))?;
-        // The entries before the barrier can contain a fault, such as the removal of this member.
-        self.status(&Caller::Local).map_err(|failed| failed.rejection)?.node.check_faults()
+        // A long or full link makes the barrier slow although all requests succeed, so it gets as much time as the health verdict allows.
+        let raft = &self.0.config.raft;
+        let deadline = Instant::now() + stall_limit(raft.tick * raft.election_ticks as u32);
+        let mut barrier = pin!(self.0.access.catch_up(deadline));
+        loop {
+            let waited = timeout(FAULT_CHECK_INTERVAL, &mut barrier).await;
+            // The entries before the barrier can contain a fault too, such as the removal of this member.
+            self.status(&Caller::Local)
+                .map_err(|failed| failed.rejection)?
+                .node
+                .check_faults()?;
+            if let Ok(caught_up) = waited {
+                return caught_up.map_err(|_| RequestError::not_ready("not caught up with the commit index of the leader yet"));
+            }
+        }
     }
 
     /// Checks that this member serves serializable reads and is not about to shut down. Requires no leader.

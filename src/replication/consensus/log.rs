@@ -161,6 +161,11 @@ impl LogCache {
         }
     }
 
+    /// Whether entries for a follower are being read from the WAL.
+    pub(super) fn is_fetching(&self) -> bool {
+        !self.fetching.borrow().is_empty()
+    }
+
     /// Whether raft-rs requested a snapshot since the last call.
     pub fn take_snapshot_request(&mut self) -> bool {
         self.snapshot_wanted.take()

@@ -25,17 +25,21 @@ mod log_size;
 pub mod proposals;
 mod reads;
 mod ready;
+mod repeats;
 mod resign;
 mod status;
+mod successor;
 mod unsynced;
 pub mod validate;
 mod witness;
 mod witness_leader;
 
+pub(crate) use health::stall_limit;
 pub use health::{HealthVerdict, Impairment, Resource, Stall, Vitals, Wait};
 pub use io::{ConfChangeError, Effects, Input, LogImage, Options, Persist, StartError};
 pub use log_size::LogSize;
 pub use status::{CAUGHT_UP_ENTRIES, PeerProgress, Role, View};
+pub(crate) use successor::select_successor;
 pub use witness::WITNESS_MARK;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -134,6 +138,7 @@ pub struct Consensus {
     leader_clock: Option<(u64, u64, u64)>,
     batching: batching::Batching,
     announcements: announce::Announcements,
+    sent: repeats::Sent,
     leaving: leaving::Leaving,
     suspicion: Option<leader_crash::Suspicion>,
     growth: lag::Growth,
@@ -222,6 +227,7 @@ impl Consensus {
             leader_clock: None,
             batching: batching::Batching::default(),
             announcements: announce::Announcements::default(),
+            sent: repeats::Sent::default(),
             leaving: leaving::Leaving::default(),
             suspicion: None,
             growth: lag::Growth::default(),
@@ -265,7 +271,10 @@ impl Consensus {
                 let status = if ok { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
                 self.node.report_snapshot(to, status);
             }
-            Input::Unreachable(peer) => self.node.report_unreachable(peer),
+            Input::Unreachable(peer) => {
+                self.sent.note_loss(peer);
+                self.node.report_unreachable(peer);
+            }
             Input::ConnectionRefused(peer) => self.note_refused_connection(peer),
             Input::Compacted(to) => self.node.mut_store().compact(to),
             Input::RemovalNotice => self.handle_removal_notice(),
@@ -374,6 +383,7 @@ impl Consensus {
         self.announce_to_waiting();
         self.handle_readies();
         self.draw_election_timeout();
+        self.omit_sent_entries();
         self.mark_responses();
         self.effects.messages.iter_mut().for_each(|message| self.health.annotate(message));
         let store = self.node.mut_store();
@@ -512,7 +522,8 @@ impl Consensus {
         if message.get_msg_type() == MessageType::MsgReadIndex && self.is_confirmed_by(message.from) {
             return self.return_read_index(message);
         }
-        if message.get_msg_type() == MessageType::MsgTimeoutNow && self.is_installing() {
+        // The request of a former leader can arrive late.
+        if message.get_msg_type() == MessageType::MsgTimeoutNow && (message.from != self.node.raft.leader_id || self.is_installing()) {
             return;
         }
         let brings_entries =
@@ -528,8 +539,13 @@ impl Consensus {
         if kind == MessageType::MsgPropose {
             return self.queue_forwarded(message);
         }
+        let is_rejection = kind == MessageType::MsgAppendResponse && message.reject && message.term == self.node.raft.term;
+        let (index, before) = (message.index, self.position_of(from));
         if let Err(error) = self.node.step(message) {
             tracing::debug!(%error, ?kind, "failed to step a Raft message");
+        }
+        if is_rejection && self.is_leader() {
+            self.note_rejection(from, index, before);
         }
         self.follow_witness(from, kind);
     }

@@ -265,6 +265,12 @@ impl Proposals {
         self.pending.len() - self.queue.len()
     }
 
+    /// Returns the ticks since the oldest command in flight was last proposed, or 0.
+    pub(super) fn in_flight_ticks(&self, tick: u64) -> u64 {
+        let oldest = self.pending.values().find_map(|pending| pending.handed);
+        oldest.map_or(0, |attempt| tick - attempt.tick)
+    }
+
     /// Returns the number of commands that wait to be proposed.
     pub fn queued(&self) -> usize {
         self.queue.len()

@@ -1,13 +1,14 @@
-//! An impaired leader gives up its role: it transfers the leadership, or else steps down. It then abstains from elections.
+//! A leader whose impairment delays clients gives up its role: it transfers the leadership, or else steps down. It then abstains from
+//! elections.
 //!
 //! The module only starts and delays elections, so the safety of Raft does not depend on it.
 
 use raft::eraftpb::{Message, MessageType};
 use raft::{Progress, ProgressState};
 
-use super::Consensus;
-use super::health::{HealthVerdict, Impairment, PeerFacts, RaftFacts, Vitals};
+use super::health::{HealthVerdict, Impairment, PeerFacts, RaftFacts, Resource, Vitals};
 use super::witness::is_on_standby;
+use super::{Consensus, select_successor};
 
 /// Election timeouts for which a member abstains after its resignation.
 const ABSTENTION_TIMEOUTS: u64 = 30;
@@ -61,10 +62,36 @@ impl Consensus {
             applied_index: (!self.options.witness).then_some(self.applied_index),
             applied_current_term: raft.apply_to_current_term(),
             is_saturated: self.is_apply_behind() || self.is_installing(),
+            awaits_disk: self.entry_that_awaits_disk(),
+            in_flight_ticks: self.proposals.in_flight_ticks(self.tick),
             peers,
             is_quorum: &|counts| is_quorum(raft.prs(), counts),
         };
         self.health.check(vitals, &facts);
+    }
+
+    /// Returns the index of an entry for which requests wait because of the local log.
+    ///
+    /// The peers commit without this member's sync, and the memory store applies most entries before it (`unsynced`).
+    fn entry_that_awaits_disk(&self) -> Option<u64> {
+        let raft = &self.node.raft;
+        let log = &raft.raft_log;
+        if let Some(entry) = self.gated.first() {
+            return Some(entry.index);
+        }
+        // A new leader serves after the sync of its first entry. Unsynced entries stay in memory, and new ones are dropped at its limit.
+        if log.persisted < log.committed && (!raft.apply_to_current_term() || self.is_apply_behind()) {
+            return Some(log.persisted + 1);
+        }
+        let taken_index = self.handed_index.max(self.applied_index);
+        if taken_index < log.committed {
+            return Some(taken_index + 1);
+        }
+        // The quorum can need a follower whose next entries are no longer cached.
+        if log.committed < log.last_index() && self.node.store().is_fetching() {
+            return Some(log.committed + 1);
+        }
+        None
     }
 
     /// Whether a member hangs, or lags and has reported a long wait. The verdict needs several seconds.
@@ -91,6 +118,15 @@ impl Consensus {
             .resignation
             .is_some_and(|earlier| earlier.term == term && earlier.tick >= oldest_tick);
         let Some(reason) = self.health.reason_to_resign() else { return };
+        // A member whose disk hangs serves its clients only until the next term, which it cannot store (rule 3). That is worse than a
+        // slow leader.
+        let hangs = |found: &Impairment| {
+            let is_running = found.member == self.options.id || self.is_recent(self.answered.get(&found.member));
+            is_running && found.stalled && found.resource == Resource::Disk
+        };
+        if !reason.stalled && self.health().impairments.iter().any(hangs) {
+            return;
+        }
         let Some(to) = self.fitter_successor(reason, may_lead) else {
             return;
         };
@@ -122,19 +158,22 @@ impl Consensus {
             return None;
         }
         let has_witness = raft.prs().iter().any(|(id, _)| self.is_witness(*id));
-        let mut best = None;
-        for (&id, progress) in raft.prs().iter() {
-            let is_data_voter = raft.prs().conf().voters().contains(id) && !self.is_witness(id);
-            let known_index = progress.matched.max(self.health.commit_index_of(id));
+        let mut peers = self.progress();
+        for peer in &mut peers {
+            // The acknowledgements can be lost.
+            peer.match_index = peer.match_index.max(self.health.commit_index_of(peer.id));
+        }
+        let is_eligible = |id: u64| {
             // A quorum of data members has all committed entries. A witness can have discarded those that its peer lacks.
-            let has_data = !has_witness || known_index >= raft.raft_log.committed || mutant!(ResignToLaggard);
+            let has_committed = peers
+                .iter()
+                .any(|peer| peer.id == id && peer.match_index >= raft.raft_log.committed);
+            let has_data = !has_witness || has_committed || mutant!(ResignToLaggard);
             // An older release sends no reports. It can be just as slow, and it would never resign.
             let is_comparable = reason.stalled || self.health.commit_index_of(id) > 0;
-            if is_data_voter && has_data && is_comparable && is_fit(id) && may_lead(id) {
-                best = best.max(Some((known_index, id)));
-            }
-        }
-        best.map(|(_, id)| id)
+            has_data && is_comparable && is_fit(id) && may_lead(id)
+        };
+        select_successor(raft.id, &self.view().voters, &peers, is_eligible)
     }
 
     /// Whether this member gives its peers a head start in elections. It still votes, and it leads again if no peer can.

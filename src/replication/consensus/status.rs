@@ -5,6 +5,7 @@ use raft::{ProgressState, StateRole};
 
 use super::Consensus;
 use super::health::Impairment;
+use super::validate::Implausible;
 use super::witness::is_on_standby;
 use crate::storage::wal::LogStart;
 
@@ -47,6 +48,12 @@ pub struct PeerProgress {
     /// The member has responded as a witness. Used only on the leader.
     #[serde(skip)]
     pub witness: bool,
+    /// The member lacks neither an entry nor a response to a heartbeat for more than a moment. Used only on the leader.
+    #[serde(skip)]
+    pub keeps_up: bool,
+    /// The shortest recent round trip from the leader. Used only on the leader.
+    #[serde(skip)]
+    pub round_trip_ms: Option<u64>,
 }
 
 /// The consensus state at one point in time.
@@ -142,6 +149,9 @@ impl Consensus {
             return Vec::new();
         }
         let due = self.last_index_before(self.options.election_ticks);
+        let moment_ticks = (self.options.election_ticks / 4).max(2 * self.options.heartbeat_ticks);
+        let due_at_once = self.last_index_before(moment_ticks);
+        let has_just_responded = |id: u64| self.answered.get(&id).is_some_and(|tick| self.tick - tick <= moment_ticks as u64);
         let mut peers: Vec<PeerProgress> = raft
             .prs()
             .iter()
@@ -159,6 +169,8 @@ impl Consensus {
                 lags: progress.matched < due,
                 witness: self.is_witness(id),
                 reaches_leader: id == raft.id || self.is_recent(self.heard.get(&id)),
+                keeps_up: progress.matched >= due_at_once && (id == raft.id || has_just_responded(id)),
+                round_trip_ms: if id == raft.id { Some(0) } else { self.health.round_trip_ms(id) },
             })
             .collect();
         peers.sort_unstable_by_key(|peer| peer.id);
@@ -179,6 +191,11 @@ impl Consensus {
 
     pub(super) fn is_recent(&self, tick: Option<&u64>) -> bool {
         tick.is_some_and(|tick| self.tick - tick <= self.options.election_ticks as u64)
+    }
+
+    /// Returns the sender and the reason of a rejected message, for the simulation. A correct peer never causes one.
+    pub fn rejection(&self) -> Option<(u64, Implausible)> {
+        self.refused.first().copied()
     }
 
     /// Returns the number of pending local proposals.

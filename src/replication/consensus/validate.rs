@@ -1,7 +1,7 @@
 //! Rejects messages that a healthy peer never sends and that raft-rs would accept or panic on (rules 20 and 27).
 
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
-use raft::{RawNode, Storage, StorageError};
+use raft::{RawNode, StateRole};
 
 use super::WITNESS_MARK;
 use super::log::LogCache;
@@ -18,6 +18,8 @@ pub const LOST_LOG: Implausible = Implausible("a heartbeat commits entries that 
 pub fn check(node: &RawNode<LogCache>, message: &Message) -> Result<(), Implausible> {
     check_term(message)?;
     let last_index = node.raft.raft_log.last_index();
+    // A leader sends entries before its own sync, so their acknowledgement can arrive after a crash has removed them from its log.
+    let leads_term = node.raft.state == StateRole::Leader && message.term == node.raft.term;
     match message.get_msg_type() {
         MessageType::MsgHup
         | MessageType::MsgBeat
@@ -28,15 +30,12 @@ pub fn check(node: &RawNode<LogCache>, message: &Message) -> Result<(), Implausi
         MessageType::MsgPropose => check_propose(message),
         MessageType::MsgAppend => check_append(node, message),
         MessageType::MsgHeartbeat if message.commit > last_index && message.term >= node.raft.term => Err(LOST_LOG),
-        MessageType::MsgAppendResponse if !message.reject && message.index > last_index && message.term >= node.raft.term => {
+        MessageType::MsgAppendResponse if !message.reject && message.index > last_index && leads_term => {
             Err(Implausible("an acknowledgement of entries that were never sent"))
         }
         MessageType::MsgSnapshot => check_snapshot(message),
         MessageType::MsgReadIndex | MessageType::MsgReadIndexResp if message.entries.len() != 1 => {
             Err(Implausible("a read index message without its context"))
-        }
-        MessageType::MsgTimeoutNow if message.from != node.raft.leader_id => {
-            Err(Implausible("an election request from a member that is not the leader"))
         }
         MessageType::MsgHeartbeat
         | MessageType::MsgAppendResponse
@@ -97,13 +96,16 @@ fn check_append(node: &RawNode<LogCache>, message: &Message) -> Result<(), Impla
     if message.term < node.raft.term {
         return Ok(());
     }
-    let committed = node.raft.raft_log.committed;
-    let contradicts = |entry: &Entry| match node.raft.raft_log.store.term(entry.index) {
-        Ok(term) => term != entry.term,
-        Err(raft::Error::Store(StorageError::Compacted)) => false,
-        Err(_) => false,
-    };
-    if message.entries.iter().take_while(|entry| entry.index <= committed).any(contradicts) {
+    // The store lacks the appends since the last Ready, which the commit index already includes.
+    let log = &node.raft.raft_log;
+    // The term of a compacted entry is 0.
+    let contradicts = |entry: &Entry| log.term(entry.index).is_ok_and(|term| term != 0 && term != entry.term);
+    if message
+        .entries
+        .iter()
+        .take_while(|entry| entry.index <= log.committed)
+        .any(contradicts)
+    {
         return Err(Implausible("an append that contradicts committed entries"));
     }
     Ok(())

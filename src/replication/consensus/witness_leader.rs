@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use raft::Progress;
 use raft::eraftpb::{Message, MessageType};
 
-use super::Consensus;
+use super::{Consensus, select_successor};
 
 /// Election timeouts without progress after which a witness steps down, although a data member could catch up from its log. An append can
 /// take 4 election timeouts.
@@ -57,16 +57,18 @@ impl Consensus {
         count * self.options.election_ticks as u64
     }
 
-    /// Transfers leadership to the data member with the complete log that has responded last.
+    /// Transfers leadership as soon as a data member has the complete log.
     pub(super) fn transfer_from_witness(&mut self) {
         let raft = &self.node.raft;
         if !self.is_leading_witness() || raft.lead_transferee.is_some() || mutant!(WitnessKeepsLeading) {
             return;
         }
-        let successors = self
-            .data_voters()
-            .filter(|(_, progress)| progress.matched == raft.raft_log.last_index());
-        if let Some((_, to)) = successors.map(|(id, _)| (self.answered.get(&id).copied(), id)).max() {
+        let is_complete = |id| {
+            raft.prs()
+                .get(id)
+                .is_some_and(|progress| progress.matched == raft.raft_log.last_index())
+        };
+        if let Some(to) = select_successor(raft.id, &self.view().voters, &self.progress(), is_complete) {
             self.node.transfer_leader(to);
         }
     }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use prost::Message as _;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2};
 
-use crate::replication::consensus::{PeerProgress, View};
+use crate::replication::consensus::{PeerProgress, View, select_successor};
 use crate::state::command::{MemberRecord, MemberRole, MembershipChange};
 
 /// Number of consecutive checks in which a learner must be caught up before promotion.
@@ -87,16 +87,10 @@ fn complete(own_id: u64, view: &View, peers: &[PeerProgress], member: &MemberRec
     }))
 }
 
-/// Selects the most up-to-date reachable voter that satisfies `is_sound`, for example a voter that has not diverged. Never selects a
-/// witness, and an impaired member only if no other is left.
+/// Selects the next leader among the reachable voters that satisfy `is_sound`, for example those that have not diverged. Never selects a
+/// witness. It prefers a member that is not impaired, keeps up and is near a quorum, in this order.
 pub fn sound_successor(own_id: u64, view: &View, peers: &[PeerProgress], is_sound: impl Fn(u64) -> bool) -> Option<u64> {
-    let voters = peers
-        .iter()
-        .filter(|peer| peer.active && !peer.witness && view.voters.contains(&peer.id) && peer.id != own_id);
-    voters
-        .filter(|peer| is_sound(peer.id))
-        .max_by_key(|peer| (peer.impairment.is_none(), peer.match_index))
-        .map(|peer| peer.id)
+    select_successor(own_id, &view.voters, peers, is_sound)
 }
 
 /// Selects a successor for a leader that a majority of voters cannot reach. Their responses keep it leader, but their forwarded requests
@@ -219,6 +213,8 @@ mod tests {
             reaches_leader: true,
             impairment: None,
             witness: false,
+            keeps_up: true,
+            round_trip_ms: None,
         };
         let peers = [
             peer(2, 9, true),
@@ -243,6 +239,8 @@ mod tests {
             reaches_leader: true,
             impairment: None,
             witness: false,
+            keeps_up: true,
+            round_trip_ms: None,
         };
         let peers = [peer(1, 9), peer(2, 9), peer(3, 8), peer(4, 7), peer(5, 9)];
         let to = |voters: &[u64], by: &[u64]| successor_when_unreachable(1, &leading(voters), &peers, by);
@@ -279,6 +277,8 @@ mod tests {
             reaches_leader: true,
             impairment: None,
             witness: false,
+            keeps_up: true,
+            round_trip_ms: None,
         }]
     }
 
@@ -356,6 +356,8 @@ mod tests {
             reaches_leader: true,
             impairment: None,
             witness: false,
+            keeps_up: true,
+            round_trip_ms: None,
         }));
         let mut reconciler = Reconciler::default();
         let done = (0..CHECKS_BEFORE_PROMOTION).find_map(|_| reconciler.next_step(1, &view, &peers, &members));
@@ -373,6 +375,8 @@ mod tests {
             reaches_leader: true,
             impairment: None,
             witness: false,
+            keeps_up: true,
+            round_trip_ms: None,
         };
         assert_eq!(check_learner(&[peer(0, true, false)], 2), Err(Unfit::Behind));
         assert_eq!(check_learner(&[peer(5, false, false)], 2), Err(Unfit::Silent));

@@ -17,6 +17,9 @@ use super::wire::{RECEIVER_BOOT, own_headers};
 use super::{Identity, Peer, TransportLimits};
 use crate::telemetry::Histogram;
 
+/// Time after which [`Shortest`] starts a new window.
+const WINDOW: Duration = Duration::from_secs(10);
+
 pub(super) struct Link {
     pub(super) destination: Destination,
     pub(super) control: Arc<Queue>,
@@ -42,6 +45,7 @@ pub(super) struct Link {
     pub(super) received_bytes: AtomicU64,
     /// Durations of successful requests on the control stream, which do not wait for a disk.
     pub(super) round_trips: Histogram,
+    pub(super) shortest_round_trip: Shortest,
 }
 
 impl Link {
@@ -66,6 +70,7 @@ impl Link {
             request: Last::default(),
             received_bytes: AtomicU64::new(0),
             round_trips: Histogram::default(),
+            shortest_round_trip: Shortest::default(),
         })
     }
 
@@ -154,5 +159,35 @@ impl Last {
     /// Returns the time since the event, or `None` if it has not occurred.
     pub(super) fn elapsed(&self) -> Option<Duration> {
         self.0.lock().map(|at| at.elapsed())
+    }
+}
+
+/// The shortest duration in the last two windows with a measurement. Load and pauses lengthen most round trips, but rarely all.
+#[derive(Default)]
+pub(super) struct Shortest(Mutex<Option<Windows>>);
+
+struct Windows {
+    since: Instant,
+    current: Duration,
+    previous: Duration,
+}
+
+impl Shortest {
+    pub(super) fn note(&self, took: Duration) {
+        let now = Instant::now();
+        let mut windows = self.0.lock();
+        let windows = windows.get_or_insert(Windows {
+            since: now,
+            current: took,
+            previous: took,
+        });
+        if now >= windows.since + WINDOW {
+            (windows.since, windows.previous, windows.current) = (now, windows.current, took);
+        }
+        windows.current = windows.current.min(took);
+    }
+
+    pub(super) fn get(&self) -> Option<Duration> {
+        self.0.lock().as_ref().map(|windows| windows.current.min(windows.previous))
     }
 }

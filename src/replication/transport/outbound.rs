@@ -161,11 +161,21 @@ impl Transport {
 
     /// Whether requests with entries or proposals for the peer fail. Probes detect the recovery.
     pub fn is_append_stream_down(&self, peer: u64) -> bool {
+        self.link(peer).is_some_and(|link| link.append.down.load(Ordering::Relaxed))
+    }
+
+    /// Whether a request with entries or proposals for the peer has timed out, and its repetition would not have timed out yet. Probes pass
+    /// a link that loses large packets, so the stream is then down only briefly.
+    pub(crate) fn has_append_timed_out(&self, peer: u64) -> bool {
+        let age = self.link(peer).and_then(|link| link.append_timeout.elapsed());
+        age.is_some_and(|age| age < self.0.limits.append_timeout * 7 / 4)
+    }
+
+    /// Returns the shortest recent round trip to each peer that has responded.
+    pub(crate) fn round_trips_ms(&self) -> BTreeMap<u64, u64> {
         let peers = self.0.peers.read();
-        let Some(handle) = peers.get(&peer) else { return false };
-        // Probes pass a link that loses large packets. A timeout therefore counts until the repeated data would have caused the next one.
-        let counts_for = self.0.limits.append_timeout * 7 / 4;
-        handle.link.append.down.load(Ordering::Relaxed) || handle.link.append_timeout.elapsed().is_some_and(|age| age < counts_for)
+        let of = |(id, handle): (&u64, &Arc<PeerHandle>)| Some((*id, handle.link.shortest_round_trip.get()?.as_millis() as u64));
+        peers.iter().filter_map(of).collect()
     }
 
     /// Returns a counter for each peer that rises while a large batch is arriving there.
@@ -262,6 +272,7 @@ impl Transport {
                     Some(slot) => (*slot, waiting) = (Some(queue), waiting + 1),
                     None => queue.wake(),
                 },
+                Pushed::Lost => self.0.events.unreachable(to),
                 Pushed::Behind | Pushed::Dropped => {}
             }
         }

@@ -13,9 +13,6 @@ use tokio::{sync::Notify, time::Instant};
 
 use super::TransportLimits;
 
-/// A smaller append costs too little to check whether it is a repetition.
-const MIN_TRACKED_BYTES: usize = 4 << 10;
-
 /// The two kinds of stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum StreamKind {
@@ -95,7 +92,6 @@ pub(super) struct Queue {
     pub(super) counters: Counters,
     max_messages: usize,
     max_bytes: usize,
-    max_repeat_delay: Duration,
 }
 
 #[derive(Default)]
@@ -109,22 +105,6 @@ struct Waiting {
     unanswered_since: Option<Instant>,
     /// An append did not fit, and earlier messages are still queued or in flight.
     has_overflowed: bool,
-    last_append: Option<LastAppend>,
-}
-
-/// The latest append with entries. While Raft probes a follower, it repeats that append after each heartbeat.
-struct LastAppend {
-    term: u64,
-    index: u64,
-    queued_at: Instant,
-    /// Time from which a repetition is sent. `None` until the append has arrived.
-    repeat_at: Option<Instant>,
-}
-
-impl LastAppend {
-    fn is_repeated_early_by(&self, message: &Message) -> bool {
-        self.term == message.term && self.index == message.index && self.repeat_at.is_none_or(|at| Instant::now() < at)
-    }
 }
 
 /// The limits of a batch. A single message can exceed the maximum.
@@ -141,8 +121,10 @@ pub(super) enum Pushed {
     First,
     /// Added to a non-empty queue.
     Behind,
-    /// The peer is down, the queue is full, or the message is a repetition.
+    /// The peer is down, or the queue is full.
     Dropped,
+    /// Entries were dropped because the peer is down. Raft repeats them only if it learns of that.
+    Lost,
 }
 
 impl Queue {
@@ -153,7 +135,6 @@ impl Queue {
             arrived: Notify::new(),
             down: AtomicBool::new(false),
             wants_probe: AtomicBool::new(false),
-            max_repeat_delay: limits.control_timeout,
             counters: Counters::default(),
             max_messages: limits.queue_messages,
             max_bytes: if kind == StreamKind::Append {
@@ -167,15 +148,11 @@ impl Queue {
     /// Queues a message. With `can_ride`, it can be piggybacked on a pending response and is queued even if the peer is down.
     pub(super) fn push(&self, message: Message, can_ride: bool) -> Pushed {
         let bytes = message.compute_size() as usize;
+        let has_entries = message.get_msg_type() == MessageType::MsgAppend && !message.entries.is_empty();
         let mut waiting = self.waiting.lock();
         if self.down.load(Relaxed) && !can_ride && waiting.down_until.is_some_and(|until| Instant::now() < until) {
             self.counters.dropped.fetch_add(1, Relaxed);
-            return Pushed::Dropped;
-        }
-        let has_entries = message.get_msg_type() == MessageType::MsgAppend && !message.entries.is_empty();
-        // Repetitions can come faster than a slow link carries them.
-        if has_entries && waiting.last_append.as_ref().is_some_and(|last| last.is_repeated_early_by(&message)) {
-            return Pushed::Dropped;
+            return if has_entries { Pushed::Lost } else { Pushed::Dropped };
         }
         let first = waiting.messages.is_empty();
         let is_full = !first && (waiting.messages.len() >= self.max_messages || waiting.bytes + bytes > self.max_bytes);
@@ -186,16 +163,6 @@ impl Queue {
             self.counters.dropped.fetch_add(1, Relaxed);
             return Pushed::Dropped;
         }
-        if has_entries && bytes >= MIN_TRACKED_BYTES {
-            waiting.last_append = Some(LastAppend {
-                term: message.term,
-                index: message.index,
-                queued_at: Instant::now(),
-                repeat_at: None,
-            });
-        } else if has_entries {
-            waiting.last_append = None;
-        }
         waiting.bytes += bytes;
         waiting.messages.push_back((message, bytes));
         if first { Pushed::First } else { Pushed::Behind }
@@ -205,15 +172,8 @@ impl Queue {
     pub(super) fn note_in_flight(&self, since: Option<Instant>) {
         let mut waiting = self.waiting.lock();
         waiting.unanswered_since = since;
-        if since.is_some() || !waiting.messages.is_empty() {
-            return;
-        }
-        waiting.has_overflowed = false;
-        // The peer acknowledges the entries only after its sync. The longer a repetition takes, the longer the wait is worth it.
-        if let Some(last) = &mut waiting.last_append
-            && last.repeat_at.is_none()
-        {
-            last.repeat_at = Some(Instant::now() + last.queued_at.elapsed().min(self.max_repeat_delay));
+        if since.is_none() && waiting.messages.is_empty() {
+            waiting.has_overflowed = false;
         }
     }
 
@@ -222,13 +182,10 @@ impl Queue {
         self.waiting.lock().bytes
     }
 
-    pub(super) fn has_in_flight(&self) -> bool {
-        self.waiting.lock().unanswered_since.is_some()
-    }
-
-    /// Permits the repetition of a lost append.
-    pub(super) fn note_loss(&self) {
-        self.waiting.lock().last_append = None;
+    /// Whether messages are queued or in flight.
+    pub(super) fn is_busy(&self) -> bool {
+        let waiting = self.waiting.lock();
+        waiting.unanswered_since.is_some() || !waiting.messages.is_empty()
     }
 
     pub(super) fn wake(&self) {

@@ -30,6 +30,7 @@ use super::{
     validate,
     wire::{self, decode_batch, encode_into},
 };
+use crate::replication::replica::admission::LEAVING;
 
 const FIRST_BACKOFF: Duration = Duration::from_millis(50);
 const MAX_BACKOFF: Duration = Duration::from_millis(500);
@@ -193,7 +194,19 @@ impl PeerStream {
     }
 
     fn open_duplex(&mut self) {
-        self.duplex = Some(Duplex::new(self.client.clone(), self.request(), self.route(), &self.limits));
+        // A path that has passed the handshake has no proxy that delays frames. It can be slow now because the link is full.
+        let round_trip = if self.supports_duplex {
+            None
+        } else {
+            self.link.shortest_round_trip.get()
+        };
+        self.duplex = Some(Duplex::new(
+            self.client.clone(),
+            self.request(),
+            self.route(),
+            &self.limits,
+            round_trip,
+        ));
     }
 
     /// Returns `None` if the next batch must wait for a result.
@@ -380,8 +393,12 @@ impl PeerStream {
         if position == Some(0) {
             self.silence = Duration::ZERO;
         }
-        if self.queue.kind == StreamKind::Control && matches!(result, SendResult::Queued { .. }) {
-            self.link.round_trips.observe(batch.at.elapsed());
+        if matches!(result, SendResult::Queued { .. }) {
+            let took = batch.at.elapsed();
+            self.link.shortest_round_trip.note(took);
+            if self.queue.kind == StreamKind::Control {
+                self.link.round_trips.observe(took);
+            }
         }
         if batch.bytes >= SMALL_BATCH_BYTES && matches!(result, SendResult::Queued { .. }) {
             self.large_batch.note();
@@ -447,7 +464,6 @@ impl PeerStream {
             return;
         }
         self.queue.counters.failures.fetch_add(1, Relaxed);
-        self.queue.note_loss();
         // Dropping the requests closes their connections.
         if !matches!(outcome, SendResult::Busy) {
             self.duplex = None;
@@ -484,7 +500,7 @@ impl PeerStream {
             SendResult::Failed(reason) => self.fail(turn, &reason),
         }
         // After the report, Raft repeats all appends in flight. The append stream knows whether they are lost.
-        if self.queue.kind == StreamKind::Append || !self.link.append.has_in_flight() {
+        if self.queue.kind == StreamKind::Append || !self.link.append.is_busy() {
             self.events.unreachable(peer);
         }
     }
@@ -527,7 +543,13 @@ const MAX_REFUSALS: usize = 256;
 impl RejectionLog {
     pub(super) fn note(&self, peer: u64, code: &str, detail: &str) {
         let mut seen = self.0.lock();
-        if seen.len() < MAX_REFUSALS && seen.insert((peer, code.to_owned())) {
+        if seen.len() >= MAX_REFUSALS || !seen.insert((peer, code.to_owned())) {
+            return;
+        }
+        // A removed member learns from these rejections when it can stop.
+        if code == MEMBER_REMOVED || code == LEAVING {
+            tracing::info!(peer, code, detail, "request of a removed member was rejected");
+        } else {
             tracing::warn!(peer, code, detail, "request between peers was rejected");
         }
     }

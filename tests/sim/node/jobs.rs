@@ -36,7 +36,8 @@ impl Process {
         }
     }
 
-    fn wake_at(&mut self, world: &mut World, at: u64) {
+    /// Collects the inputs until `at`, so that they share one Ready.
+    pub fn wake_at(&mut self, world: &mut World, at: u64) {
         self.is_wake_due = true;
         world.schedule(at, self.event(|slot, boot| Event::Wake { slot, boot }));
     }
@@ -109,7 +110,7 @@ impl Process {
                 log_operation: self.syncing,
                 store_operation: (self.is_apply_due && self.applying.is_none()).then(|| self.reader.applied_index()),
                 transfers: others.clone().filter(is_sending).map(|id| (id, world.now)).collect(),
-                cannot_forward: false,
+                ..Vitals::default()
             },
             is_disk_full: world.machines[self.slot].is_full,
             reached_by: self.reached_at.iter().filter(is_recent).map(|(&id, _)| id).collect(),
@@ -156,6 +157,9 @@ impl Process {
         }
         let mut jobs = Vec::new();
         self.replica.drain(&mut jobs);
+        if let Some((from, reason)) = self.replica.consensus().rejection() {
+            world.violation(format!("n{} rejected a message of the correct peer n{from}: {reason}", self.id));
+        }
         self.note_writes(world, &jobs);
         for job in jobs {
             self.execute_job(world, job);

@@ -3,6 +3,8 @@
 //! Each member measures its waits for the CPU, the disk and the store ([`meter`]), and reports them with heartbeats ([`report`]). The leader
 //! also measures its wait for each peer. If the report of that peer does not explain the wait, the link is the cause.
 //!
+//! Each impairment is reported. A leader resigns only for one that delays its work, which a slow or hung disk often does not.
+//!
 //! The verdict never affects safety. A wrong one costs a leader change, whose rate is limited ([`backoff`]).
 
 mod backoff;
@@ -11,6 +13,7 @@ mod report;
 mod verdict;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use raft::eraftpb::{Message, MessageType};
 
@@ -35,6 +38,11 @@ const CLEAR_FACTOR: u64 = 4;
 /// The reported wait of a member that accepts no entries until it has applied earlier ones.
 const SATURATED_MS: u64 = 3_600_000;
 
+/// Returns the time without progress after which the verdict makes a member unready.
+pub(crate) fn stall_limit(election_timeout: Duration) -> Duration {
+    election_timeout.max(Duration::from_millis(MIN_PERIOD_MS)) * STALL_PERIODS as u32
+}
+
 /// The progress of the threads and the transport at a tick.
 #[derive(Debug, Clone, Default)]
 pub struct Vitals {
@@ -48,6 +56,10 @@ pub struct Vitals {
     pub transfers: BTreeMap<u64, u64>,
     /// Requests with writes do not reach the leader.
     pub cannot_forward: bool,
+    /// Such a request has timed out recently. The link may have recovered, or it may pass only small packets.
+    pub forward_timed_out: bool,
+    /// For each peer, the shortest recent round trip.
+    pub round_trips_ms: BTreeMap<u64, u64>,
 }
 
 /// A condition on member IDs.
@@ -67,6 +79,10 @@ pub(super) struct RaftFacts<'a> {
     pub(super) applied_current_term: bool,
     /// See [`SATURATED_MS`].
     pub(super) is_saturated: bool,
+    /// The index of an entry for which requests wait because of the local log.
+    pub(super) awaits_disk: Option<u64>,
+    /// The age of the oldest command of this member that is in flight.
+    pub(super) in_flight_ticks: u64,
     /// Empty except on the leader.
     pub(super) peers: Vec<PeerFacts>,
     /// Whether the members that satisfy a condition form a quorum.
@@ -101,6 +117,11 @@ struct Link {
     meter: Meter,
 }
 
+/// Selects the cause among the impairments of one member. Each resource can delay the later ones. A stall precedes slowness.
+fn first_cause(impairments: [Option<Impairment>; 4]) -> Option<Impairment> {
+    impairments.into_iter().flatten().min_by_key(|impairment| !impairment.stalled)
+}
+
 #[derive(Debug)]
 pub(super) struct Health {
     id: u64,
@@ -109,6 +130,9 @@ pub(super) struct Health {
     cpu: Meter,
     disk: Meter,
     store: Meter,
+    /// The waits of requests for the disk.
+    disk_effect: Meter,
+    disk_effect_wait: Wait,
     log_wait: Wait,
     store_wait: Wait,
     commit_wait: Wait,
@@ -117,12 +141,15 @@ pub(super) struct Health {
     forward_wait: Wait,
     leader_wait: Wait<()>,
     links: BTreeMap<u64, Link>,
+    round_trips_ms: BTreeMap<u64, u64>,
     own_report: Report,
     reports: BTreeMap<u64, Received>,
     /// Two, so that a history of slow disks does not keep a leader that commits nothing.
     local_backoff: Backoff,
     network_backoff: Backoff,
     verdict: HealthVerdict,
+    /// The impairment of this member that delays requests. The verdict can name another one.
+    harm: Option<Impairment>,
 }
 
 impl Health {
@@ -134,6 +161,8 @@ impl Health {
             cpu: Meter::new(Resource::Cpu),
             disk: Meter::new(Resource::Disk),
             store: Meter::new(Resource::Store),
+            disk_effect: Meter::new(Resource::Disk),
+            disk_effect_wait: Wait::default(),
             log_wait: Wait::default(),
             store_wait: Wait::default(),
             commit_wait: Wait::default(),
@@ -141,11 +170,13 @@ impl Health {
             forward_wait: Wait::default(),
             leader_wait: Wait::default(),
             links: BTreeMap::new(),
+            round_trips_ms: BTreeMap::new(),
             own_report: Report::default(),
             reports: BTreeMap::new(),
             local_backoff: Backoff::default(),
             network_backoff: Backoff::default(),
             verdict: HealthVerdict::default(),
+            harm: None,
         }
     }
 
@@ -192,6 +223,15 @@ impl Health {
         self.report_of(id).longest_wait_ms >= MIN_PERIOD_MS / 2
     }
 
+    /// Whether the peer drops new entries until it has applied earlier ones.
+    pub(super) fn reports_saturation(&self, id: u64) -> bool {
+        self.report_of(id).longest_wait_ms >= SATURATED_MS
+    }
+
+    pub(super) fn round_trip_ms(&self, id: u64) -> Option<u64> {
+        self.round_trips_ms.get(&id).copied()
+    }
+
     fn note_leader(&mut self, term: u64, impairment: Option<Impairment>) {
         let is_local = impairment.map(|found| found.is_local());
         self.local_backoff.note_leader(term, is_local == Some(true), self.now_ms);
@@ -209,21 +249,32 @@ impl Health {
             self.links.clear();
             self.commit_wait = Wait::default();
         }
-        let local = self.measure_resources(vitals, pace);
+        self.round_trips_ms.clone_from(&vitals.round_trips_ms);
+        self.measure_resources(vitals, pace);
         let links = self.measure_links(vitals, raft, pace);
-        let impairments = self.name_culprits(local, &links, raft, pace);
+        let [cpu, disk, store] = [&self.cpu, &self.disk, &self.store].map(|meter| meter.impairment(self.id, pace));
+        let network = self.own_network(&links, raft);
+        let own = first_cause([cpu, disk, store, network]);
+        self.harm = if self.measure_disk_effect(raft, pace) || mutant!(ResignWithoutEffect) {
+            own
+        } else {
+            first_cause([cpu, None, store, network])
+        };
+        let impairments = self.name_culprits(own, &links, raft, pace);
         let verdict = HealthVerdict {
             impairments,
             ..self.measure_progress(vitals, raft, pace)
         };
         self.own_report.commit_index = raft.commit_index;
-        self.own_report.impairment = verdict.of(self.id);
+        let leads = raft.leader == Some(self.id);
+        // The backoff of the followers must count the reason of a resignation.
+        self.own_report.impairment = if leads { self.harm.or(own) } else { own };
         self.own_report.longest_wait_ms = match raft.is_saturated {
             true => SATURATED_MS,
             false => self.longest_wait_ms(REPORTED_PERIODS),
         };
-        if raft.leader == Some(self.id) {
-            self.note_leader(raft.term, verdict.of(self.id));
+        if leads {
+            self.note_leader(raft.term, self.own_report.impairment);
         }
         self.log_changes(&verdict);
         self.verdict = verdict;
@@ -234,7 +285,7 @@ impl Health {
         meters.iter().map(|meter| meter.longest_ms(periods)).max().unwrap_or(0)
     }
 
-    fn measure_resources(&mut self, vitals: &Vitals, pace: Pace) -> Option<Impairment> {
+    fn measure_resources(&mut self, vitals: &Vitals, pace: Pace) {
         // A long pause or a jump of the clock is a single event, which the election timeout handles.
         let missed_ticks = vitals.missed_ticks.min(pace.period_ms / pace.tick_ms.max(1));
         for late_ticks in 0..=missed_ticks {
@@ -244,10 +295,14 @@ impl Health {
         self.disk.record(self.log_wait.advance(vitals.log_operation, pace.tick_ms), pace);
         self.store
             .record(self.store_wait.advance(vitals.store_operation, pace.tick_ms), pace);
-        // Each resource in this order can delay the later ones, so the first is the cause. A stall precedes slowness.
-        let meters = [&self.cpu, &self.disk, &self.store];
-        let found = meters.iter().filter_map(|meter| meter.impairment(self.id, pace));
-        found.min_by_key(|impairment| !impairment.stalled)
+    }
+
+    /// Returns whether requests wait for the disk: repeatedly, or for a disk that hangs.
+    fn measure_disk_effect(&mut self, raft: &RaftFacts<'_>, pace: Pace) -> bool {
+        let wait_ms = self.disk_effect_wait.advance(raft.awaits_disk, pace.tick_ms);
+        self.disk_effect.record(wait_ms, pace);
+        let hangs = self.disk.impairment(self.id, pace).is_some_and(|disk| disk.stalled);
+        self.disk_effect.impairment(self.id, pace).is_some() || (hangs && wait_ms >= pace.period_ms / 2)
     }
 
     /// Returns the impaired links of a leader, each under the ID of its peer.
@@ -296,16 +351,19 @@ impl Health {
         impaired
     }
 
-    fn name_culprits(&mut self, local: Option<Impairment>, links: &[Impairment], raft: &RaftFacts<'_>, pace: Pace) -> Vec<Impairment> {
-        let link_to = |id: u64| links.iter().copied().find(|link| link.member == id);
+    /// If each quorum needs one of several impaired links, the fault is probably at their common end.
+    fn own_network(&self, links: &[Impairment], raft: &RaftFacts<'_>) -> Option<Impairment> {
+        let is_impaired = |id: u64| links.iter().any(|link| link.member == id);
         let is_silent = |id: u64| raft.peers.iter().any(|peer| peer.id == id && !peer.responds);
-        // If each quorum needs one of several impaired links, the fault is probably at their common end.
-        let mut network = None;
-        if links.len() > 1 && !(raft.is_quorum)(&|id| link_to(id).is_none() && !is_silent(id)) {
-            let mildest = links.iter().min_by_key(|link| (link.stalled, link.seconds));
-            network = mildest.map(|link| Impairment { member: self.id, ..*link });
+        if links.len() < 2 || (raft.is_quorum)(&|id| !is_impaired(id) && !is_silent(id)) {
+            return None;
         }
-        let own = [local, network].into_iter().flatten().min_by_key(|impairment| !impairment.stalled);
+        let mildest = links.iter().min_by_key(|link| (link.stalled, link.seconds));
+        mildest.map(|link| Impairment { member: self.id, ..*link })
+    }
+
+    fn name_culprits(&mut self, own: Option<Impairment>, links: &[Impairment], raft: &RaftFacts<'_>, pace: Pace) -> Vec<Impairment> {
+        let link_to = |id: u64| links.iter().copied().find(|link| link.member == id);
         let oldest_ms = self.now_ms.saturating_sub(HUNG_REPORT_PERIODS * pace.period_ms);
         self.reports.retain(|_, received| received.at_ms >= oldest_ms);
         let mut culprits = Vec::from_iter(own);
@@ -331,8 +389,11 @@ impl Health {
 
         let uncommitted = (leads && raft.last_index > raft.commit_index).then_some(raft.commit_index);
         let cannot_commit = self.commit_wait.advance(uncommitted, pace.tick_ms) >= limit_ms;
-        let unreachable = if vitals.cannot_forward { raft.leader } else { None };
-        let cannot_forward = self.forward_wait.advance(unreachable, pace.tick_ms) >= limit_ms;
+        let is_suspect = vitals.cannot_forward || vitals.forward_timed_out;
+        let suspect_ms = self.forward_wait.advance(if is_suspect { raft.leader } else { None }, pace.tick_ms);
+        // A past timeout only explains a wait. Without one, the link has recovered.
+        let is_waiting = vitals.cannot_forward || raft.in_flight_ticks * pace.tick_ms >= pace.period_ms / 2;
+        let cannot_forward = suspect_ms >= limit_ms && is_waiting;
         self.own_report.is_blocked = cannot_commit || cannot_forward;
 
         let commit_index = raft.commit_index.max(of_leader.commit_index);
@@ -379,7 +440,7 @@ impl Health {
 
     /// Returns the impairment for which this member should give up the leadership now.
     pub(super) fn reason_to_resign(&self) -> Option<Impairment> {
-        let own = self.verdict.of(self.id)?;
+        let own = self.harm?;
         if own.stalled && mutant!(StalledLeaderStays) {
             return None;
         }
@@ -398,7 +459,12 @@ impl Health {
         }
         let report = self.report_of(peer);
         if own.is_local() {
-            return report.longest_wait_ms.saturating_mul(CLEAR_FACTOR) < self.longest_wait_ms(1);
+            // The wait for a harmless disk would make each peer look better.
+            let own_ms = match own.resource {
+                Resource::Disk => self.longest_wait_ms(1),
+                Resource::Cpu | Resource::Store | Resource::Network => self.cpu.longest_ms(1).max(self.store.longest_ms(1)),
+            };
+            return report.longest_wait_ms.saturating_mul(CLEAR_FACTOR) < own_ms;
         }
         // Only a leader uses its links to all peers, so an election must show whether those of this peer are better.
         let is_usable = report.impairment.is_none_or(|theirs| own.stalled && !theirs.is_hung());

@@ -24,6 +24,10 @@ use super::frame::{Frame, Frames, PROGRESS};
 const MAX_AGE: Duration = Duration::from_secs(IDLE_TIMEOUT.as_secs() / 2);
 /// A larger body follows its head as a separate chunk, which saves a copy.
 const MAX_COPIED_BYTES: usize = 64 << 10;
+/// A frame that takes this much longer than a round trip was delayed by a proxy. HAProxy waits 200 ms for more data by default.
+const MAX_FRAME_DELAY: Duration = Duration::from_millis(150);
+/// Number of delayed frames after which the handshake fails. A single one can be a lost packet or a pause.
+const DELAYED_FRAMES: usize = 3;
 
 /// The values that are fixed at the start of a request. If one changes, the request is replaced.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -59,8 +63,15 @@ pub(in super::super) enum DuplexEvent {
 }
 
 impl Duplex {
-    /// Prepares a request with the address and the headers of `request`. [`next`](Self::next) drives it.
-    pub(in super::super) fn new(client: Client, mut request: Request, route: Route, limits: &TransportLimits) -> Duplex {
+    /// Prepares a request with the address and the headers of `request`. [`next`](Self::next) drives it. With the `round_trip` of
+    /// a single request, the handshake fails if frames are much slower.
+    pub(in super::super) fn new(
+        client: Client,
+        mut request: Request,
+        route: Route,
+        limits: &TransportLimits,
+        round_trip: Option<Duration>,
+    ) -> Duplex {
         let url = request.url_mut();
         url.set_path(&format!("{}/stream", url.path()));
         #[expect(clippy::disallowed_methods, reason = "the window of the stream bounds the queue")]
@@ -71,7 +82,7 @@ impl Duplex {
         *request.body_mut() = Some(Body::wrap_stream(chunks));
         let results = timeout(
             limits.append_timeout,
-            handshake(client, request, body.clone(), limits.max_body_bytes),
+            handshake(client, request, body.clone(), limits.max_body_bytes, round_trip),
         );
         Duplex {
             body,
@@ -118,22 +129,34 @@ impl Duplex {
     }
 }
 
-/// Proves that frames pass in both directions.
-async fn handshake(client: Client, request: Request, body: UnboundedSender<Bytes>, max_body_bytes: usize) -> Result<Results, String> {
+/// Proves that frames pass in both directions without a delay.
+async fn handshake(
+    client: Client,
+    request: Request,
+    body: UnboundedSender<Bytes>,
+    max_body_bytes: usize,
+    round_trip: Option<Duration>,
+) -> Result<Results, String> {
     let response = client.send(request).await.map_err(|error| with_sources(&error))?;
     if response.status() != StatusCode::OK {
         return Err(response.status().to_string());
     }
     checksum::verify_headers(response.headers()).map_err(|error| error.to_string())?;
-    // A proxy can end the request body when the response starts, so the first frame follows the response headers.
-    let _ = body.send(Frame::default().encode());
     let mut results = Results {
         addressing: Addressing::parse(response.headers()).map(Arc::new),
         frames: Frames::new(max_body_bytes),
         response,
     };
-    results.next().await?;
-    Ok(results)
+    for _ in 0..DELAYED_FRAMES {
+        let sent_at = Instant::now();
+        // A proxy can end the request body when the response starts, so the first frame follows the response headers.
+        let _ = body.send(Frame::default().encode());
+        results.next().await?;
+        if round_trip.is_none_or(|round_trip| sent_at.elapsed() < round_trip + MAX_FRAME_DELAY) {
+            return Ok(results);
+        }
+    }
+    Err("a proxy delays the frames".to_owned())
 }
 
 /// The response to a duplex request.

@@ -1,0 +1,122 @@
+//! Entries are sent to a peer again only after a rejection or a reported loss.
+//!
+//! raft-rs takes the response to a heartbeat as a sign that its probe was lost, and repeats the probe. But that response overtakes the
+//! acknowledgement of entries that wait for a slow link or disk. A repetition therefore loses the entries that were already sent. The
+//! remaining append follows the last of them, so a peer that lacks them rejects it.
+//!
+//! Each resulting append is one that Raft could have sent itself, so safety does not depend on this module.
+
+use std::collections::BTreeMap;
+
+use raft::ProgressState;
+use raft::eraftpb::{Message, MessageType};
+
+use super::Consensus;
+
+/// Consecutive entries that were sent to a peer, without a sign of their loss.
+#[derive(Debug)]
+struct Run {
+    term: u64,
+    since_tick: u64,
+    /// The index before the first entry.
+    after: u64,
+    last: u64,
+    /// The lowest index that a shortened append has followed.
+    checked_from: Option<u64>,
+}
+
+/// The current run of each peer.
+#[derive(Debug, Default)]
+pub(super) struct Sent(BTreeMap<u64, Run>);
+
+impl Sent {
+    /// Permits the repetition of all entries.
+    pub(super) fn note_loss(&mut self, peer: u64) {
+        self.0.remove(&peer);
+    }
+
+    /// Removes the entries that the receiver was already sent, and records the others.
+    fn shorten(&mut self, append: &mut Message, tick: u64) {
+        if append.entries.is_empty() {
+            return;
+        }
+        let last = append.index + append.entries.len() as u64;
+        let continues = |run: &&mut Run| run.term == append.term && (run.after..=run.last).contains(&append.index);
+        let Some(run) = self.0.get_mut(&append.to).filter(continues) else {
+            let run = Run {
+                term: append.term,
+                since_tick: tick,
+                after: append.index,
+                last,
+                checked_from: None,
+            };
+            self.0.insert(append.to, run);
+            return;
+        };
+        let repeated = (run.last.min(last) - append.index) as usize;
+        run.last = run.last.max(last);
+        if repeated == 0 {
+            return;
+        }
+        let mut entries = append.take_entries().into_vec();
+        (append.index, append.log_term) = (entries[repeated - 1].index, entries[repeated - 1].term);
+        append.set_entries(entries.split_off(repeated).into());
+        run.checked_from = Some(append.index.min(run.checked_from.unwrap_or(u64::MAX)));
+    }
+}
+
+impl Consensus {
+    /// Corrects and shortens the outgoing appends.
+    pub(super) fn omit_sent_entries(&mut self) {
+        let raft = &self.node.raft;
+        self.effects.messages.retain_mut(|message| {
+            if message.get_msg_type() != MessageType::MsgAppend {
+                return true;
+            }
+            // raft-rs 0.7 adds entries to an empty append of the same Ready, even if it has gone back in the log since.
+            if let Some(previous) = message.entries.first().map(|first| first.index - 1)
+                && previous != message.index
+            {
+                let log_term = raft.raft_log.term(previous).unwrap_or(0);
+                // The log was compacted since, or another leader can have changed it.
+                if log_term == 0 || message.term != raft.term {
+                    return false;
+                }
+                (message.index, message.log_term) = (previous, log_term);
+            }
+            self.sent.shorten(message, self.tick);
+            true
+        });
+    }
+
+    /// Returns the part of a peer's progress that a rejection changes, unless Raft ignores it.
+    pub(super) fn position_of(&self, peer: u64) -> Option<(ProgressState, u64)> {
+        self.node.raft.prs().get(peer).map(|progress| (progress.state, progress.next_idx))
+    }
+
+    /// Called after Raft has processed the rejection of an append that followed `index`. `before` is the earlier position of the peer.
+    pub(super) fn note_rejection(&mut self, peer: u64, index: u64, before: Option<(ProgressState, u64)>) {
+        // Raft has gone back in the log, or it does not track the peer (`leaving`).
+        if before.is_none() || before != self.position_of(peer) {
+            return self.sent.note_loss(peer);
+        }
+        // Raft does not know the shortened appends, so it has ignored their rejection.
+        let Some(run) = self.sent.0.get(&peer) else { return };
+        if !run.checked_from.is_some_and(|from| (from..=run.last).contains(&index)) {
+            return;
+        }
+        // One gap causes a burst of rejections, of which the first has started this run.
+        if self.tick < run.since_tick + self.options.heartbeat_ticks as u64 {
+            return;
+        }
+        // The peer would drop the entries again.
+        if self.health.reports_saturation(peer) {
+            return;
+        }
+        self.sent.note_loss(peer);
+        if let Some(progress) = self.node.raft.mut_prs().get_mut(peer) {
+            progress.resume();
+            self.node.raft.send_append(peer);
+        }
+    }
+}

@@ -59,6 +59,8 @@ pub struct Network {
     pub starved: Option<usize>,
     /// Time until which each narrow link is sending appends.
     pub busy_until: BTreeMap<(usize, usize), Micros>,
+    /// If appends stay in order, the arrival of the last one on each link.
+    pub last_appends: Option<BTreeMap<(usize, usize), Micros>>,
 }
 
 impl Network {
@@ -70,6 +72,7 @@ impl Network {
             cut: BTreeMap::new(),
             starved: None,
             busy_until: BTreeMap::new(),
+            last_appends: None,
         }
     }
 

@@ -14,12 +14,14 @@ use raft::eraftpb::{ConfState, Message, MessageType};
 use crate::calls::{Answer, Calls};
 use crate::clients::Client;
 use crate::faults::Cure;
+use crate::impairments::Fault;
 use crate::machine::{Machine, Trap};
 use crate::network::{Network, Packet, PacketBody};
 use crate::node::{Failure, Process, bootstrap_snapshot};
 use crate::oracle::Oracle;
 use crate::plan::{MS, Micros, Plan, SECOND, Settings, TICK};
 use crate::rng::Rng;
+use crate::schedules::Schedule;
 use crate::stats::Stats;
 use crate::users::{self, Users};
 use crate::watching::Watching;
@@ -118,6 +120,10 @@ impl World {
         let plan = Plan::new(&settings, &mut rng);
         let mut network = Network::new(&plan);
         network.heal();
+        // A follower reports a gap only after its sync. The real transport causes none without a fault of the network.
+        if matches!(plan.schedule, Some(Schedule::Impairment(Fault::HungDisk, _))) {
+            network.last_appends = Some(BTreeMap::new());
+        }
         let mut world = World {
             settings,
             rng,
@@ -450,6 +456,11 @@ impl World {
                 let until = self.network.busy_until.entry((from, to)).or_default();
                 *until = self.now.max(*until) + bytes as u64 * SECOND / rate;
                 delays.fill(*until - self.now + self.plan.latency.0);
+            }
+            if let (MessageType::MsgAppend, Some(last_appends), Some(delay)) = (kind, &mut self.network.last_appends, delays.first_mut()) {
+                let arrival = last_appends.entry((from, to)).or_default();
+                *arrival = (self.now + *delay).max(*arrival);
+                *delay = *arrival - self.now;
             }
         }
         let is_dead = self.machines[to].process.is_none();

@@ -144,6 +144,8 @@ mod switch {
         StalledLeaderStays,
         /// Regression: a slow leader keeps its role.
         SlowLeaderStays,
+        /// Regression: a leader resigns for a disk that delays no request.
+        ResignWithoutEffect,
         /// An impaired leader repeats a failed transfer.
         NeverStepDown,
         /// A member that has resigned takes part in the next election as usual.

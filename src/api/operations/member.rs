@@ -341,6 +341,8 @@ mod tests {
             reaches_leader: false,
             impairment: None,
             witness: false,
+            keeps_up: true,
+            round_trip_ms: None,
         };
         assert_eq!(is_healthy(1, Some(1), 3, None, true), Some(true));
         assert_eq!(is_healthy(2, Some(1), 3, Some(&progress), true), Some(false));

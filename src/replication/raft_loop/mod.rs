@@ -414,6 +414,8 @@ impl RaftLoop {
                 store_operation: self.shared.metrics.apply_turns.current(),
                 transfers: self.transport.transfers(),
                 cannot_forward: self.transport.is_append_stream_down(leader),
+                forward_timed_out: self.transport.has_append_timed_out(leader),
+                round_trips_ms: self.transport.round_trips_ms(),
             },
             is_disk_full: self.shared.quota.is_refused(),
             reached_by: ids.filter(|&id| self.transport.is_reached_by(id, REACHED_WITHIN)).collect(),

@@ -36,7 +36,7 @@ pub const MEMBER_REMOVED: &str = "member_removed";
 pub const REINCARNATED: &str = "member_reincarnated";
 const UNKNOWN: &str = "unknown_member";
 /// Error code for a removed sender whose vote can still be needed.
-const LEAVING: &str = "member_leaving";
+pub(crate) const LEAVING: &str = "member_leaving";
 
 /// Identity of the sender, from the request headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

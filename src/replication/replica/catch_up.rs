@@ -82,6 +82,8 @@ mod tests {
             reaches_leader: true,
             impairment: None,
             witness: false,
+            keeps_up: true,
+            round_trip_ms: None,
         }]
     }
 

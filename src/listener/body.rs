@@ -3,7 +3,7 @@
 use std::error::Error as StdError;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::body::HttpBody;
@@ -11,7 +11,7 @@ use bytes::Bytes;
 use hyper::body::{Frame, Incoming, SizeHint};
 
 use super::activity::Activity;
-use super::budget::Reservation;
+use super::budget::Charge;
 use super::stream;
 use super::timeouts::{NO_TIMEOUT, StallTimer};
 
@@ -111,10 +111,10 @@ impl Drop for InFlight {
 /// Maximum chunk passed to HTTP/2, equal to its frame size. HTTP/2 buffers a whole chunk even if the client does not read, so the rest of a
 /// large value stays here, where the write timeout applies.
 const HTTP2_CHUNK: usize = 16 * 1024;
-/// Maximum chunk of a response with a reservation that is passed to HTTP/1. The chunks show the pace of the client.
+/// Maximum chunk of a response with a charge that is passed to HTTP/1. The chunks show that the client reads.
 const HTTP1_CHUNK: usize = 128 * 1024;
-/// Upper bound of the data of a response in the buffers of hyper.
-const BUFFERED_BYTES: usize = 512 * 1024;
+
+type Polled<E> = Poll<Option<Result<Frame<Bytes>, E>>>;
 
 pin_project_lite::pin_project! {
     /// A response body. The request is in flight until the body is dropped.
@@ -124,18 +124,93 @@ pin_project_lite::pin_project! {
         in_flight: InFlight,
         // Unsent part of the last chunk of `inner`.
         rest: Bytes,
-        reservation: Option<Reservation>,
+        charge: Option<Charge>,
+        // `inner` has returned its trailers or its end, which wait until its data is sent.
+        is_ending: bool,
+        trailers: Option<Frame<Bytes>>,
     }
 }
 
 impl<B> ResponseBody<B> {
-    pub(super) fn new(inner: B, in_flight: InFlight, reservation: Option<Reservation>) -> ResponseBody<B> {
+    pub(super) fn new(inner: B, in_flight: InFlight, charge: Option<Charge>) -> ResponseBody<B> {
         ResponseBody {
             inner,
             in_flight,
             rest: Bytes::new(),
-            reservation,
+            charge,
+            is_ending: false,
+            trailers: None,
         }
+    }
+}
+
+impl<B: HttpBody<Data = Bytes>> ResponseBody<B> {
+    fn poll_uncharged(self: Pin<&mut Self>, cx: &mut Context<'_>, is_http2: bool) -> Polled<B::Error> {
+        let this = self.project();
+        let mut polled = match this.rest.is_empty() {
+            true => this.inner.poll_frame(cx),
+            false => Poll::Ready(Some(Ok(Frame::data(std::mem::take(this.rest))))),
+        };
+        if is_http2 {
+            if let Poll::Ready(Some(Ok(frame))) = &mut polled
+                && let Some(data) = frame.data_mut()
+            {
+                *this.rest = data.split_off(data.len().min(HTTP2_CHUNK));
+            }
+            stream::report_poll(polled.is_ready());
+        }
+        polled
+    }
+
+    /// A wait for [`Charge::poll_sent`] is a wait for the client, so it is not reported and the write timeout continues.
+    fn poll_charged(self: Pin<&mut Self>, cx: &mut Context<'_>, is_http2: bool, charge: &Charge) -> Polled<B::Error> {
+        let mut this = self.project();
+        let report = |is_ready| {
+            charge.note_poll(is_ready);
+            stream::report_poll(is_ready);
+        };
+        let is_scarce = charge.is_scarce();
+        if is_scarce {
+            ready!(charge.poll_sent(cx));
+        }
+        if this.rest.is_empty() && !*this.is_ending {
+            let polled = this.inner.as_mut().poll_frame(cx);
+            if polled.is_pending() {
+                ready!(charge.poll_sent(cx));
+            }
+            report(polled.is_ready());
+            match ready!(polled).transpose()?.map(Frame::into_data) {
+                Some(Ok(data)) => {
+                    charge.note_frame(data.len());
+                    *this.rest = data;
+                }
+                Some(Err(trailers)) => {
+                    *this.trailers = Some(trailers);
+                    *this.is_ending = true;
+                }
+                None => *this.is_ending = true,
+            }
+        }
+        let length = this.rest.len().min(if is_http2 { HTTP2_CHUNK } else { HTTP1_CHUNK });
+        // hyper drops the body at its end. Data in its buffers would then be neither counted nor evicted.
+        let is_last = *this.is_ending || (length == this.rest.len() && this.inner.is_end_stream());
+        if is_last {
+            ready!(charge.poll_sent(cx));
+        }
+        if *this.is_ending {
+            return Poll::Ready(this.trailers.take().map(Ok));
+        }
+        let mut data = this.rest.split_to(length);
+        // A slice that outlives its response would keep the whole frame in memory. HTTP/2 can keep the slices of an aborted response.
+        if is_last || (is_http2 && is_scarce) {
+            data = Bytes::copy_from_slice(&data);
+        }
+        if this.rest.is_empty() {
+            *this.rest = Bytes::new();
+            charge.note_frame(0);
+        }
+        report(true);
+        Poll::Ready(Some(Ok(Frame::data(charge.track(data)))))
     }
 }
 
@@ -143,48 +218,25 @@ impl<B: HttpBody<Data = Bytes>> HttpBody for ResponseBody<B> {
     type Data = Bytes;
     type Error = B::Error;
 
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
-        let mut this = self.project();
-        let activity = &this.in_flight.0;
-        let is_http2 = activity.http2.is_set();
-        let is_new = this.rest.is_empty();
-        let mut polled = match is_new {
-            true => this.inner.as_mut().poll_frame(cx),
-            false => Poll::Ready(Some(Ok(Frame::data(std::mem::take(this.rest))))),
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled<B::Error> {
+        let is_http2 = self.in_flight.0.http2.is_set();
+        let polled = match self.charge.clone() {
+            Some(charge) => self.as_mut().poll_charged(cx, is_http2, &charge),
+            None => self.as_mut().poll_uncharged(cx, is_http2),
         };
-        let mut sent = polled.is_ready().then_some(0);
-        if (is_http2 || this.reservation.is_some())
-            && let Poll::Ready(Some(Ok(frame))) = &mut polled
-            && let Some(data) = frame.data_mut()
-        {
-            let length = data.len();
-            if is_new && let Some(reservation) = this.reservation {
-                reservation.note_chunk(length);
-            }
-            *this.rest = data.split_off(length.min(if is_http2 { HTTP2_CHUNK } else { HTTP1_CHUNK }));
-            sent = Some(data.len());
-            // The last chunks outlive the reservation in those buffers. As slices, they would keep the whole response in memory.
-            if this.reservation.is_some() && length > BUFFERED_BYTES && this.rest.len() <= BUFFERED_BYTES {
-                *this.rest = Bytes::copy_from_slice(this.rest);
-            }
-        }
-        if let Some(reservation) = this.reservation {
-            reservation.note_sent(sent);
-        }
         if is_http2 {
-            stream::report_poll(polled.is_ready());
             return polled;
         }
         // hyper does not poll again after `is_end_stream` returns true.
-        let is_last = matches!(&polled, Poll::Ready(Some(Ok(_)))) && this.rest.is_empty() && this.inner.is_end_stream();
+        let is_last = matches!(&polled, Poll::Ready(Some(Ok(_)))) && self.is_end_stream();
         if is_last || matches!(&polled, Poll::Ready(None)) {
-            activity.open_ended.set(false);
+            self.in_flight.0.open_ended.set(false);
         }
         polled
     }
 
     fn is_end_stream(&self) -> bool {
-        self.rest.is_empty() && self.inner.is_end_stream()
+        self.rest.is_empty() && self.trailers.is_none() && self.inner.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {

@@ -1,223 +1,404 @@
-//! A limit on the memory of large responses, from their creation until they are sent.
+//! A limit on the memory of responses, from their creation until they are sent.
 //!
-//! A handler reserves bytes and [attaches](Reservation::attach) them to its response. Further handlers wait in the order of their arrival.
-//! While one waits, a response whose client reads too slowly is aborted. Otherwise only the write timeout applies.
+//! Memory is counted while it exists. A handler checks for [room](ResponseBudget::has_room) before it
+//! allocates a page, a value or a chunk of a list.
+//!
+//! Invariants:
+//! - An allocation of up to [`SMALL_BYTES`] never waits. If memory is scarce, lists continue in chunks below that size, one at a time.
+//! - A smaller allocation has a higher limit than a larger one, so larger responses cannot use up its room.
+//! - A response is aborted only if its client has stopped reading, and the budget is blocked or overdrawn.
 
 use std::cell::Cell;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
 
-/// Rate at which a client must read while other requests wait.
-const MIN_BYTES_PER_SECOND: f64 = 256.0 * 1024.0;
-/// If all responses together reach this many times that rate, the link of the server can be the limit. Only stuck clients are then aborted.
-const BUSY_LINK_FACTOR: usize = 4;
-/// Time by which the client can fall behind that rate. It is below the default request timeout, so that the next request still waits.
+/// An allocation up to this size costs no more than the buffers of its connection.
+pub(crate) const SMALL_BYTES: u64 = 64 << 10;
+/// An allocation from this size on cannot use the [`RESERVE_BYTES`].
+const LARGE_BYTES: u64 = 4 << 20;
+/// Memory above the budget. The smaller an allocation is, the more of it can be in use.
+const RESERVE_BYTES: u64 = 192 << 20;
+/// The state of gzip for one response.
+const COMPRESSOR_BYTES: u64 = 384 << 10;
+/// The budget is blocked if no waiting request has got memory for this time. Clients that share a narrow link release some in between.
+const BLOCKED_AFTER: Duration = Duration::from_secs(1);
+/// Time after which a client has stopped reading. It is below the default timeout of clients, so that their requests still wait.
 const PATIENCE: Duration = Duration::from_secs(3);
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 tokio::task_local! {
-    /// The reservation for the response of the running handler.
-    static ATTACHED: Cell<Option<Reservation>>;
+    /// The charge for the response of the running handler.
+    static ATTACHED: Cell<Option<Charge>>;
 }
 
-/// Polls a handler, which can replace `reservation`.
-pub(super) fn with_attached<T>(reservation: &mut Option<Reservation>, poll: impl FnOnce() -> T) -> T {
-    ATTACHED.sync_scope(Cell::new(reservation.take()), || {
+/// Polls a handler, which can replace `charge`.
+pub(super) fn with_attached<T>(charge: &mut Option<Charge>, poll: impl FnOnce() -> T) -> T {
+    ATTACHED.sync_scope(Cell::new(charge.take()), || {
         let polled = poll();
-        *reservation = ATTACHED.with(Cell::take);
+        *charge = ATTACHED.with(Cell::take);
         polled
     })
+}
+
+/// Charges the running handler for the compression of its response, whose body has `body_bytes` if it is complete. Returns `false` if
+/// memory is too scarce for that.
+pub(crate) fn charge_compression(body_bytes: Option<u64>) -> bool {
+    let Ok(Some(charge)) = ATTACHED.try_with(Cell::take) else {
+        return true;
+    };
+    let budget = &charge.0.budget;
+    let has_room = budget.totals.lock().used_bytes() < budget.max_bytes;
+    if has_room {
+        charge.0.update(|usage| {
+            usage.compressor = COMPRESSOR_BYTES;
+            usage.current = body_bytes.unwrap_or(usage.current);
+        });
+    }
+    charge.attach();
+    has_room
+}
+
+/// The order of waiting requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// At most [`LARGE_BYTES`], so that large requests are served in the order of their arrival.
+    bytes: u64,
+    arrival: u64,
+}
+
+#[derive(Debug, Default)]
+struct Totals {
+    /// The memory of the responses that have at least [`LARGE_BYTES`].
+    large_bytes: u64,
+    other_bytes: u64,
+    /// The part of both that is released only when its responses get more memory.
+    kept_bytes: u64,
+    /// Bounded by the requests in flight. A waiting request holds none of its data.
+    waiting: BTreeMap<Rank, Arc<Notify>>,
+    arrivals: u64,
+    admitted_at: Option<Instant>,
+    blocked_at: Option<Instant>,
+}
+
+impl Totals {
+    fn used_bytes(&self) -> u64 {
+        self.large_bytes + self.other_bytes
+    }
+
+    fn sum_for(&mut self, usage: Usage) -> &mut u64 {
+        if usage.bytes() >= LARGE_BYTES {
+            &mut self.large_bytes
+        } else {
+            &mut self.other_bytes
+        }
+    }
+
+    fn has_room(&self, bytes: u64, max_bytes: u64) -> bool {
+        // Without data on its way to a client, a wait would never end.
+        if bytes <= SMALL_BYTES || self.used_bytes() == self.kept_bytes {
+            return true;
+        }
+        if bytes >= LARGE_BYTES {
+            return self.used_bytes() < max_bytes;
+        }
+        // The last large response and the results of writes can exceed the budget. That must not take the reserve from smaller ones.
+        let used_bytes = self.large_bytes.min(max_bytes) + self.other_bytes;
+        used_bytes < max_bytes + RESERVE_BYTES * (LARGE_BYTES - bytes) / LARGE_BYTES
+    }
+
+    fn wake_first(&self, max_bytes: u64) {
+        if let Some((rank, waiter)) = self.waiting.first_key_value()
+            && self.has_room(rank.bytes, max_bytes)
+        {
+            waiter.notify_one();
+        }
+    }
 }
 
 #[derive(Debug)]
 pub(crate) struct ResponseBudget {
     max_bytes: u64,
-    used_bytes: watch::Sender<u64>,
-    /// The first waiting request holds this lock, which is fair.
-    queue: tokio::sync::Mutex<()>,
-    /// The pace of all responses, divided by [`BUSY_LINK_FACTOR`].
-    link: Mutex<ClientPace>,
+    totals: Mutex<Totals>,
 }
 
 impl ResponseBudget {
     pub(crate) fn new(max_bytes: u64) -> Arc<ResponseBudget> {
         Arc::new(ResponseBudget {
             max_bytes,
-            used_bytes: watch::Sender::new(0),
-            queue: tokio::sync::Mutex::default(),
-            link: Mutex::default(),
+            totals: Mutex::default(),
         })
     }
 
-    /// One response can exceed the budget, if at least half of the budget is free.
-    fn fits(&self, used_bytes: u64, bytes: u64) -> bool {
-        used_bytes + bytes.min(self.max_bytes / 2) <= self.max_bytes
+    /// Returns whether a response can allocate `bytes` now. Each thread that allocates can exceed the limit once.
+    pub(crate) fn has_room(&self, bytes: u64) -> bool {
+        bytes <= SMALL_BYTES || self.totals.lock().has_room(bytes, self.max_bytes)
     }
 
-    fn is_awaited(&self) -> bool {
-        self.queue.try_lock().is_err()
+    /// Returns whether responses must save memory at the cost of their speed.
+    pub(crate) fn is_scarce(&self) -> bool {
+        let totals = self.totals.lock();
+        !totals.waiting.is_empty() || totals.used_bytes() > self.max_bytes / 4 * 3
     }
 
-    /// Returns `None` if the request must wait.
-    pub(crate) fn try_reserve(self: &Arc<Self>, bytes: u64) -> Option<Reservation> {
-        let _first = self.queue.try_lock().ok()?;
-        let used_bytes = *self.used_bytes.borrow();
-        self.fits(used_bytes, bytes).then(|| self.take(bytes))
+    /// Returns whether responses can use extra memory to save work.
+    pub(crate) fn is_plentiful(&self) -> bool {
+        self.totals.lock().used_bytes() < self.max_bytes / 8
     }
 
-    pub(crate) async fn reserve(self: &Arc<Self>, bytes: u64) -> Reservation {
-        // A handler that reads twice must not wait for itself.
-        let _ = ATTACHED.try_with(Cell::take);
-        let _first = self.queue.lock().await;
-        // This value owns the sender, so the channel is open.
-        let _ = self
-            .used_bytes
-            .subscribe()
-            .wait_for(|used_bytes| self.fits(*used_bytes, bytes))
-            .await;
-        self.take(bytes)
+    /// Waits until there is room for `bytes`. The next request waits until the result is dropped, so that it sees the new charge.
+    pub(crate) async fn wait_for_room(self: &Arc<Self>, bytes: u64) -> Admission {
+        let arrived = Instant::now();
+        let waiter = Arc::new(Notify::new());
+        let admission = self.enqueue(bytes, waiter.clone());
+        while !self.admits(admission.rank, arrived) {
+            let _ = timeout(CHECK_INTERVAL, waiter.notified()).await;
+        }
+        admission
     }
 
-    /// Counts data that already exists, also beyond the limit.
-    pub(crate) fn take(self: &Arc<Self>, bytes: u64) -> Reservation {
-        self.used_bytes.send_modify(|used_bytes| *used_bytes += bytes);
-        Reservation(Arc::new(Share {
+    fn enqueue(self: &Arc<Self>, bytes: u64, waiter: Arc<Notify>) -> Admission {
+        let mut totals = self.totals.lock();
+        totals.arrivals += 1;
+        let rank = Rank {
+            bytes: bytes.min(LARGE_BYTES),
+            arrival: totals.arrivals,
+        };
+        totals.waiting.insert(rank, waiter);
+        Admission {
             budget: self.clone(),
-            bytes: AtomicU64::new(bytes),
-            is_stream: AtomicBool::new(false),
-            pace: Mutex::default(),
+            rank,
+        }
+    }
+
+    /// Returns whether a waiting request can proceed. Records if the budget is blocked.
+    fn admits(&self, rank: Rank, arrived: Instant) -> bool {
+        let mut totals = self.totals.lock();
+        if totals.waiting.keys().next() != Some(&rank) {
+            return false;
+        }
+        let now = Instant::now();
+        if totals.has_room(rank.bytes, self.max_bytes) {
+            totals.admitted_at = Some(now);
+            return true;
+        }
+        let waits_since = totals.admitted_at.map_or(arrived, |admitted_at| admitted_at.max(arrived));
+        if now - waits_since >= BLOCKED_AFTER {
+            totals.blocked_at = Some(now);
+        }
+        false
+    }
+
+    /// Returns whether the memory of stuck clients is needed.
+    fn is_exhausted(&self) -> bool {
+        let totals = self.totals.lock();
+        // The time covers one check of each response, so that all stuck clients are aborted together.
+        let is_blocked = totals.blocked_at.is_some_and(|at| at.elapsed() < 2 * CHECK_INTERVAL);
+        // Small allocations and the results of writes do not wait, so they can overdraw the budget without a waiting request.
+        is_blocked || totals.used_bytes() > self.max_bytes + RESERVE_BYTES
+    }
+
+    /// Returns an empty charge for a new response.
+    pub(crate) fn charge(self: &Arc<Self>) -> Charge {
+        Charge(Arc::new(Account {
+            budget: self.clone(),
+            usage: Mutex::default(),
+            client: Mutex::new(Client {
+                read_at: Instant::now(),
+                waits_for_server: false,
+                body: None,
+            }),
         }))
     }
 }
 
+/// The position of a request among the waiting requests.
 #[derive(Debug)]
-struct ClientPace {
-    /// Time that the client has for the last chunk.
-    credit: Duration,
-    /// `None` while the response waits for the server.
-    unread_since: Option<Instant>,
-}
-
-impl Default for ClientPace {
-    fn default() -> ClientPace {
-        ClientPace {
-            credit: PATIENCE,
-            unread_since: None,
-        }
-    }
-}
-
-impl ClientPace {
-    fn note_sent(&mut self, bytes: Option<usize>, now: Instant) {
-        let waited = self.unread_since.take().map_or(Duration::ZERO, |since| now - since);
-        self.credit = self.credit.saturating_sub(waited);
-        if let Some(bytes) = bytes {
-            self.credit = PATIENCE.min(self.credit + Duration::from_secs_f64(bytes as f64 / MIN_BYTES_PER_SECOND));
-            self.unread_since = Some(now);
-        }
-    }
-
-    fn is_too_slow(&self, now: Instant) -> bool {
-        self.unread_since.is_some_and(|since| now - since > self.credit)
-    }
-}
-
-#[derive(Debug)]
-struct Share {
+pub(crate) struct Admission {
     budget: Arc<ResponseBudget>,
-    bytes: AtomicU64,
-    /// The body is produced on demand, so only its latest chunks are in memory.
-    is_stream: AtomicBool,
-    pace: Mutex<ClientPace>,
+    rank: Rank,
 }
 
-impl Share {
-    fn resize(&self, bytes: u64) {
-        self.budget
-            .used_bytes
-            .send_modify(|used_bytes| *used_bytes = *used_bytes + bytes - self.bytes.swap(bytes, Relaxed));
-    }
-
-    fn used_by_others(&self) -> u64 {
-        self.budget.used_bytes.borrow().saturating_sub(self.bytes.load(Relaxed))
-    }
-
-    fn blocks_others(&self) -> bool {
-        let budget = &self.budget;
-        // Responses to writes do not wait, so they can exceed the budget without a waiting request.
-        if !budget.is_awaited() && self.used_by_others() <= 2 * budget.max_bytes {
-            return false;
-        }
-        let (pace, now) = (self.pace.lock(), Instant::now());
-        let is_stuck = pace.unread_since.is_some_and(|since| now - since > PATIENCE);
-        is_stuck || (pace.is_too_slow(now) && budget.link.lock().is_too_slow(now))
-    }
-}
-
-impl Drop for Share {
+impl Drop for Admission {
     fn drop(&mut self) {
-        self.resize(0);
+        let mut totals = self.budget.totals.lock();
+        totals.waiting.remove(&self.rank);
+        totals.wake_first(self.budget.max_bytes);
     }
 }
 
-/// A part of the budget. It is released on drop.
-#[derive(Debug)]
-pub(crate) struct Reservation(Arc<Share>);
+/// The memory of one response, in bytes.
+#[derive(Debug, Clone, Copy, Default)]
+struct Usage {
+    /// The whole body, or its latest chunk.
+    current: u64,
+    /// Data in the buffers of hyper.
+    unsent: u64,
+    /// The keys of later chunks.
+    keys: u64,
+    compressor: u64,
+}
 
-impl Reservation {
-    /// The end of a chunk of a stream is in the buffer of the connection while the next chunk waits.
-    pub(crate) const CHUNKS_IN_MEMORY: u64 = 2;
-
-    /// Replaces an estimate by the size of data that already exists, so it never waits.
-    pub(crate) fn resize(&self, bytes: u64) {
-        self.0.resize(bytes);
+impl Usage {
+    fn kept_bytes(self) -> u64 {
+        self.keys + self.compressor
     }
 
-    /// Keeps the reservation until the response of the running handler is sent. Outside of a handler, drops it.
+    fn bytes(self) -> u64 {
+        self.current + self.unsent + self.kept_bytes()
+    }
+}
+
+#[derive(Debug)]
+struct Client {
+    /// The time at which the connection last took data.
+    read_at: Instant,
+    waits_for_server: bool,
+    /// Wakes a body that waits until its data is sent.
+    body: Option<Waker>,
+}
+
+#[derive(Debug)]
+struct Account {
+    budget: Arc<ResponseBudget>,
+    usage: Mutex<Usage>,
+    client: Mutex<Client>,
+}
+
+impl Account {
+    fn update(&self, change: impl FnOnce(&mut Usage)) {
+        let mut usage = self.usage.lock();
+        let before = *usage;
+        change(&mut usage);
+        let mut totals = self.budget.totals.lock();
+        *totals.sum_for(before) -= before.bytes();
+        *totals.sum_for(*usage) += usage.bytes();
+        totals.kept_bytes = totals.kept_bytes - before.kept_bytes() + usage.kept_bytes();
+        totals.wake_first(self.budget.max_bytes);
+    }
+
+    fn has_unsent_data(&self) -> bool {
+        self.usage.lock().unsent > 0
+    }
+
+    fn is_stuck(&self) -> bool {
+        let client = self.client.lock();
+        client.read_at.elapsed() > PATIENCE && (!client.waits_for_server || self.has_unsent_data())
+    }
+}
+
+impl Drop for Account {
+    fn drop(&mut self) {
+        self.update(|usage| *usage = Usage::default());
+    }
+}
+
+/// Data that hyper has taken. hyper drops it when it is sent.
+struct Unsent {
+    data: Bytes,
+    /// Weak, because HTTP/2 can keep the data of an aborted response until its connection closes.
+    account: Weak<Account>,
+}
+
+impl AsRef<[u8]> for Unsent {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
+    }
+}
+
+impl Drop for Unsent {
+    fn drop(&mut self) {
+        let Some(account) = self.account.upgrade() else { return };
+        account.update(|usage| usage.unsent -= self.data.len() as u64);
+        if account.has_unsent_data() {
+            return;
+        }
+        let body = account.client.lock().body.take();
+        if let Some(body) = body {
+            body.wake();
+        }
+    }
+}
+
+/// The part of the budget that one response uses. It is released when the last clone is dropped.
+#[derive(Debug, Clone)]
+pub(crate) struct Charge(Arc<Account>);
+
+impl Charge {
+    /// Sets the size of the whole body or of its latest chunk, also beyond the limit.
+    pub(crate) fn resize(&self, bytes: u64) {
+        self.0.update(|usage| usage.current = bytes);
+    }
+
+    /// Sets the memory of the keys that the response keeps for its later chunks.
+    pub(crate) fn keep_keys(&self, bytes: u64) {
+        self.0.update(|usage| usage.keys = bytes);
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.0.usage.lock().bytes()
+    }
+
+    /// Keeps the charge until the response of the running handler is sent. Outside of a handler, drops it.
     pub(crate) fn attach(self) {
         let _ = ATTACHED.try_with(|attached| attached.set(Some(self)));
     }
 
-    /// Like [`attach`](Self::attach), for a body that is produced on demand. Each chunk corrects the size.
-    pub(crate) fn attach_to_stream(self) {
-        self.0.is_stream.store(true, Relaxed);
-        self.attach();
+    /// See [`ResponseBudget::is_scarce`].
+    pub(super) fn is_scarce(&self) -> bool {
+        self.0.budget.is_scarce()
     }
 
-    /// Records a new chunk of the body.
-    pub(super) fn note_chunk(&self, bytes: usize) {
-        if self.0.is_stream.load(Relaxed) {
-            self.resize(Self::CHUNKS_IN_MEMORY * bytes as u64);
+    /// Replaces the estimate of the handler by the size of the frame that the body has returned.
+    pub(super) fn note_frame(&self, bytes: usize) {
+        self.0.update(|usage| {
+            // A compressor keeps its input while it returns small frames.
+            if usage.compressor == 0 {
+                usage.current = bytes as u64;
+            }
+        });
+    }
+
+    /// Records that the connection has asked for data. `is_ready` tells whether it got any.
+    pub(super) fn note_poll(&self, is_ready: bool) {
+        let mut client = self.0.client.lock();
+        client.waits_for_server = !is_ready;
+        if is_ready {
+            client.read_at = Instant::now();
         }
     }
 
-    /// Whether other responses have turned out so much larger than their estimates that they alone exceed the budget.
-    pub(crate) fn is_overtaken(&self) -> bool {
-        self.0.used_by_others() > 2 * self.0.budget.max_bytes
+    /// Counts data for hyper until it is sent.
+    pub(super) fn track(&self, data: Bytes) -> Bytes {
+        self.0.update(|usage| usage.unsent += data.len() as u64);
+        let account = Arc::downgrade(&self.0);
+        Bytes::from_owner(Unsent { data, account })
     }
 
-    /// Records that the connection has asked for data and got `bytes`. `None` means that the next data is not ready.
-    pub(super) fn note_sent(&self, bytes: Option<usize>) {
-        let now = Instant::now();
-        self.0.pace.lock().note_sent(bytes, now);
-        if let Some(bytes) = bytes {
-            self.0.budget.link.lock().note_sent(Some(bytes / BUSY_LINK_FACTOR), now);
+    /// Is ready when all [tracked](Self::track) data is sent.
+    pub(super) fn poll_sent(&self, cx: &Context<'_>) -> Poll<()> {
+        let mut client = self.0.client.lock();
+        if !self.0.has_unsent_data() {
+            return Poll::Ready(());
         }
+        client.body = Some(cx.waker().clone());
+        Poll::Pending
     }
 
     /// Resolves if the response must be aborted. hyper does not poll the body of a stuck client, so the task that owns it polls this.
     pub(super) fn eviction(&self) -> BoxFuture<'static, ()> {
-        let share = Arc::downgrade(&self.0);
+        let account = Arc::downgrade(&self.0);
         Box::pin(async move {
             loop {
                 sleep(CHECK_INTERVAL).await;
-                match share.upgrade().map(|share| share.blocks_others()) {
+                match account.upgrade().map(|account| account.is_stuck() && account.budget.is_exhausted()) {
                     Some(true) => return,
                     Some(false) => {}
                     None => std::future::pending().await,
@@ -233,29 +414,78 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
-    async fn requests_get_the_budget_in_their_order() {
-        let budget = ResponseBudget::new(100);
-        let first = budget.reserve(80).await;
-        let mut oversized = Box::pin(budget.reserve(1000));
-        assert!((&mut oversized).now_or_never().is_none());
-        assert!(budget.try_reserve(1).is_none());
-        first.resize(50);
-        let oversized = oversized.await;
-        assert!(budget.try_reserve(1).is_none());
-        drop((first, oversized));
-        assert_eq!(*budget.used_bytes.borrow(), 0);
+    const MAX_BYTES: u64 = 64 << 20;
+
+    fn charged(budget: &Arc<ResponseBudget>, bytes: u64) -> Charge {
+        let charge = budget.charge();
+        charge.resize(bytes);
+        charge
     }
 
     #[test]
-    fn a_trickle_is_too_slow_and_a_wait_for_the_server_is_not() {
-        for (per_second, is_too_slow) in [(Some(100_000), true), (Some(300_000), false), (None, false)] {
-            let (mut pace, mut now) = (ClientPace::default(), Instant::now());
-            for _ in 0..20 {
-                pace.note_sent(per_second, now);
-                now += Duration::from_secs(1);
+    fn larger_responses_leave_room_for_smaller_ones() {
+        let budget = ResponseBudget::new(MAX_BYTES);
+        let mut held = vec![charged(&budget, 10 * MAX_BYTES)];
+        assert!(!budget.has_room(LARGE_BYTES));
+        for bytes in [2 << 20, 1 << 20, 200_000, 100_000] {
+            assert!(budget.has_room(bytes), "{bytes}");
+            while budget.has_room(bytes) {
+                held.push(charged(&budget, bytes));
             }
-            assert_eq!(pace.is_too_slow(now), is_too_slow, "{per_second:?}");
         }
+        assert!(budget.has_room(SMALL_BYTES));
+        assert!(budget.totals.lock().other_bytes <= RESERVE_BYTES);
+        held.clear();
+        assert_eq!(budget.totals.lock().used_bytes(), 0);
+    }
+
+    #[tokio::test]
+    async fn a_large_waiter_delays_only_later_large_requests() {
+        let budget = ResponseBudget::new(MAX_BYTES);
+        let held = charged(&budget, MAX_BYTES);
+        let mut first = Box::pin(budget.wait_for_room(2 * LARGE_BYTES));
+        let mut second = Box::pin(budget.wait_for_room(LARGE_BYTES));
+        assert!((&mut first).now_or_never().is_none() && (&mut second).now_or_never().is_none());
+        assert!(budget.wait_for_room(1 << 20).now_or_never().is_some());
+        drop(held);
+        let admission = first.await;
+        assert!((&mut second).now_or_never().is_none());
+        drop(admission);
+        second.await;
+    }
+
+    #[test]
+    fn kept_keys_alone_block_no_request() {
+        let budget = ResponseBudget::new(MAX_BYTES);
+        let charge = budget.charge();
+        charge.keep_keys(2 * MAX_BYTES);
+        assert!(budget.has_room(LARGE_BYTES));
+        let unsent = charge.track(Bytes::from_static(b"x"));
+        assert!(!budget.has_room(LARGE_BYTES));
+        drop(unsent);
+        assert!(budget.has_room(LARGE_BYTES));
+    }
+
+    #[test]
+    fn the_budget_is_blocked_only_while_no_waiting_request_gets_memory() {
+        let budget = ResponseBudget::new(MAX_BYTES);
+        let _held = charged(&budget, MAX_BYTES);
+        let waiting = budget.enqueue(LARGE_BYTES, Arc::default());
+        let arrived = Instant::now() - BLOCKED_AFTER;
+        budget.totals.lock().admitted_at = Some(Instant::now() + Duration::from_secs(3600));
+        assert!(!budget.admits(waiting.rank, arrived) && !budget.is_exhausted());
+        budget.totals.lock().admitted_at = None;
+        assert!(!budget.admits(waiting.rank, arrived) && budget.totals.lock().blocked_at.is_some());
+    }
+
+    #[test]
+    fn a_client_that_waits_for_the_server_is_not_stuck() {
+        let charge = ResponseBudget::new(MAX_BYTES).charge();
+        charge.0.client.lock().read_at -= 2 * PATIENCE;
+        assert!(charge.0.is_stuck());
+        charge.note_poll(false);
+        assert!(!charge.0.is_stuck());
+        let _unsent = charge.track(Bytes::from_static(b"x"));
+        assert!(charge.0.is_stuck());
     }
 }

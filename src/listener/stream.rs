@@ -22,7 +22,7 @@ use super::timeouts::StallTimer;
 pub(super) struct Limits {
     pub(super) write_timeout: Duration,
     pub(super) activity: Arc<Activity>,
-    /// See [`Reservation::eviction`](super::Reservation::eviction).
+    /// See [`Charge::eviction`](super::Charge::eviction).
     pub(super) eviction: Option<BoxFuture<'static, ()>>,
 }
 

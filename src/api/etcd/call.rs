@@ -176,11 +176,17 @@ fn parse_timeout(text: &[u8]) -> Option<Duration> {
 impl Handlers {
     /// Creates a call with the client's deadline.
     pub(super) fn call(&self, bounds: Bounds) -> RpcCall {
+        let deadline = self.api.deadline(bounds.arrived, bounds.timeout);
+        let stages = Stages::default();
+        // A timeout above `limits.max_timeout` is enforced by `Bounds::bound`.
+        if bounds.end() == Some(deadline) {
+            stages.note(|times| times.has_client_deadline = true);
+        }
         RpcCall {
             caller: self.caller.clone(),
             address: self.address,
-            deadline: self.api.deadline(bounds.arrived, bounds.timeout),
-            stages: Stages::default(),
+            deadline,
+            stages,
         }
     }
 

@@ -3,6 +3,7 @@
 
 pub(super) mod codec;
 mod once;
+mod range;
 pub(super) mod scanner;
 mod stream;
 
@@ -10,7 +11,6 @@ use std::collections::HashMap;
 
 use axum::body::Body;
 use axum::response::Response;
-use bytes::Bytes;
 use futures_util::StreamExt as _;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::request::Parts;
@@ -104,7 +104,7 @@ impl Etcd {
         }
         match self.unary(call, head, body).await {
             Ok((answer, authenticated)) => {
-                let mut response = document(StatusCode::OK, answer.into());
+                let mut response = document(StatusCode::OK, answer);
                 if let Some(authenticated) = authenticated {
                     response.extensions_mut().insert(authenticated);
                 }
@@ -114,7 +114,7 @@ impl Etcd {
         }
     }
 
-    async fn unary(&self, call: &RpcCall, head: Head<'_>, body: Body) -> Result<(Bytes, Option<Authenticated>), Status> {
+    async fn unary(&self, call: &RpcCall, head: Head<'_>, body: Body) -> Result<(Body, Option<Authenticated>), Status> {
         let (descriptor, max_bytes) = (call.request.clone(), call.max_bytes(self));
         // The body is read only after authentication.
         let message = async move {
@@ -127,7 +127,7 @@ impl Etcd {
         let messages = futures_util::stream::once(message).boxed();
         let frame = match self.answer(&call.name, head, messages).await? {
             ResponseFrames::One(frame) => frame,
-            ResponseFrames::Large(pieces) => pieces.into_contiguous(),
+            ResponseFrames::Large(large) => return Ok((range::body(*large, &call.answer)?, None)),
             ResponseFrames::Many(_) => return Err(Status::internal("a unary method returned a stream")),
         };
         let authenticated = authenticated_by(&call.name, &frame);
@@ -135,10 +135,10 @@ impl Etcd {
         let written = if frame.len() < LARGE_ANSWER {
             codec::write(descriptor, frame)
         } else {
-            let written = tokio::task::spawn_blocking(move || codec::write(descriptor, frame)).await;
-            written.unwrap_or_else(|_| Err(Status::internal("cannot serialize the response")))
+            let written = self.handlers.api.convert(move || codec::write(descriptor, frame)).await;
+            written.map_err(error::refused)?
         };
-        Ok((written?, authenticated))
+        Ok((written?.into(), authenticated))
     }
 }
 

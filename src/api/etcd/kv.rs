@@ -1,11 +1,11 @@
 //! The `KV` service.
 
-use futures_util::{StreamExt as _, stream};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use prost::Message;
 
 use super::call::RpcCall;
 use super::header::{pair, signed};
-use super::message::{Pieces, ResponseFrames, Stream, frame};
+use super::message::{LargeRange, ResponseFrames, Stream, encoded_len, frame, response_of};
 use super::proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
     RangeStreamResponse, TxnRequest, TxnResponse,
@@ -13,26 +13,36 @@ use super::proto::etcdserverpb::{
 use super::status::Status;
 use super::write::{delete, put};
 use super::{Handlers, error, range, txn};
-use crate::api::{RangePage, RangeQuery, RangeStream};
+use crate::api::{Listed, RangePage, RangeQuery, RangeStream};
 
-/// Maximum size of a streamed message that contains more than one key. It is below the default receive limit of clients.
-const CHUNK_BYTES: usize = 1 << 20;
-/// A range response above this size is encoded in pieces, which are still in the CPU's cache when they are sent.
-const PIECE_BYTES: usize = 128 << 10;
+/// The result of a unary range call.
+enum Range {
+    Whole(RangeResponse),
+    Large(Box<LargeRange>),
+}
 
 impl Handlers {
-    pub(super) async fn range(&self, call: &RpcCall, request: RangeRequest) -> Result<RangeResponse, Status> {
-        let serializable = request.serializable;
+    pub(super) async fn range(&self, call: &RpcCall, request: RangeRequest) -> Result<ResponseFrames, Status> {
+        Ok(match self.read_range(call, request).await? {
+            Range::Whole(response) => ResponseFrames::One(frame(&response)),
+            Range::Large(large) => ResponseFrames::Large(large),
+        })
+    }
+
+    async fn read_range(&self, call: &RpcCall, request: RangeRequest) -> Result<Range, Status> {
+        let context = call.read(request.serializable);
         let query = range::query(request)?;
         let is_current = query.revision.is_none();
-        let context = call.read(serializable);
-        let response = self.api.range(&context, query, answer_range).await;
-        let (revision, response) = response.map_err(error::refused)?;
         // A watch that starts after the header's revision must not miss changes made after the read.
-        let revision = if is_current { revision } else { self.api.revision() };
-        Ok(RangeResponse {
-            header: self.header(revision),
-            ..response?
+        let header = |revision| self.header(if is_current { revision } else { self.api.revision() });
+        let listed = self.api.list(&context, query, encoded_len, answer_range).await;
+        Ok(match listed.map_err(error::refused)? {
+            Listed::Whole((revision, response)) => Range::Whole(RangeResponse {
+                header: header(revision),
+                ..response?
+            }),
+            Listed::Large(page) if page.summary.is_cut => return Err(too_large()),
+            Listed::Large(page) => Range::Large(Box::new(LargeRange::new(header(page.summary.revision), *page))),
         })
     }
 
@@ -40,11 +50,22 @@ impl Handlers {
     pub(super) async fn range_stream(&self, call: &RpcCall, request: RangeRequest) -> Result<Stream<RangeStreamResponse>, Status> {
         range::check(&request)?;
         if range::is_sorted(&request) {
-            let chunks = split_range(self.range(call, request).await?, CHUNK_BYTES);
+            let chunks = match self.read_range(call, request).await? {
+                Range::Whole(response) => stream::iter([Ok(response)]).boxed(),
+                Range::Large(large) => {
+                    let LargeRange { head, page, tail, .. } = *large;
+                    let last = RangeResponse {
+                        header: head.header,
+                        ..tail
+                    };
+                    let chunks = page.into_chunks(move |chunk| response_of(chunk, &last));
+                    chunks.map_err(error::refused).boxed()
+                }
+            };
             let message = |chunk| RangeStreamResponse {
                 range_response: Some(chunk),
             };
-            return Ok(stream::iter(chunks).map(message).map(Ok).boxed());
+            return Ok(chunks.map_ok(message).boxed());
         }
         if !range::is_plain(&request) {
             return Err(Status::unimplemented(
@@ -165,44 +186,17 @@ impl Pages {
     }
 }
 
-/// Frames the response of a unary range call.
-pub(super) fn frame_range(mut response: RangeResponse) -> ResponseFrames {
-    if response.kvs.len() < 2 || response.encoded_len() <= PIECE_BYTES {
-        return ResponseFrames::One(frame(&response));
-    }
-    // The header stays the first field, as in a message that is encoded at once.
-    let header = response.header.take();
-    let mut parts = split_range(response, PIECE_BYTES);
-    parts[0].header = header;
-    ResponseFrames::Large(Pieces::of(parts))
-}
-
-/// Splits a response into at least one chunk. Only a single key exceeds `max_bytes`. The last chunk has the other fields.
-fn split_range(mut whole: RangeResponse, max_bytes: usize) -> Vec<RangeResponse> {
-    let mut chunks = Vec::new();
-    let (mut kvs, mut bytes) = (Vec::new(), 0);
-    for pair in std::mem::take(&mut whole.kvs) {
-        let more = pair.encoded_len();
-        if bytes + more > max_bytes && !kvs.is_empty() {
-            chunks.push(RangeResponse {
-                kvs: std::mem::take(&mut kvs),
-                ..RangeResponse::default()
-            });
-            bytes = 0;
-        }
-        kvs.push(pair);
-        bytes += more;
-    }
-    chunks.push(RangeResponse { kvs, ..whole });
-    chunks
+fn too_large() -> Status {
+    let max = range::MAX_ANSWER_BYTES >> 20;
+    error::exhausted(&format!(
+        "the range holds more than the {max} MiB that one answer may: ask for it in pages, with a limit"
+    ))
 }
 
 /// Returns the page's revision and the response without its header. Runs on the thread that read the page.
 fn answer_range(_query: &RangeQuery, page: RangePage) -> (u64, Result<RangeResponse, Status>) {
     if page.is_cut {
-        let max = range::MAX_ANSWER_BYTES >> 20;
-        let detail = format!("the range holds more than the {max} MiB that one answer may: ask for it in pages, with a limit");
-        return (page.revision, Err(error::exhausted(&detail)));
+        return (page.revision, Err(too_large()));
     }
     let response = RangeResponse {
         header: None,

@@ -4,12 +4,17 @@ use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use futures_util::stream::BoxStream;
-use futures_util::{StreamExt as _, stream};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http_body_util::BodyExt as _;
 use prost::Message;
+use prost::encoding::encoded_len_varint;
 
+use super::error;
 use super::gzip::Gzip;
+use super::header::{pair, signed};
+use super::proto::etcdserverpb::{RangeResponse, ResponseHeader};
 use super::status::{Code, Status};
+use crate::api::{Chunk, KeyShape, LargePage};
 
 /// Size of the message prefix: compression flag and length.
 pub(super) const FRAME_HEAD: usize = 5;
@@ -22,33 +27,68 @@ pub(super) type Stream<T> = BoxStream<'static, Result<T, Status>>;
 /// The framed response of a call.
 pub(super) enum ResponseFrames {
     One(Bytes),
-    Large(Pieces),
+    Large(Box<LargeRange>),
     Many(Stream<Framed>),
 }
 
-/// One large message with its prefix. Each piece is encoded when the connection can send it, so the message is never in memory twice.
-pub(super) struct Pieces {
-    /// The size of all pieces.
+/// A range response whose key-values are read and encoded when the connection can send them.
+pub(super) struct LargeRange {
+    /// The size of the message with its prefix.
     pub(super) len: usize,
-    pub(super) pieces: Box<dyn Iterator<Item = Bytes> + Send>,
+    /// The fields before the key-values.
+    pub(super) head: RangeResponse,
+    pub(super) page: LargePage,
+    /// The fields after the key-values.
+    pub(super) tail: RangeResponse,
 }
 
-impl Pieces {
-    /// Frames the message that has the fields of all `parts`. Protobuf merges messages that follow each other.
-    pub(super) fn of<T: Message + 'static>(parts: Vec<T>) -> Pieces {
-        let length = parts.iter().map(Message::encoded_len).sum();
-        let parts = parts.into_iter().map(|part| part.encode_to_vec().into());
-        Pieces {
-            len: FRAME_HEAD + length,
-            pieces: Box::new(std::iter::once(frame_with(&(), &[], length)).chain(parts)),
+impl LargeRange {
+    /// `page` must be measured with [`encoded_len`].
+    pub(super) fn new(header: Option<ResponseHeader>, page: LargePage) -> LargeRange {
+        let head = RangeResponse {
+            header,
+            ..RangeResponse::default()
+        };
+        let tail = RangeResponse {
+            more: page.summary.more,
+            count: signed(page.summary.count),
+            ..RangeResponse::default()
+        };
+        LargeRange {
+            len: FRAME_HEAD + head.encoded_len() + page.summary.encoded_len as usize + tail.encoded_len(),
+            head,
+            page,
+            tail,
         }
     }
 
-    pub(super) fn into_contiguous(self) -> Bytes {
-        let mut frame = BytesMut::with_capacity(self.len);
-        self.pieces.for_each(|piece| frame.extend_from_slice(&piece));
-        frame.freeze()
+    /// Returns the pieces of the framed message. Protobuf merges messages that follow each other.
+    pub(super) fn into_pieces(self) -> Stream<Bytes> {
+        let head = frame_with(&self.head, &[], self.len - FRAME_HEAD - self.head.encoded_len());
+        let tail = self.tail;
+        let chunks = self
+            .page
+            .into_chunks(move |chunk| Bytes::from(response_of(chunk, &tail).encode_to_vec()));
+        stream::iter([Ok(head)]).chain(chunks.map_err(error::refused)).boxed()
     }
+}
+
+/// Returns a response with the key-values of a chunk. That of the last chunk also has the fields of `last`.
+pub(super) fn response_of(chunk: Chunk, last: &RangeResponse) -> RangeResponse {
+    let fields = if chunk.is_last { last.clone() } else { RangeResponse::default() };
+    RangeResponse {
+        kvs: chunk.kvs.into_iter().map(pair).collect(),
+        ..fields
+    }
+}
+
+/// Returns the size of a key-value as a field of a range response. Each tag has one byte, and empty fields are omitted.
+pub(super) fn encoded_len(shape: &KeyShape) -> u64 {
+    let field = |number: u64| if number == 0 { 0 } else { 1 + encoded_len_varint(number) as u64 };
+    let numbers = [shape.create_revision, shape.mod_revision, shape.version, shape.lease];
+    let numbers: u64 = numbers.into_iter().map(|number| field(signed(number).cast_unsigned())).sum();
+    let message = numbers + field(shape.key_len) + shape.key_len + field(shape.value_len) + shape.value_len;
+    field(message) + message
 }
 
 /// A message of a stream, with its prefix.
@@ -274,6 +314,35 @@ mod tests {
             let framed = Framed::with_fields(&message, &fields);
             assert_eq!(framed.shared.as_ptr() == fields.as_ptr(), len == LARGE_BYTES);
             assert_eq!(framed.into_contiguous(), frame_with(&message, &fields, 0));
+        }
+    }
+
+    #[test]
+    fn the_size_of_a_key_value_is_known_before_its_encoding() {
+        for value_len in [0, 1, 110, 127, 128, 20_000] {
+            for number in [0, 1, 127, 128, 1 << 40, u64::MAX] {
+                let kv = crate::api::KeyValue {
+                    key: "key".into(),
+                    value: vec![0; value_len].into(),
+                    create_revision: 2,
+                    mod_revision: number,
+                    version: 300,
+                    lease: number,
+                };
+                let shape = KeyShape {
+                    key_len: 3,
+                    value_len: value_len as u64,
+                    create_revision: 2,
+                    mod_revision: number,
+                    version: 300,
+                    lease: number,
+                };
+                let response = RangeResponse {
+                    kvs: vec![pair(kv)],
+                    ..RangeResponse::default()
+                };
+                assert_eq!(encoded_len(&shape), response.encoded_len() as u64, "{value_len} {number}");
+            }
         }
     }
 

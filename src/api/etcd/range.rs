@@ -8,7 +8,7 @@ use super::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use super::status::Status;
 use crate::api::{KeySpan, RangeQuery, RevisionFilter, SortBy};
 
-/// Maximum size of a unary range response, which is built in memory.
+/// Maximum size of a unary range response.
 pub(super) const MAX_ANSWER_BYTES: usize = 128 << 20;
 
 /// Converts a key range. An empty `range_end` selects one key, and a single zero byte means no upper bound.

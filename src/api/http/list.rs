@@ -9,7 +9,7 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::response::Response;
 use bytes::Bytes;
-use futures_util::stream;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 
 use super::accept::{Form, negotiate};
@@ -23,7 +23,9 @@ use super::params::Params;
 use super::respond;
 use super::span;
 use super::state::App;
-use crate::api::{Api, CHUNK_BYTES, DeleteRange, Fence, FolderQuery, KeySpan, RangePage, RangeQuery, RangeStream};
+use crate::api::{
+    Api, DeleteRange, FailedRequest, Fence, FolderQuery, KeySpan, KeyValue, LargePage, Listed, RangePage, RangeQuery, RangeStream,
+};
 use crate::listener::WriteTimeout;
 use crate::v1::Deleted;
 
@@ -116,8 +118,13 @@ pub(crate) async fn list(State(app): State<Arc<App>>, caller: Reader, Query(opti
         let encode = move |query: &FolderQuery, page| folders::respond_with_page(query, &page, counted, &links);
         return Ok(in_cluster(app.api.folders(&context, folders, encode).await?));
     }
-    let encode = move |query: &RangeQuery, page| respond_with_page(query, &page, counted, &links);
-    Ok(in_cluster(app.api.range(&context, query, encode).await?))
+    let links = Arc::new(links);
+    let to_encode = links.clone();
+    let encode = move |query: &RangeQuery, page| respond_with_page(query, &page, counted, &to_encode);
+    Ok(in_cluster(match app.api.list(&context, query.clone(), |_| 0, encode).await? {
+        Listed::Whole(response) => response,
+        Listed::Large(page) => respond_with_large_page(&query, *page, counted, &links),
+    }))
 }
 
 fn descending(order: Option<&[u8]>) -> Result<bool, ApiError> {
@@ -150,24 +157,63 @@ fn next_token(query: &RangeQuery, page: &RangePage, count: u64) -> Option<String
 fn respond_with_page(query: &RangeQuery, page: &RangePage, counted: Option<u64>, links: &Links) -> Response {
     let count = counted.unwrap_or(page.count);
     let next = next_token(query, page, count);
-    let bytes: usize = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len() + 120).sum();
-    let mut body = Vec::with_capacity(bytes + 128);
+    let mut body = buffer_for(&page.kvs);
     json::write_number(&mut body, "{\"revision\":", page.revision);
     json::write_kvs(&mut body, ",\"kvs\":", &page.kvs, !query.keys_only);
-    json::write_number(&mut body, ",\"count\":", count);
-    match &next {
-        Some(token) => {
-            body.extend_from_slice(b",\"more\":true,\"next\":");
-            json::write_text(&mut body, token);
-        }
-        None => body.extend_from_slice(b",\"more\":false,\"next\":null"),
-    }
-    body.push(b'}');
+    write_end_of_page(&mut body, count, next.as_deref());
     links.respond(
         respond::with_body(StatusCode::OK, respond::JSON, body),
         page.revision,
         next.as_deref(),
     )
+}
+
+/// Returns the same document as [`respond_with_page`], in chunks.
+fn respond_with_large_page(query: &RangeQuery, page: LargePage, counted: Option<u64>, links: &Links) -> Response {
+    let summary = &page.summary;
+    let revision = summary.revision;
+    let count = counted.unwrap_or(summary.count);
+    let next = summary.more.then(|| token_after(query, &summary.last_key, revision, count));
+    let head = Bytes::from(format!("{{\"revision\":{revision},\"kvs\":["));
+    let mut tail = b"]".to_vec();
+    write_end_of_page(&mut tail, count, next.as_deref());
+    let with_values = !query.keys_only;
+    let chunks = page.into_chunks(move |chunk| {
+        let mut out = buffer_for(&chunk.kvs);
+        for kv in &chunk.kvs {
+            json::write_kv(&mut out, kv, with_values);
+            out.push(b',');
+        }
+        if chunk.is_last {
+            out.pop();
+            out.extend_from_slice(&tail);
+        }
+        Bytes::from(out)
+    });
+    let body = Body::from_stream(stream::iter([Ok(head)]).chain(chunks.map_err(abort)));
+    links.respond(respond::with_body(StatusCode::OK, respond::JSON, body), revision, next.as_deref())
+}
+
+fn buffer_for(kvs: &[KeyValue]) -> Vec<u8> {
+    let bytes: usize = kvs.iter().map(|kv| kv.key.len() + kv.value.len() + 120).sum();
+    Vec::with_capacity(bytes + 128)
+}
+
+fn write_end_of_page(out: &mut Vec<u8>, count: u64, next: Option<&str>) {
+    json::write_number(out, ",\"count\":", count);
+    match next {
+        Some(token) => {
+            out.extend_from_slice(b",\"more\":true,\"next\":");
+            json::write_text(out, token);
+        }
+        None => out.extend_from_slice(b",\"more\":false,\"next\":null"),
+    }
+    out.push(b'}');
+}
+
+/// An error aborts the body, so that clients can detect the truncation.
+fn abort(failed: FailedRequest) -> io::Error {
+    io::Error::other(ApiError::from(failed).problem.code())
 }
 
 /// The state of an NDJSON response.
@@ -199,20 +245,17 @@ fn stream_range(range: RangeStream, query: RangeQuery, counted: Option<u64>, max
 }
 
 impl Lines {
-    /// Returns the next chunk. An error aborts the body, so that clients can detect the truncation.
+    /// Returns the next chunk.
     async fn next(&mut self) -> Option<Result<Bytes, io::Error>> {
         if self.range.is_over() {
             return None;
         }
         let page = self.range.next().await;
-        Some(match page {
-            Ok(page) => Ok(self.encode(&page)),
-            Err(failed) => Err(io::Error::other(ApiError::from(failed).problem.code())),
-        })
+        Some(page.map(|page| self.encode(&page)).map_err(abort))
     }
 
     fn encode(&mut self, page: &RangePage) -> Bytes {
-        let mut out = Vec::with_capacity(CHUNK_BYTES);
+        let mut out = buffer_for(&page.kvs);
         for kv in &page.kvs {
             json::write_kv(&mut out, kv, !self.query.keys_only);
             out.push(b'\n');

@@ -101,6 +101,13 @@ pub struct Context<'a> {
     pub stages: &'a Stages,
 }
 
+impl Context<'_> {
+    /// Returns the deadline of a wait for other requests. The default timeout only detects an unavailable cluster, so it does not apply.
+    pub(super) fn queue_deadline(&self) -> Option<Instant> {
+        self.stages.times().has_client_deadline.then_some(self.deadline)
+    }
+}
+
 /// Required consistency of a read.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Consistency {

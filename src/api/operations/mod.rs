@@ -68,6 +68,7 @@ use self::node::Node;
 pub use self::node::NodeStatus;
 use self::permits::{Permit, Permits};
 pub use self::range::{CHUNK_BYTES, RangeStream};
+pub(crate) use self::range::{Chunk, LargePage, Listed};
 pub use self::request::Request;
 pub use self::samples::Sample;
 use self::samples::Samples;
@@ -95,6 +96,7 @@ pub use crate::state::command::{
 };
 pub use crate::state::folders::{FolderPage, FolderQuery};
 pub use crate::state::history::{HistoryPage, HistoryQuery, PastChange};
+pub(crate) use crate::state::listing::KeyShape;
 use crate::state::outcome::Success;
 pub use crate::state::outcome::{
     CommandError, ConflictCode, DeleteRangeResult, DeleteResult, KeyValue, LeaseGrantResult, PutResult, TxnResponse, TxnResult,

@@ -1,30 +1,59 @@
 //! Key ranges: paginated reads, streamed reads and range deletes.
+//!
+//! A large page is sent like a stream: in chunks that are read from a pinned revision when the client can take them.
 
 use std::sync::Arc;
 
+use futures_util::stream::BoxStream;
+use futures_util::{StreamExt as _, stream};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-use super::access::Cost;
 use super::context::{Caller, Context, IdempotencyKey, Written};
-use super::error::FailedRequest;
+use super::error::{FailedRequest, RequestError};
 use super::request::Request;
-use super::scans::{Admit, memory_of};
+use super::scans::{Admit, Threads, memory_of};
 use super::txn::max_response_bytes;
 use super::{Api, Unavailable};
-use crate::listener::Reservation;
+use crate::listener::{Charge, ResponseBudget, SMALL_BYTES};
 use crate::state::command::{Body, DeleteRange};
-use crate::state::outcome::{DeleteRangeResult, Success};
-use crate::state::reader::{Pin, RangePage, RangeQuery, StateReader};
+use crate::state::listing::{EncodedLen, KeptKeys, Listing, RangeSummary};
+use crate::state::outcome::{DeleteRangeResult, KeyValue, Success};
+use crate::state::reader::{Pin, RangePage, RangeQuery, ReadError, StateReader};
 
 /// Maximum number of keys in a chunk of a stream.
 const CHUNK_KEYS: usize = 512;
 /// Approximate size limit of the keys and values in a chunk of a stream.
 pub const CHUNK_BYTES: usize = 256 << 10;
+/// The size of a chunk while memory is scarce. It is so small that its read never waits.
+const SCARCE_CHUNK_BYTES: usize = 16 << 10;
+/// A page up to this memory is encoded at once, unless memory is scarce. While memory is plentiful, it is also the size of the chunks of a
+/// larger page, which saves handovers between threads.
+const WHOLE_PAGE_BYTES: u64 = 1 << 20;
+/// While memory is plentiful, a large page keeps this much of its keys, which saves a second walk of the index.
+const KEPT_KEY_BYTES: u64 = 4 << 20;
+
+fn chunk_bytes(budget: &ResponseBudget) -> usize {
+    if budget.is_scarce() { SCARCE_CHUNK_BYTES } else { CHUNK_BYTES }
+}
+
+/// The result of [`Api::list`].
+pub(crate) enum Listed<T> {
+    Whole(T),
+    Large(Box<LargePage>),
+}
+
+/// The result of the first read of [`Api::list`].
+enum Found<T> {
+    Whole(T),
+    Large(Box<Listing>, Pin),
+}
 
 impl Api {
-    /// Reads a page of a range. Reading and encoding a large page is slow, so both the read and `encode` run on the blocking thread pool,
-    /// unless the range is a single key.
+    /// Reads a whole page of a range. Reading and encoding a large page is slow, so both the read and `encode` run on the blocking thread
+    /// pool, unless the range is a single key.
     pub async fn range<T: Send + 'static>(
         &self,
         context: &Context<'_>,
@@ -33,19 +62,121 @@ impl Api {
     ) -> Result<T, FailedRequest> {
         let access = &self.0.access;
         access.reach(context, query.revision).await?;
-        let span = query.span.clone();
-        if span.is_single() {
-            let scan = move |reader: &StateReader| Ok(encode(&query, reader.range(&query)?));
-            return access.scan(context, Request::Range(&span), Cost::FewKeys, scan).await;
+        if query.span.is_single() {
+            let read = |reader: &StateReader| reader.range(&query);
+            let memory = |page: &RangePage| memory_of(&page.kvs);
+            let page = self.read_few_keys(context, Request::Range(&query.span), read, memory).await?;
+            return Ok(encode(&query, page));
         }
-        let reader = access.read(context, Request::Range(&span)).await?;
         let query = Arc::new(query);
         let (to_read, to_encode) = (query.clone(), query.clone());
         let read = move |reader: &StateReader, admit: Admit<'_>| reader.range_if(&to_read, admit);
-        let encode = move |page| encode(&to_encode, page);
-        let page = Box::pin(access.scans.page(reader, Some(&query), context.deadline, read, encode)).await;
-        access.confirm(&context.caller, Request::Range(&span))?;
+        Box::pin(self.scan_range(context, &query, read, move |page| encode(&to_encode, page))).await
+    }
+
+    /// Like [`range`](Self::range), but returns a large page without its key-values. `encoded_len` measures each of them.
+    pub(crate) async fn list<T: Send + 'static>(
+        &self,
+        context: &Context<'_>,
+        query: RangeQuery,
+        encoded_len: EncodedLen,
+        encode: impl FnOnce(&RangeQuery, RangePage) -> T + Send + 'static,
+    ) -> Result<Listed<T>, FailedRequest> {
+        if query.span.is_single() {
+            return self.range(context, query, encode).await.map(Listed::Whole);
+        }
+        Box::pin(self.list_keys(context, Arc::new(query), encoded_len, encode)).await
+    }
+
+    async fn list_keys<T: Send + 'static>(
+        &self,
+        context: &Context<'_>,
+        query: Arc<RangeQuery>,
+        encoded_len: EncodedLen,
+        encode: impl FnOnce(&RangeQuery, RangePage) -> T + Send + 'static,
+    ) -> Result<Listed<T>, FailedRequest> {
+        let access = &self.0.access;
+        access.reach(context, query.revision).await?;
+        let (to_read, to_encode, budget) = (query.clone(), query.clone(), access.scans.budget.clone());
+        let read = move |reader: &StateReader, admit: Admit<'_>| {
+            let kept = KeptKeys {
+                page_bytes: if budget.is_scarce() { SMALL_BYTES } else { WHOLE_PAGE_BYTES },
+                key_bytes: if budget.is_plentiful() { KEPT_KEY_BYTES } else { 0 },
+            };
+            let pin = reader.pin(to_read.revision)?;
+            let listing = reader.list(&to_read, &pin, kept, encoded_len)?;
+            if listing.summary.memory <= kept.page_bytes {
+                return Ok(Found::Whole(listing.into_page(reader, &pin, admit)?));
+            }
+            admit(listing.key_bytes());
+            Ok(Found::Large(Box::new(listing), pin))
+        };
+        let encode = move |found| match found {
+            Found::Whole(page) => Found::Whole(encode(&to_encode, page)),
+            Found::Large(listing, pin) => Found::Large(listing, pin),
+        };
+        let (listing, pin) = match self.scan_range(context, &query, read, encode).await? {
+            Found::Whole(response) => return Ok(Listed::Whole(response)),
+            Found::Large(listing, pin) => (listing, pin),
+        };
+        let charge = access.scans.budget.charge();
+        charge.keep_keys(listing.key_bytes());
+        charge.clone().attach();
+        Ok(Listed::Large(Box::new(LargePage {
+            api: self.clone(),
+            reader: access.read_on(&context.caller, Request::Range(&query.span))?.clone(),
+            summary: listing.summary.clone(),
+            listing: Arc::new(Mutex::new(*listing)),
+            charge,
+            _pinned: hold(pin, Instant::now() + self.0.config.limits.max_stream),
+        })))
+    }
+
+    async fn scan_range<P, T: Send + 'static>(
+        &self,
+        context: &Context<'_>,
+        query: &Arc<RangeQuery>,
+        read: impl Fn(&StateReader, Admit<'_>) -> Result<P, ReadError> + Send + 'static,
+        encode: impl FnOnce(P) -> T + Send + 'static,
+    ) -> Result<T, FailedRequest> {
+        let access = &self.0.access;
+        let reader = access.read(context, Request::Range(&query.span)).await?;
+        let threads = Threads::OfRange(query);
+        let page = access.scans.page(reader, threads, context.queue_deadline(), read, encode).await;
+        access.confirm(&context.caller, Request::Range(&query.span))?;
         page.map_err(|failed| access.counted(failed))
+    }
+
+    /// Runs a read that is faster than waking a thread. Without room for its `memory`, the result is discarded, and read again later.
+    pub(super) async fn read_few_keys<T>(
+        &self,
+        context: &Context<'_>,
+        request: Request<'_>,
+        read: impl Fn(&StateReader) -> Result<T, ReadError>,
+        memory: impl Fn(&T) -> u64,
+    ) -> Result<T, FailedRequest> {
+        let access = &self.0.access;
+        let bytes = {
+            let found = access.find(context, request, &read).await??;
+            let bytes = memory(&found);
+            if access.scans.budget.has_room(bytes) {
+                access.scans.count(bytes);
+                return Ok(found);
+            }
+            bytes
+        };
+        // The box keeps this rare path out of the future of each read.
+        let admission = Box::pin(access.scans.wait_for_room(bytes, context.queue_deadline())).await;
+        let _admission = admission.map_err(|failed| access.counted(failed))?;
+        let found = read(access.read_on(&context.caller, request)?)?;
+        access.confirm(&context.caller, request)?;
+        access.scans.count(memory(&found));
+        Ok(found)
+    }
+
+    /// Converts a large response that is already counted. The number of threads bounds the temporary memory.
+    pub(crate) async fn convert<T: Send + 'static>(&self, convert: impl FnOnce() -> T + Send + 'static) -> Result<T, FailedRequest> {
+        self.0.access.scans.short_turn(None).await?.run(move || Ok(convert())).await
     }
 
     /// Streams a range, or its first `limit` keys, at one revision. The revision is protected from compaction for `limits.max_stream`. A
@@ -58,20 +189,11 @@ impl Api {
     ) -> Result<RangeStream, FailedRequest> {
         self.0.access.reach(context, query.revision).await?;
         let reader = self.0.access.read(context, Request::Range(&query.span)).await?;
-        // A chunk has at least one value. The first chunk corrects the estimate.
-        let chunk_bytes = self.0.config.limits.max_value_bytes.max(CHUNK_BYTES as u64);
-        let reserved = self
-            .0
-            .access
-            .scans
-            .reserve(Reservation::CHUNKS_IN_MEMORY * chunk_bytes, context.deadline)
-            .await;
-        let reservation = reserved.map_err(|failed| self.0.access.counted(failed))?;
-        reservation.attach_to_stream();
         let pin = reader.pin(query.revision)?;
         let deadline = Instant::now() + self.0.config.limits.max_stream;
         query.revision = Some(pin.revision);
-        query.max_bytes = CHUNK_BYTES;
+        let charge = self.0.access.scans.budget.charge();
+        charge.clone().attach();
         Ok(RangeStream {
             api: self.clone(),
             caller: context.caller.clone(),
@@ -79,6 +201,8 @@ impl Api {
             query,
             remaining: limit,
             is_over: false,
+            read_bytes: 0,
+            charge,
             _pinned: hold(pin, deadline),
         })
     }
@@ -101,6 +225,72 @@ impl Api {
     }
 }
 
+/// Runs the read of a chunk. The body of a stuck client is not polled, and must not keep its position in a queue meanwhile.
+async fn in_own_task<T: Send + 'static>(read: impl Future<Output = Result<T, FailedRequest>> + Send + 'static) -> Result<T, FailedRequest> {
+    match JoinSet::from_iter([read]).join_next().await {
+        Some(Ok(result)) => result,
+        Some(Err(_)) | None => Err(RequestError::Internal.into()),
+    }
+}
+
+/// A page whose key-values are still in the store. Its revision is protected like that of a [`RangeStream`].
+pub(crate) struct LargePage {
+    api: Api,
+    reader: StateReader,
+    pub(crate) summary: RangeSummary,
+    listing: Arc<Mutex<Listing>>,
+    charge: Charge,
+    /// Unpins the revision on drop.
+    _pinned: oneshot::Sender<()>,
+}
+
+/// At least one key-value of a [`LargePage`].
+pub(crate) struct Chunk {
+    pub(crate) kvs: Vec<KeyValue>,
+    pub(crate) is_last: bool,
+}
+
+impl LargePage {
+    /// Returns the encoded chunks. `encode` runs on the reading thread. An error ends the stream.
+    pub(crate) fn into_chunks<T: Send + 'static>(
+        self,
+        encode: impl Fn(Chunk) -> T + Send + Sync + 'static,
+    ) -> BoxStream<'static, Result<T, FailedRequest>> {
+        let chunks = stream::try_unfold((Arc::new(self), Arc::new(encode)), |(page, encode)| async move {
+            if page.listing.lock().is_over() {
+                return Ok::<_, FailedRequest>(None);
+            }
+            let to_encode = encode.clone();
+            let chunk = in_own_task(page.clone().read_chunk(move |chunk| to_encode(chunk))).await?;
+            Ok(Some((chunk, (page, encode))))
+        });
+        chunks.boxed()
+    }
+
+    async fn read_chunk<T: Send + 'static>(self: Arc<Self>, encode: impl FnOnce(Chunk) -> T + Send + 'static) -> Result<T, FailedRequest> {
+        let scans = &self.api.0.access.scans;
+        let (listing, charge, budget) = (self.listing.clone(), self.charge.clone(), scans.budget.clone());
+        let read = move |reader: &StateReader, admit: Admit<'_>| {
+            let mut listing = listing.lock();
+            let bytes = if budget.is_plentiful() {
+                WHOLE_PAGE_BYTES
+            } else {
+                chunk_bytes(&budget) as u64
+            };
+            let kvs = listing.load_chunk(reader, bytes, admit)?;
+            charge.keep_keys(listing.key_bytes());
+            let is_last = listing.is_over();
+            Ok(Chunk { kvs, is_last })
+        };
+        let threads = if self.summary.memory <= WHOLE_PAGE_BYTES {
+            Threads::Short
+        } else {
+            Threads::Chunks
+        };
+        scans.read(&self.reader, threads, None, &self.charge, read, encode).await
+    }
+}
+
 /// A stream of the pages of a range at one revision.
 pub struct RangeStream {
     api: Api,
@@ -110,6 +300,9 @@ pub struct RangeStream {
     /// Number of key-values left to return. `None` is unlimited.
     remaining: Option<u64>,
     is_over: bool,
+    /// The memory of the first pages. It is not counted beyond [`CHUNK_BYTES`].
+    read_bytes: u64,
+    charge: Charge,
     /// Unpins the revision on drop.
     _pinned: oneshot::Sender<()>,
 }
@@ -138,17 +331,37 @@ impl RangeStream {
     async fn read(&mut self) -> Result<RangePage, FailedRequest> {
         let access = &self.api.0.access;
         let reader = access.read_on(&self.caller, Request::Range(&self.query.span))?.clone();
-        self.query.limit = self.remaining.unwrap_or(u64::MAX).min(CHUNK_KEYS as u64) as usize;
-        let query = self.query.clone();
-        let turn = access.scans.turn(Instant::now() + self.api.0.config.limits.max_stream);
+        let bytes = chunk_bytes(&access.scans.budget);
+        self.query.max_bytes = bytes;
+        // The limit bounds the memory of short keys, and of a query without values.
+        let max_keys = CHUNK_KEYS.min(bytes / RangeQuery::MEMORY_PER_KEY as usize);
+        self.query.limit = self.remaining.unwrap_or(u64::MAX).min(max_keys as u64) as usize;
+        let (api, charge, query) = (self.api.clone(), self.charge.clone(), Arc::new(self.query.clone()));
+        let may_be_small = self.read_bytes < CHUNK_BYTES as u64;
+        let page = in_own_task(async move {
+            // The count of a range is a scan.
+            let threads = if query.with_count || query.count_only {
+                Threads::OfRange(&query)
+            } else if may_be_small {
+                Threads::Short
+            } else {
+                Threads::Chunks
+            };
+            let to_read = query.clone();
+            let read = move |reader: &StateReader, admit: Admit<'_>| reader.range_if(&to_read, admit);
+            api.0.access.scans.read(&reader, threads, None, &charge, read, |page| page).await
+        });
         tokio::select! {
-            page = async { turn.await?.run(move || Ok(reader.range(&query)?)).await } => page,
+            page = page => page,
             () = access.shutting_down() => Err(Unavailable::ShuttingDown.into()),
         }
     }
 
     /// Advances the query past a page.
     fn pass(&mut self, page: &RangePage) {
+        if self.read_bytes < CHUNK_BYTES as u64 {
+            self.read_bytes += memory_of(&page.kvs);
+        }
         if let Some(left) = &mut self.remaining {
             *left = left.saturating_sub(page.kvs.len() as u64);
         }

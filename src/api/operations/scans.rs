@@ -1,7 +1,8 @@
-//! Admission of scans: one per core, and one budget for the memory of their responses. Further scans wait until their deadline.
+//! Admission of scans: one per core, and one budget for the memory of their responses. Further scans wait, until the deadline of their
+//! client if it has one.
 //!
-//! Writes, renewals, single keys and the queue of a lock are no scans. A range with few keys has its own threads, and a small page needs
-//! no budget, because clients build locks and elections from such ranges.
+//! Writes, renewals, single keys and the queue of a lock are no scans. A range with few keys has its own threads, because clients build
+//! locks and elections from such ranges.
 
 use std::sync::Arc;
 
@@ -9,18 +10,16 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
 use super::error::{FailedRequest, RequestError};
-use crate::listener::{Reservation, ResponseBudget};
+use crate::listener::{Admission, Charge, ResponseBudget, SMALL_BYTES};
 use crate::state::command::SortBy;
 use crate::state::outcome::KeyValue;
 use crate::state::reader::{RangeQuery, ReadError, StateReader};
 
-/// The budget is this fraction of `limits.max_store_bytes`. While a response is encoded as JSON, it exists about four times.
+/// The budget is this fraction of `limits.max_store_bytes`.
 const STORE_FRACTION: u64 = 16;
 const MIN_BUDGET_BYTES: u64 = 64 << 20;
 /// The budget of a store without a limit, or of one that is too large for the memory.
 const MAX_BUDGET_BYTES: u64 = 256 << 20;
-/// A response up to this size costs no more than the buffers of its connection.
-const SMALL_BYTES: u64 = 64 << 10;
 /// A scan of this many keys is short.
 const FEW_KEYS: u64 = 256;
 
@@ -41,15 +40,20 @@ pub(super) fn memory_of<'a>(kvs: impl IntoIterator<Item = &'a KeyValue>) -> u64 
         .sum()
 }
 
+/// Waits in a queue.
+async fn wait_until<T>(deadline: Option<Instant>, wait: impl Future<Output = T>) -> Result<T, FailedRequest> {
+    let Some(deadline) = deadline else { return Ok(wait.await) };
+    let waited = timeout_at(deadline, wait).await;
+    waited.map_err(|_elapsed| RequestError::TooManyScans.into())
+}
+
 /// The right to use a thread. It moves into that thread, which continues if the client leaves.
 pub(super) struct Turn(OwnedSemaphorePermit);
 
 impl Turn {
-    async fn of(threads: &Arc<Semaphore>, deadline: Instant) -> Result<Turn, FailedRequest> {
-        match timeout_at(deadline, threads.clone().acquire_owned()).await {
-            Ok(Ok(permit)) => Ok(Turn(permit)),
-            Ok(Err(_)) | Err(_) => Err(RequestError::TooManyScans.into()),
-        }
+    async fn of(threads: &Arc<Semaphore>, deadline: Option<Instant>) -> Result<Turn, FailedRequest> {
+        let permit = wait_until(deadline, threads.clone().acquire_owned()).await?;
+        permit.map(Turn).map_err(|_closed| RequestError::Internal.into())
     }
 
     pub(super) async fn run<T: Send + 'static>(
@@ -67,20 +71,34 @@ impl Turn {
 
 /// The result of reading a page whose size was unknown.
 enum Attempt<T, R, E> {
-    Encoded(T, Option<Reservation>),
+    Encoded(T),
     Postponed { bytes: u64, read: R, encode: E },
 }
 
 /// Gets the memory of a page as soon as it is known. If it returns `false`, the page is discarded, and read again later.
 pub(super) type Admit<'a> = &'a mut dyn FnMut(u64) -> bool;
 
+/// The threads on which a read runs.
+#[derive(Clone, Copy)]
+pub(super) enum Threads<'a> {
+    Scans,
+    /// Like `Scans`, unless the range turns out to be short.
+    OfRange(&'a Arc<RangeQuery>),
+    /// A further chunk of a response that has begun.
+    Chunks,
+    /// A chunk of a small response, which must not wait for the chunks of all large ones.
+    Short,
+}
+
 pub(super) struct Scans {
     threads: Arc<Semaphore>,
     /// For ranges with [`FEW_KEYS`], while `threads` are in use.
     short_threads: Arc<Semaphore>,
+    /// A response has many chunks, so it would wait many times for the long scans on `threads`.
+    chunk_threads: Arc<Semaphore>,
     /// For scans that visit any number of keys for a small result. They can take minutes.
     survey_threads: Arc<Semaphore>,
-    budget: Arc<ResponseBudget>,
+    pub(super) budget: Arc<ResponseBudget>,
 }
 
 impl Scans {
@@ -93,31 +111,36 @@ impl Scans {
         Scans {
             threads: Arc::new(Semaphore::new(cores)),
             short_threads: Arc::new(Semaphore::new(4 * cores)),
+            chunk_threads: Arc::new(Semaphore::new(cores)),
             survey_threads: Arc::new(Semaphore::new(cores)),
             budget: ResponseBudget::new(max_bytes),
         }
     }
 
-    pub(super) async fn turn(&self, deadline: Instant) -> Result<Turn, FailedRequest> {
-        Turn::of(&self.threads, deadline).await
+    pub(super) async fn short_turn(&self, deadline: Option<Instant>) -> Result<Turn, FailedRequest> {
+        Turn::of(&self.short_threads, deadline).await
     }
 
-    pub(super) async fn survey_turn(&self, deadline: Instant) -> Result<Turn, FailedRequest> {
+    pub(super) async fn survey_turn(&self, deadline: Option<Instant>) -> Result<Turn, FailedRequest> {
         Turn::of(&self.survey_threads, deadline).await
     }
 
     /// Waits for memory. The caller must have no [`Turn`], which the holders of the memory can need.
-    pub(super) async fn reserve(&self, bytes: u64, deadline: Instant) -> Result<Reservation, FailedRequest> {
-        let reserved = timeout_at(deadline, self.budget.reserve(bytes)).await;
-        reserved.map_err(|_elapsed| RequestError::TooManyScans.into())
+    pub(super) async fn wait_for_room(&self, bytes: u64, deadline: Option<Instant>) -> Result<Admission, FailedRequest> {
+        wait_until(deadline, self.budget.wait_for_room(bytes)).await
     }
 
-    async fn turn_for(&self, reader: &StateReader, range: Option<&Arc<RangeQuery>>, deadline: Instant) -> Result<Turn, FailedRequest> {
+    async fn turn(&self, reader: &StateReader, threads: Threads<'_>, deadline: Option<Instant>) -> Result<Turn, FailedRequest> {
+        let query = match threads {
+            Threads::Scans => return Turn::of(&self.threads, deadline).await,
+            Threads::Chunks => return Turn::of(&self.chunk_threads, deadline).await,
+            Threads::Short => return self.short_turn(deadline).await,
+            Threads::OfRange(query) => query,
+        };
         if let Ok(permit) = self.threads.clone().try_acquire_owned() {
             return Ok(Turn(permit));
         }
-        let Some(query) = range else { return self.turn(deadline).await };
-        let short = Turn::of(&self.short_threads, deadline).await?;
+        let short = self.short_turn(deadline).await?;
         let stops_at_limit = query.sort_by == SortBy::Key && query.filter.is_none();
         if stops_at_limit && query.limit as u64 <= FEW_KEYS {
             return Ok(short);
@@ -125,72 +148,76 @@ impl Scans {
         let (reader, query) = (reader.clone(), query.clone());
         match blocking(move || Ok(reader.has_at_most(&query.span, FEW_KEYS)?.then_some(short))).await? {
             Some(short) => Ok(short),
-            None => self.turn(deadline).await,
+            None => Turn::of(&self.threads, deadline).await,
         }
     }
 
-    /// Counts a response that could not wait, so that later lists wait for it and a stuck client loses it.
+    /// Counts a response that already exists, so that later responses wait for it and a stuck client loses it.
     pub(super) fn count(&self, bytes: u64) {
         if bytes > SMALL_BYTES {
-            self.budget.take(bytes).attach();
+            let charge = self.budget.charge();
+            charge.resize(bytes);
+            charge.attach();
         }
     }
 
-    /// Reads and encodes a page. `range` is the query if the page is a plain range, which can be recognized as short.
+    /// Reads and encodes a page that is the whole response.
     pub(super) async fn page<P, T: Send + 'static>(
         &self,
         reader: &StateReader,
-        range: Option<&Arc<RangeQuery>>,
-        deadline: Instant,
+        threads: Threads<'_>,
+        deadline: Option<Instant>,
+        read: impl Fn(&StateReader, Admit<'_>) -> Result<P, ReadError> + Send + 'static,
+        encode: impl FnOnce(P) -> T + Send + 'static,
+    ) -> Result<T, FailedRequest> {
+        let charge = self.budget.charge();
+        let response = self.read(reader, threads, deadline, &charge, read, encode).await?;
+        if charge.bytes() > SMALL_BYTES {
+            charge.attach();
+        }
+        Ok(response)
+    }
+
+    /// Reads and encodes a page or a chunk when there is memory for it. It replaces the previous chunk in `charge`.
+    pub(super) async fn read<P, T: Send + 'static>(
+        &self,
+        reader: &StateReader,
+        threads: Threads<'_>,
+        deadline: Option<Instant>,
+        charge: &Charge,
         mut read: impl Fn(&StateReader, Admit<'_>) -> Result<P, ReadError> + Send + 'static,
         mut encode: impl FnOnce(P) -> T + Send + 'static,
     ) -> Result<T, FailedRequest> {
-        let mut reserved = None;
+        let mut admission = None;
         loop {
-            let turn = self.turn_for(reader, range, deadline).await?;
-            let (reader, budget) = (reader.clone(), self.budget.clone());
+            let turn = self.turn(reader, threads, deadline).await?;
+            let (reader, budget, charge) = (reader.clone(), self.budget.clone(), charge.clone());
             let attempt = turn.run(move || {
                 let mut lacking = None;
                 let page = read(&reader, &mut |bytes| {
-                    lacking = (!admit(&budget, &mut reserved, bytes)).then_some(bytes);
+                    // The growth of its own page does not make a request wait again.
+                    if admission.is_none() && !budget.has_room(bytes) {
+                        lacking = Some(bytes);
+                    }
+                    charge.resize(if lacking.is_none() { bytes } else { 0 });
                     lacking.is_none()
                 })?;
                 Ok(match lacking {
                     Some(bytes) => Attempt::Postponed { bytes, read, encode },
-                    None => Attempt::Encoded(encode(page), reserved),
+                    None => Attempt::Encoded(encode(page)),
                 })
             });
             match attempt.await? {
-                Attempt::Encoded(response, reservation) => {
-                    if let Some(reservation) = reservation {
-                        reservation.attach();
-                    }
-                    return Ok(response);
-                }
+                Attempt::Encoded(response) => return Ok(response),
                 Attempt::Postponed {
                     bytes,
                     read: same_read,
                     encode: same_encode,
                 } => {
                     (read, encode) = (same_read, same_encode);
-                    reserved = Some(self.reserve(bytes, deadline).await?);
+                    admission = Some(self.wait_for_room(bytes, deadline).await?);
                 }
             }
         }
     }
-}
-
-fn admit(budget: &Arc<ResponseBudget>, reserved: &mut Option<Reservation>, bytes: u64) -> bool {
-    // The escapes of JSON can multiply the size of earlier pages.
-    reserved.take_if(|reserved| reserved.is_overtaken());
-    // The growth of its own page does not make a request wait again.
-    if let Some(reserved) = reserved {
-        reserved.resize(bytes);
-        return true;
-    }
-    if bytes <= SMALL_BYTES {
-        return true;
-    }
-    *reserved = budget.try_reserve(bytes);
-    reserved.is_some()
 }

@@ -3,22 +3,22 @@
 //! The operations of a branch run in order, and a get sees earlier writes. A key that is written twice has two events in one revision. An
 //! API layer can forbid that with [`changes_each_key_once`].
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tokio::time::Instant;
 
 use super::Api;
-use super::access::Cost;
 use super::context::{Context, IdempotencyKey, WriteResult, Written};
-use super::error::RequestError;
-use super::error::TxnList;
+use super::error::{FailedRequest, RequestError, TxnList};
 use super::kv::{check_key, check_put};
 use super::request::Request;
-use super::scans::memory_of;
+use super::scans::{Admit, Threads, memory_of};
 use crate::config::LimitsConfig;
 use crate::state::command::{Body, Txn, TxnOp, TxnOpBody};
 use crate::state::outcome::{CommandError, Success, TxnResponse, TxnResult};
-use crate::state::reader::StateReader;
+use crate::state::reader::{RangeQuery, StateReader};
 
 /// Size limit of all get results in a transaction, equal to that of a list page. Larger request or value limits raise it.
 const MAX_ANSWER_BYTES: u64 = 16 << 20;
@@ -38,7 +38,17 @@ impl Api {
         if idempotency.is_none() && only_reads(&txn) {
             return self.read_txn(context, txn).await;
         }
-        let applied = self.write(context, Body::Txn(txn), idempotency, Success::into_txn).await?;
+        let mut context = Cow::Borrowed(context);
+        let ranges = large_gets(&txn);
+        if !ranges.is_empty() {
+            let begun = Instant::now();
+            Box::pin(self.reserve_for_gets(&context, &txn, ranges)).await?;
+            // The wait does not count toward the default timeout.
+            if context.queue_deadline().is_none() {
+                context.to_mut().deadline += begun.elapsed();
+            }
+        }
+        let applied = self.write(&context, Body::Txn(txn), idempotency, Success::into_txn).await?;
         self.0.access.scans.count(memory_of_txn(&applied.result.responses));
         Ok(applied)
     }
@@ -52,9 +62,7 @@ impl Api {
             if !is_quick {
                 return access.page(context, Request::Txn(&txn), scan, memory_of_read, |read| read).await;
             }
-            let read = access.scan(context, Request::Txn(&txn), Cost::FewKeys, scan).await?;
-            access.scans.count(memory_of_read(&read));
-            Ok(read)
+            self.read_few_keys(context, Request::Txn(&txn), scan, memory_of_read).await
         };
         let (mut revision, mut result) = read().await?;
         // Only the branch that runs can need a quorum.
@@ -69,6 +77,59 @@ impl Api {
             result,
         };
         applied.of_kind(Success::into_txn)
+    }
+
+    /// Waits for the memory of the gets of a write, whose result can neither wait nor be read again. The local state gives the estimate.
+    async fn reserve_for_gets(&self, context: &Context<'_>, txn: &Txn, ranges: Vec<Arc<RangeQuery>>) -> Result<(), FailedRequest> {
+        let access = &self.0.access;
+        // The proposal reports a missing permission, after it has ruled out a lag of this member.
+        let Ok(reader) = access.read_on(&context.caller, Request::Txn(txn)) else {
+            return Ok(());
+        };
+        let Some(first) = ranges.first().cloned() else { return Ok(()) };
+        let max_bytes = txn.max_response_bytes;
+        let measure = move |reader: &StateReader, admit: Admit<'_>| {
+            let mut bytes = 0;
+            for range in &ranges {
+                if bytes < max_bytes {
+                    // A member that cannot read can still propose.
+                    bytes += reader.memory_of(range).unwrap_or(0);
+                }
+            }
+            admit(bytes);
+            Ok(())
+        };
+        let threads = Threads::OfRange(&first);
+        let reserved = access.scans.page(reader, threads, context.queue_deadline(), measure, |()| ()).await;
+        reserved.map_err(|failed| access.counted(failed))
+    }
+}
+
+/// Returns the gets of all branches that can return more than [`FEW_KEYS`]. The transactions of locks have none.
+fn large_gets(txn: &Txn) -> Vec<Arc<RangeQuery>> {
+    let mut ranges = Vec::new();
+    collect_large_gets(txn, txn.max_response_bytes, &mut ranges);
+    ranges
+}
+
+fn collect_large_gets(txn: &Txn, max_bytes: u64, ranges: &mut Vec<Arc<RangeQuery>>) {
+    for op in txn.then.iter().chain(&txn.or_else) {
+        if let Some(TxnOpBody::Txn(nested)) = &op.body {
+            collect_large_gets(nested, max_bytes, ranges);
+        }
+        let Some(TxnOpBody::Get(get)) = &op.body else { continue };
+        let limit = if get.is_unlimited || get.limit == 0 { u64::MAX } else { get.limit };
+        if get.count_only || get.span.is_single() || limit <= FEW_KEYS as u64 {
+            continue;
+        }
+        ranges.push(Arc::new(RangeQuery {
+            revision: get.revision,
+            limit: limit.min(max_bytes / RangeQuery::MEMORY_PER_KEY) as usize,
+            descending: get.descending,
+            keys_only: get.keys_only,
+            max_bytes: max_bytes as usize,
+            ..RangeQuery::of(get.span.clone())
+        }));
     }
 }
 

@@ -37,7 +37,7 @@ pub(super) async fn serve(etcd: &Etcd, call: &RpcCall, head: Head<'_>, body: Bod
     let mut responses = match etcd.answer(&call.name, head, messages.boxed()).await {
         Ok(ResponseFrames::Many(responses)) => responses,
         Ok(ResponseFrames::One(answer)) => stream::once(ready(Ok(answer.into()))).boxed(),
-        Ok(ResponseFrames::Large(answer)) => stream::once(ready(Ok(answer.into_contiguous().into()))).boxed(),
+        Ok(ResponseFrames::Large(_)) => return refuse(&Status::internal("a streaming method returned a unary range")),
         Err(status) => return refuse(&status),
     };
     let first = match responses.next().await {

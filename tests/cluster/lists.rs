@@ -174,7 +174,7 @@ async fn aborted_responses(cluster: &Cluster) -> String {
 
 /// Transactions and folder lists are encoded at once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_list_in_chunks_equals_a_list_in_one_piece() {
+async fn a_list_in_chunks_equals_a_list_that_is_encoded_at_once() {
     let cluster = start("memory").await;
     fill(&cluster, "k", 300, 4000).await;
     fill(&cluster, "large", 15, 1 << 20).await;

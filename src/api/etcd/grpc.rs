@@ -93,7 +93,7 @@ impl Etcd {
                 authenticated = authenticated_by(name, &frame);
                 (Frames::One(frame), false)
             }
-            Ok(ResponseFrames::Large(large)) => (Frames::Many(large.into_pieces()), false),
+            Ok(ResponseFrames::Large(large)) => (Frames::Many(large.into_chunks()), false),
             Ok(ResponseFrames::Many(frames)) => (Frames::Many(batch(name, frames)), true),
             Err(status) => return refuse(&status),
         };

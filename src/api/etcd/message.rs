@@ -62,8 +62,8 @@ impl LargeRange {
         }
     }
 
-    /// Returns the pieces of the framed message. Protobuf merges messages that follow each other.
-    pub(super) fn into_pieces(self) -> Stream<Bytes> {
+    /// Returns the chunks of the framed message. Protobuf merges messages that follow each other.
+    pub(super) fn into_chunks(self) -> Stream<Bytes> {
         let head = frame_with(&self.head, &[], self.len - FRAME_HEAD - self.head.encoded_len());
         let tail = self.tail;
         let chunks = self

@@ -59,7 +59,7 @@ pub(super) struct Activity {
     pub(super) open_ended: Flag,
     /// HTTP/1: the current response has an [`eviction`](Self::eviction).
     pub(super) is_evictable: Flag,
-    /// See [`Reservation::eviction`](super::Reservation::eviction).
+    /// See [`Charge::eviction`](super::Charge::eviction).
     pub(super) eviction: Mutex<Option<BoxFuture<'static, ()>>>,
     /// Set when the listener shuts down.
     pub(super) draining: Arc<SetOnce<()>>,

@@ -26,7 +26,7 @@ use tower::util::Oneshot;
 
 use super::activity::Activity;
 use super::body::{InFlight, RequestBody, ResponseBody};
-use super::budget::{self, Reservation};
+use super::budget::{self, Charge};
 use super::driver::drive;
 use super::io::Watched;
 use super::shared::ListenerShared;
@@ -238,7 +238,7 @@ impl<S: HttpService> hyper::service::Service<Request<Incoming>> for Tracked<S> {
         TrackedFuture {
             inner: Oneshot::new(self.inner.clone(), request),
             in_flight: Some(in_flight),
-            reservation: None,
+            charge: None,
             activity: self.activity.clone(),
             write_timeout: self.write_timeout,
             may_be_open_ended,
@@ -253,7 +253,7 @@ pin_project_lite::pin_project! {
         #[pin]
         inner: F,
         in_flight: Option<InFlight>,
-        reservation: Option<Reservation>,
+        charge: Option<Charge>,
         activity: Arc<Activity>,
         write_timeout: Duration,
         may_be_open_ended: bool,
@@ -271,16 +271,16 @@ where
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.project();
         let connection = (*this.address, this.activity.clone());
-        let poll = || budget::with_attached(this.reservation, || this.inner.poll(cx));
+        let poll = || budget::with_attached(this.charge, || this.inner.poll(cx));
         let response = ready!(super::remote::CONNECTION.sync_scope(connection, poll))?;
-        let reservation = this.reservation.take();
-        if let Some(reservation) = &reservation {
+        let charge = this.charge.take();
+        if let Some(charge) = &charge {
             if let Some(bytes) = response.body().size_hint().exact() {
-                reservation.resize(bytes);
+                charge.resize(bytes);
             }
-            reservation.note_sent(Some(0));
+            charge.note_poll(true);
         }
-        let eviction = reservation.as_ref().map(Reservation::eviction);
+        let eviction = charge.as_ref().map(Charge::eviction);
         let timeout = match response.extensions().get() {
             Some(WriteTimeout(timeout)) => timeout.unwrap_or(NO_TIMEOUT),
             None => *this.write_timeout,
@@ -307,7 +307,7 @@ where
         let Some(in_flight) = this.in_flight.take() else {
             return Poll::Pending;
         };
-        Poll::Ready(Ok(response.map(|body| ResponseBody::new(body, in_flight, reservation))))
+        Poll::Ready(Ok(response.map(|body| ResponseBody::new(body, in_flight, charge))))
     }
 }
 

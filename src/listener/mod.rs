@@ -9,7 +9,7 @@
 //! - An idle HTTP/1 connection is closed after `idle_timeout`. An HTTP/2 connection is closed only if it ignores pings for `idle_timeout`,
 //!   because gRPC clients connect in advance and a paused client must keep its watches.
 //! - A response that is not read for `write_timeout` (or its [`WriteTimeout`]) is aborted. HTTP/2 resets only that stream.
-//! - A slow client cannot hold the memory for which other requests wait ([`budget`]).
+//! - A stuck client cannot hold the memory for which other requests wait ([`budget`]).
 //! - A request body that stalls for `body_timeout` fails in the handler ([`is_body_timeout`]). gRPC requests are exempt, as are HTTP/1
 //!   requests whose response has started.
 //! - At most `max_connections` are served, and none above the [`OpenFiles`] limit. Excess connections get `429`, so health checks fail
@@ -68,7 +68,7 @@ use tokio::{
 
 use crate::storage::linux::set_user_timeout;
 pub use body::{BodyError, RequestBody, is_body_timeout};
-pub(crate) use budget::{Reservation, ResponseBudget};
+pub(crate) use budget::{Admission, Charge, ResponseBudget, SMALL_BYTES, charge_compression};
 pub use connection::HttpService;
 pub use connection::{Background, OverTls, WriteTimeout};
 use connection::{ConnectionPermit, Protocol, run_connection};

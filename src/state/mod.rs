@@ -50,6 +50,7 @@ pub use self::log::run::run_length;
 pub use self::log::{LogPosition, ProposalId, command, compression, facts, level, outcome};
 use self::mvcc::counts::Counts;
 use self::mvcc::gc::Cursor;
+pub(crate) use self::read::listing;
 pub use self::read::reader::{Pin, StateReader};
 pub use self::read::{folders, history, quota, reader, usage};
 use self::shared::{Published, StateShared};

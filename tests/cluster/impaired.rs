@@ -1,7 +1,5 @@
 //! Members and clients that are impaired but not dead. `scripts/chaos --impair` adds disks, packets and the time limits.
 
-use http_body_util::{BodyExt as _, Empty};
-use hyper_util::{client::legacy::Client, rt::TokioExecutor};
 use serde_json::json;
 
 use crate::harness::{Cluster, SOON, Setup, eventually};
@@ -69,46 +67,4 @@ async fn a_leader_that_receives_no_writes_resigns() {
     })
     .await;
     assert_ne!(cluster.leader_of(&[2, 3]).await, 1);
-}
-
-/// Four responses of 15 MiB fill the budget.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stuck_lists_yield_their_memory_and_delay_no_small_read() {
-    let cluster = Cluster::start(Setup::of(1).set("limits.max_store_bytes=64MiB")).await;
-    for key in 0..15 {
-        assert!(
-            cluster
-                .put(1, &format!("large/{key}"), &"v".repeat(1 << 20))
-                .await
-                .unwrap()
-                .is_success()
-        );
-    }
-    assert!(cluster.put(1, "small/1", "v").await.unwrap().is_success());
-    for is_http2 in [false, true] {
-        let list = async |timeout: &str| {
-            let url = format!("{}/v1/kv?prefix=large/&timeout={timeout}", cluster.url(1));
-            let client = Client::builder(TokioExecutor::new())
-                .http2_only(is_http2)
-                .build_http::<Empty<bytes::Bytes>>();
-            client.get(url.parse().unwrap()).await.unwrap()
-        };
-        let mut stuck = Vec::new();
-        eventually("a rejected list", SOON, async || {
-            let response = list("100ms").await;
-            let is_rejected = response.status() == 429;
-            stuck.push(response);
-            is_rejected.then_some(())
-        })
-        .await;
-        assert_eq!(cluster.status(1).await["exhausted_limits"][0]["limit"], "scans");
-        assert_eq!(cluster.get(1, "v1/kv?prefix=small/").await.0, 200);
-        assert_eq!(cluster.get(1, "large/0").await.0, 200);
-        assert!(list("50s").await.collect().await.unwrap().to_bytes().len() > 15 << 20);
-        let mut aborted = 0;
-        for response in stuck {
-            aborted += usize::from(response.collect().await.is_err());
-        }
-        assert!(aborted > 0);
-    }
 }

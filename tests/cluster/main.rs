@@ -14,6 +14,7 @@ mod identity;
 mod impaired;
 mod lagging_reads;
 mod large_snapshots;
+mod lists;
 mod load;
 #[path = "../common/noise.rs"]
 mod noise;

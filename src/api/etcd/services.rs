@@ -9,7 +9,6 @@ use prost::Message;
 
 use super::call::{Bounds, Head};
 use super::call_metrics::Call;
-use super::kv::frame_range;
 use super::message::{ResponseFrames, Stream, decode, decode_all, encode_all, frame};
 use super::status::{Code, Status};
 use super::{Etcd, Handlers, error, health, maintenance};
@@ -172,7 +171,7 @@ impl Handlers {
             counted,
         };
         match name {
-            "etcdserverpb.KV/Range" => Ok(frame_range(self.range(call, first(messages).await?).await?)),
+            "etcdserverpb.KV/Range" => self.range(call, first(messages).await?).await,
             "etcdserverpb.KV/RangeStream" => Ok(encode_all(self.range_stream(call, first(messages).await?).await?)),
             "etcdserverpb.KV/Put" => one(messages, |request| self.put(call, request)).await,
             "etcdserverpb.KV/DeleteRange" => one(messages, |request| self.delete_range(call, request)).await,

@@ -203,10 +203,11 @@ pub(crate) async fn get(
     let form = if options.raw { Form::Raw } else { form };
     let mut context = caller.context();
     context.consistency.follow(options.after.unwrap_or(0));
-    let seen = api.get(&context, &key, options.revision).await?;
     let Some(wait) = options.wait else {
+        let seen = api.get_to_send(&context, &key, options.revision, form != Form::Json).await?;
         return respond_with_key(seen, &conditions, form);
     };
+    let seen = api.get(&context, &key, options.revision).await?;
     let until = Instant::now() + wait;
     if let Some(after) = options.after {
         let seen = Box::pin(api.change_after(&context, &key, after, seen, until)).await?;

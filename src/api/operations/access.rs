@@ -24,7 +24,7 @@ use super::node::Node;
 use super::passwords::{Algorithm, Passwords};
 use super::permits::{Permit, Permits};
 use super::request::Request;
-use super::scans::{Admit, Scans};
+use super::scans::{Admit, Scans, Threads};
 use super::{Api, CommandError, TimeoutCause, Unavailable, blocking, permissions};
 use crate::config::Config;
 use crate::replication::raft_loop::{ProposeError, WalShare};
@@ -84,8 +84,6 @@ const NAMES_CALLERS: u32 = 2;
 
 /// The admission that a read with a small result needs. See [`super::scans`].
 pub(super) enum Cost {
-    /// The read is faster than waking a thread.
-    FewKeys,
     /// A holder must renew its lock during any overload.
     LockQueue,
     /// Any number of keys.
@@ -552,9 +550,8 @@ impl AuthorizedNode {
         let reader = self.read(context, request).await?.clone();
         let scan = move || Ok(scan(&reader)?);
         let found = match cost {
-            Cost::FewKeys => scan(),
             Cost::LockQueue => blocking(scan).await,
-            Cost::Survey => Box::pin(async { self.scans.survey_turn(context.deadline).await?.run(scan).await }).await,
+            Cost::Survey => Box::pin(async { self.scans.survey_turn(context.queue_deadline()).await?.run(scan).await }).await,
         };
         self.confirm(&context.caller, request)?;
         found.map_err(|failed| self.counted(failed))
@@ -575,7 +572,7 @@ impl AuthorizedNode {
             admit(memory_of(&page));
             Ok(page)
         };
-        let found = Box::pin(self.scans.page(reader, None, context.deadline, read, encode)).await;
+        let found = Box::pin(self.scans.page(reader, Threads::Scans, context.queue_deadline(), read, encode)).await;
         self.confirm(&context.caller, request)?;
         found.map_err(|failed| self.counted(failed))
     }

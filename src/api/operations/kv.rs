@@ -4,7 +4,8 @@ use super::Api;
 use super::context::{Context, IdempotencyKey, Written};
 use super::error::{FailedRequest, RequestError};
 use super::request::Request;
-use crate::config::LimitsConfig;
+use super::scans::memory_of;
+use crate::config::{LimitsConfig, StoreBackend};
 use crate::state::command::{Body, Delete, Put};
 use crate::state::outcome::{DeleteResult, KeyValue, PutResult, Success};
 use crate::state::reader::StateReader;
@@ -38,12 +39,16 @@ pub fn check_key_size(key: &[u8]) -> Result<(), RequestError> {
 impl Api {
     pub async fn put(&self, context: &Context<'_>, put: Put, idempotency: Option<IdempotencyKey>) -> Written<PutResult> {
         check_put(&put, &self.0.config.limits)?;
-        self.write(context, Body::Put(put), idempotency, Success::into_put).await
+        let applied = self.write(context, Body::Put(put), idempotency, Success::into_put).await?;
+        self.0.access.scans.count(memory_of(&applied.result.prev));
+        Ok(applied)
     }
 
     pub async fn delete(&self, context: &Context<'_>, delete: Delete, idempotency: Option<IdempotencyKey>) -> Written<DeleteResult> {
         check_key(&delete.key)?;
-        self.write(context, Body::Delete(delete), idempotency, Success::into_delete).await
+        let applied = self.write(context, Body::Delete(delete), idempotency, Success::into_delete).await?;
+        self.0.access.scans.count(memory_of(&applied.result.prev));
+        Ok(applied)
     }
 
     /// Reads a key at the given revision, or at the current revision.
@@ -51,6 +56,26 @@ impl Api {
         self.0.access.reach(context, revision).await?;
         let find = |reader: &StateReader| reader.get(key, revision);
         let (revision, kv) = self.0.access.find(context, Request::Key(key), find).await??;
+        Ok(GetResult { revision, kv })
+    }
+
+    /// Like [`get`](Self::get), and counts the value against the memory of responses. `is_raw` means that it is sent without encoding.
+    pub(crate) async fn get_to_send(
+        &self,
+        context: &Context<'_>,
+        key: &[u8],
+        revision: Option<u64>,
+        is_raw: bool,
+    ) -> Result<GetResult, FailedRequest> {
+        self.0.access.reach(context, revision).await?;
+        let shares_values = is_raw && self.0.config.store.backend == StoreBackend::Memory;
+        let memory = |(_, kv): &(u64, Option<KeyValue>)| match kv {
+            // Only a decompressed value has a buffer of its own.
+            Some(kv) if shares_values && !kv.value.is_unique() => 0,
+            kv => memory_of(kv),
+        };
+        let read = |reader: &StateReader| reader.get(key, revision);
+        let (revision, kv) = self.read_few_keys(context, Request::Key(key), read, memory).await?;
         Ok(GetResult { revision, kv })
     }
 }

@@ -176,8 +176,14 @@ impl Api {
     /// Waits until this member has deleted the history that was compacted up to a revision.
     pub async fn wait_collected(&self, context: &Context<'_>, revision: u64) -> Result<(), FailedRequest> {
         let node = self.0.access.authorized_node(&context.caller, Request::Status)?;
+        // A list pins its revision at the pace of its client, for which this caller must not wait.
+        let except_pinned = async {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            node.reader().wait_collected_up_to_pins(revision).await;
+        };
         tokio::select! {
             () = node.reader().wait_collected(revision) => Ok(()),
+            () = except_pinned => Ok(()),
             () = sleep_until(context.deadline) => Err(Unavailable::Timeout(TimeoutCause::Here).into()),
             () = node.shutting_down() => Err(Unavailable::ShuttingDown.into()),
         }

@@ -24,10 +24,16 @@ impl Api {
     /// Returns the usage of a prefix. Requires read permission on the entire prefix. The scan stops at the deadline.
     pub async fn usage(&self, context: &Context<'_>, query: UsageQuery) -> Result<Usage, FailedRequest> {
         check_key_size(&query.prefix)?;
-        let (span, deadline) = (KeySpan::prefix(&query.prefix), context.deadline);
+        let span = KeySpan::prefix(&query.prefix);
+        let client_deadline = context.queue_deadline();
+        let default_timeout = self.0.config.limits.request_timeout;
         // The scan also stops if the client disconnects or the member shuts down.
         let (_running, stopped) = tokio::sync::watch::channel(());
-        let scan = move |reader: &StateReader| reader.usage(&query, &mut || Instant::now() < deadline && stopped.has_changed().is_ok());
+        let scan = move |reader: &StateReader| {
+            // The wait for a thread does not count toward the default timeout.
+            let deadline = client_deadline.unwrap_or_else(|| Instant::now() + default_timeout);
+            reader.usage(&query, &mut || Instant::now() < deadline && stopped.has_changed().is_ok())
+        };
         let access = &self.0.access;
         tokio::select! {
             usage = access.scan(context, Request::Range(&span), Cost::Survey, scan) => usage?.ok_or_else(|| TIMED_OUT.into()),

@@ -6,13 +6,15 @@
 use std::convert::Infallible;
 use std::future::Future;
 
-use axum::body::Body;
+use axum::body::{Body, HttpBody};
 use axum::response::Response;
 use http::{Method, Request, header};
 use tower::{Layer as _, ServiceExt as _, service_fn};
 use tower_http::CompressionLevel;
 use tower_http::compression::CompressionLayer;
-use tower_http::compression::predicate::{NotForContentType, Predicate as _, SizeAbove};
+use tower_http::compression::predicate::{NotForContentType, Predicate, SizeAbove};
+
+use crate::listener::charge_compression;
 
 /// Shorter bodies fit into one packet without compression.
 const MIN_BYTES: u16 = 1024;
@@ -22,13 +24,32 @@ pub(super) fn is_page(path: &str) -> bool {
     matches!(path, "/v1/kv" | "/v1/changes" | "/openapi.json" | "/metrics") || path.starts_with("/ui")
 }
 
+/// Counts the compressor of a large page against the memory of responses. Without memory, the page is not compressed.
+#[derive(Clone, Copy)]
+struct WithinBudget {
+    may_be_gzip: bool,
+}
+
+impl Predicate for WithinBudget {
+    fn should_compress<B: HttpBody>(&self, response: &Response<B>) -> bool {
+        !self.may_be_gzip || charge_compression(response.body().size_hint().exact())
+    }
+}
+
 /// Calls `serve` and compresses the response if the client accepts gzip.
 pub(super) async fn respond<F>(request: Request<Body>, serve: impl FnMut(Request<Body>) -> F) -> Response
 where
     F: Future<Output = Result<Response, Infallible>>,
 {
     let is_head = request.method() == Method::HEAD && request.headers().contains_key(header::ACCEPT_ENCODING);
-    let predicate = SizeAbove::new(MIN_BYTES).and(NotForContentType::const_new("application/x-ndjson"));
+    let may_be_gzip = request
+        .headers()
+        .get_all(header::ACCEPT_ENCODING)
+        .iter()
+        .any(|value| value != "identity");
+    let predicate = SizeAbove::new(MIN_BYTES)
+        .and(NotForContentType::const_new("application/x-ndjson"))
+        .and(WithinBudget { may_be_gzip });
     let layer = CompressionLayer::new().quality(CompressionLevel::Fastest).compress_when(predicate);
     let Ok(mut response) = layer.layer(service_fn(serve)).oneshot(request).await;
     if is_head {

@@ -192,6 +192,9 @@ impl Pipeline {
         let ignores_query = self.config.etcd.drop_in && guard::is_route_of_etcd(target.route);
         let params = Params::parse(if ignores_query { None } else { parts.uri.query() })?;
         let timeout = params.peek_timeout(self.config.limits.max_timeout);
+        if timeout.is_some() {
+            exchange.measurements.stages.note(|times| times.has_client_deadline = true);
+        }
         let is_exempt = layers.has_open_metrics(target.route, parts);
         Ok(RequestState {
             app: layers.http.clone(),

@@ -41,6 +41,8 @@ pub struct StageTimes {
     pub apply: Duration,
     /// The request waited intentionally, as in a long poll.
     pub waited: bool,
+    /// The client has chosen the deadline of the request, which is otherwise a default.
+    pub has_client_deadline: bool,
     /// The age of the local state at a serializable read, if it is known.
     pub data_age: Option<Duration>,
 }

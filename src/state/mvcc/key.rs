@@ -54,6 +54,13 @@ pub(in crate::state) fn unescape(escaped: &[u8]) -> Option<Vec<u8>> {
     Some(out)
 }
 
+/// Returns the length of the result of [`unescape`].
+pub(in crate::state) fn unescaped_len(escaped: &[u8]) -> usize {
+    // Each zero byte, including that of the terminator, is followed by one extra byte.
+    let zeros = escaped.iter().filter(|byte| **byte == ZERO).count();
+    escaped.len().saturating_sub(zeros + 1)
+}
+
 /// The revision part of an index key.
 pub(in crate::state) fn descending(revision: u64) -> [u8; REVISION_LEN] {
     (!revision).to_be_bytes()

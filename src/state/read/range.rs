@@ -4,8 +4,7 @@ use super::reader::StateReader;
 use crate::state::error::{ReadError, StateError};
 use crate::state::log::command::{KeySpan, RevisionFilter, SortBy, Txn};
 use crate::state::log::outcome::{CommandError, KeyValue, Success, TxnResult};
-use crate::state::mvcc::key::IndexSpan;
-use crate::state::mvcc::keyspace::{Changed, Choice, Decompressed, Keyspace};
+use crate::state::mvcc::keyspace::{Changed, Decompressed, Keyspace};
 use crate::state::mvcc::kv::{self, Hit};
 use crate::state::mvcc::row::{Version, key_value, missing_row, share};
 use crate::state::mvcc::txn::{self, Bounds, Puts, Stop};
@@ -57,27 +56,6 @@ impl RangeQuery {
 
     /// Estimated memory of a key-value in a response, in addition to its key and its value.
     pub const MEMORY_PER_KEY: u64 = 256;
-
-    fn memory_of(&self, key: &[u8], version: &Version) -> u64 {
-        let value_len = if self.keys_only { 0 } else { version.value_len };
-        Self::MEMORY_PER_KEY + key.len() as u64 + value_len
-    }
-
-    /// Truncates a page to `max_bytes` and returns whether it dropped keys. The first key is always kept.
-    fn cut<T>(&self, page: &mut Vec<T>, size: impl Fn(&T) -> u64) -> bool {
-        if self.keys_only {
-            return false;
-        }
-        let mut bytes = 0u64;
-        let fits = |(n, key): &(usize, &T)| {
-            bytes = bytes.saturating_add(size(key));
-            *n == 0 || bytes <= self.max_bytes as u64
-        };
-        let fitting = page.iter().enumerate().take_while(fits).count();
-        let is_cut = fitting < page.len();
-        page.truncate(fitting);
-        is_cut
-    }
 }
 
 /// Result of a [`RangeQuery`].
@@ -101,15 +79,6 @@ impl StateReader {
         self.range_if(query, &mut |_| true)
     }
 
-    /// Like [`range`](Self::range), but asks `admit` with the memory of the page before it loads the values. If `admit` returns `false`,
-    /// the page has no keys and must be discarded.
-    pub fn range_if(&self, query: &RangeQuery, admit: &mut dyn FnMut(u64) -> bool) -> Result<RangePage, ReadError> {
-        let pin = self.pin(query.revision)?;
-        let page = self.read_range(query, pin.revision, admit);
-        pin.check()?;
-        page
-    }
-
     /// Returns whether a range has at most `max` keys now. The cost does not depend on the size of the range.
     pub fn has_at_most(&self, span: &KeySpan, max: u64) -> Result<bool, ReadError> {
         let pin = self.pin(None)?;
@@ -118,76 +87,9 @@ impl StateReader {
         Ok(count? <= max)
     }
 
-    fn read_range(&self, query: &RangeQuery, at: u64, admit: &mut dyn FnMut(u64) -> bool) -> Result<RangePage, ReadError> {
-        if query.count_only {
-            return Ok(RangePage {
-                revision: at,
-                kvs: Vec::new(),
-                count: self.count(&query.span, at)?,
-                more: false,
-                is_cut: false,
-            });
-        }
-        if query.sort_by != SortBy::Key || query.filter.is_some() {
-            return self.read_chosen(query, at, admit);
-        }
-        let page_span = IndexSpan::new(&query.span, query.after.as_deref(), query.descending);
-        let mut hits = kv::list(self.index(at), page_span, query.descending, query.limit.saturating_add(1))?;
-        let mut more = hits.len() > query.limit;
-        hits.truncate(query.limit);
-        let is_cut = query.cut(&mut hits, |hit| hit.key.len() as u64 + hit.version.value_len);
-        more |= is_cut;
-        if !admit(hits.iter().map(|hit| query.memory_of(&hit.key, &hit.version)).sum()) {
-            hits.clear();
-        }
-        let kvs = self.load(hits, query.keys_only)?;
-        let count = if query.with_count && (more || query.after.is_some()) {
-            self.count(&query.span, at)?
-        } else {
-            kvs.len() as u64
-        };
-        Ok(RangePage {
-            revision: at,
-            kvs,
-            count,
-            more,
-            is_cut,
-        })
-    }
-
     /// Counts the live keys of a range.
     pub(in crate::state) fn count(&self, span: &KeySpan, at: u64) -> Result<u64, StateError> {
         self.shared.counts.count_within(&*self.shared.store, span, at, u64::MAX)
-    }
-
-    /// Scans the entire range in order to filter and sort it.
-    fn read_chosen(&self, query: &RangeQuery, at: u64, admit: &mut dyn FnMut(u64) -> bool) -> Result<RangePage, ReadError> {
-        let nothing = Default::default();
-        let keys = self.keys_at(at, &nothing);
-        let choice = Choice {
-            sort_by: query.sort_by,
-            descending: query.descending,
-            filter: query.filter,
-            limit: query.limit,
-        };
-        let mut chosen = keys.choose(&query.span, &choice)?;
-        let is_cut = query.cut(&mut chosen.keys, |(key, current)| key.len() as u64 + current.version.value_len);
-        if !admit(
-            chosen
-                .keys
-                .iter()
-                .map(|(key, current)| query.memory_of(key, &current.version))
-                .sum(),
-        ) {
-            chosen.keys.clear();
-        }
-        Ok(RangePage {
-            revision: at,
-            kvs: keys.load_all(chosen.keys, query.keys_only)?,
-            count: chosen.count,
-            more: chosen.more || is_cut,
-            is_cut,
-        })
     }
 
     /// Executes a read-only transaction. Returns the revision of the read and the result.
@@ -232,7 +134,7 @@ impl StateReader {
         Ok(key_value(version.revision, &share(row))?)
     }
 
-    fn keys_at<'a>(&'a self, at: u64, (changed, decompressed): &'a (Changed, Decompressed)) -> Keyspace<'a> {
+    pub(super) fn keys_at<'a>(&'a self, at: u64, (changed, decompressed): &'a (Changed, Decompressed)) -> Keyspace<'a> {
         Keyspace {
             store: &*self.shared.store,
             counts: &self.shared.counts,

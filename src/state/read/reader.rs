@@ -104,6 +104,11 @@ impl StateReader {
         let _ = self.shared.collected.subscribe().wait_for(|known| *known >= revision).await;
     }
 
+    /// Waits until local garbage collection has reached `revision`, or the oldest pinned revision if that is lower.
+    pub(crate) async fn wait_collected_up_to_pins(&self, revision: u64) {
+        self.wait_collected(revision.min(self.shared.garbage_limit())).await;
+    }
+
     /// Returns once the applied index is at least `index`.
     pub async fn wait_applied(&self, index: u64) {
         if self.applied_index() < index {

@@ -290,3 +290,20 @@ fn wildcard_listener_accepts_ipv6_and_any_host_on_the_routes_of_etcd() {
     let done = isolated(SCRIPT);
     assert_eq!(done.text(), "200 200 200 403 421 peer\n", "{}", done.stderr);
 }
+
+#[test]
+fn waiting_lock_renews_its_token() {
+    let member = Member::new();
+    let _running = member.serve(&["--auth-token-ttl=3"]);
+    let root = json!({"name": "root", "password": "root"});
+    member.call("auth/user/add", &root);
+    member.call("auth/user/grant", &json!({"user": "root", "role": "root"}));
+    // The holder's lease outlasts the token.
+    member.call("lease/grant", &json!({"ID": 1, "TTL": 12}));
+    member.call("lock/lock", &json!({"name": "bA==", "lease": 1}));
+    assert_eq!(member.call("auth/enable", &json!({})).0, 200);
+    let token = member.call("auth/authenticate", &root).1["token"].as_str().unwrap().to_owned();
+    let url = format!("http://127.0.0.1:{}/v3/lock/lock", member.client);
+    let (status, body) = curl(&["-H", &format!("Authorization: {token}"), "-d", r#"{"name":"bA=="}"#, &url]);
+    assert_eq!(status, 200, "{body}");
+}

@@ -1,6 +1,7 @@
 //! Users, roles and tokens.
 
 mod credentials;
+mod etcd;
 mod limits;
 mod locks;
 mod logs;

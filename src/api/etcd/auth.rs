@@ -1,7 +1,10 @@
 //! The `Auth` service. It manages the same users, roles and permissions as `/v1/auth`.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use prost::Message as _;
+use tokio::time::{Instant, sleep};
 
 use super::call::RpcCall;
 use super::message::{FRAME_HEAD, ResponseFrames};
@@ -17,12 +20,15 @@ use super::services::{Requests, one};
 use super::status::{Code, Status};
 use super::{Handlers, error, range};
 use crate::api::{
-    ANONYMOUS, AuthError, Authenticated, Caller, Conditions, Credentials, DeleteNamed, FailedRequest, KeyAccess, KeySpan, LoginLifetime,
-    NewPassword, Permission, PutRole, PutUser,
+    ANONYMOUS, AuthError, Authenticated, Caller, Conditions, Context, Credentials, DeleteNamed, FailedRequest, KeyAccess, KeySpan,
+    LoginLifetime, NewPassword, Permission, PutRole, PutUser, RequestError,
 };
 
 /// Name of the user and the role that etcd requires while authentication is enabled.
 const ROOT: &str = "root";
+
+/// Delay before a login enters the queue of password checks again.
+const LOGIN_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// The response to a change. All of them have only a header, so their encoding is the same.
 type Done = AuthEnableResponse;
@@ -111,15 +117,36 @@ impl Handlers {
             context.caller = Caller::Known(credentials.into());
             self.api.authenticate_caller(&context).await.map(|_| password)
         } else {
-            let made = self.api.login(&context, &name, &password, LoginLifetime::WhileUsed).await;
-            made.map(|made| made.text)
+            self.log_in(context, &name, &password).await
         };
         let token = token.map_err(|rejected| match error::refused(rejected) {
             status if status.code == Code::Unauthenticated => error::invalid("authentication failed, invalid user ID or password"),
+            // etcd's Go client logs in before it resumes a stream, and drops its watches if that fails. It derives the code from a known
+            // message, so the message must differ from that of etcd.
+            status if matches!(status.code, Code::ResourceExhausted | Code::DataLoss) => {
+                Status::new(Code::Unavailable, format!("{}: retry the login", status.message))
+            }
             status => status,
         })?;
         let header = self.header_now();
         Ok(AuthenticateResponse { header, token })
+    }
+
+    /// Returns a token. With etcd's command line, a login waits if too many passwords are being checked, because etcd has no such limit.
+    async fn log_in(&self, mut context: Context<'_>, name: &str, password: &str) -> Result<String, FailedRequest> {
+        let give_up = Instant::now() + self.config.limits.max_timeout;
+        loop {
+            let failed = match self.api.login(&context, name, password, LoginLifetime::WhileUsed).await {
+                Ok(token) => return Ok(token.text),
+                Err(failed) => failed,
+            };
+            let waits = self.config.as_etcd.is_some() && failed.rejection == RequestError::TooManyLogins;
+            if !waits || Instant::now() >= give_up {
+                return Err(failed);
+            }
+            context.deadline = give_up;
+            sleep(LOGIN_RETRY_DELAY).await;
+        }
     }
 
     // ---- users

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::Handlers;
 use super::header::{pair, signed};
-use super::lock::{failed, lock_failed};
+use super::lock::{failed, lock_failed, wait_failed};
 use super::message::Stream;
 use super::proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse, ResignRequest,
@@ -24,8 +24,9 @@ const NOT_LEADER: &str = "election: not leader";
 impl Handlers {
     pub(super) async fn campaign(&self, request: CampaignRequest) -> Result<CampaignResponse, Status> {
         let CampaignRequest { name, lease, value } = request;
-        let acquired = self.acquire(name.clone(), lease, Some(value)).await;
-        let acquired = acquired.map_err(|error| lock_failed(error, "election: session is expired"))?;
+        let acquired = self
+            .acquire(name.clone(), lease, Some(value), "election: session is expired")
+            .await?;
         let leader = LeaderKey {
             name,
             key: acquired.entry.key,
@@ -71,9 +72,11 @@ impl Handlers {
             handlers: self.clone(),
             election: self.lock_named(request.name),
             seen: None,
+            began_without_auth: !self.api.is_auth_enabled(),
         };
         let leaders = stream::unfold(observer, |mut observer| async {
-            let leader = observer.next().await.map_err(failed);
+            let leader = observer.next().await;
+            let leader = leader.map_err(|rejected| wait_failed(rejected, observer.began_without_auth));
             let leader = leader.inspect_err(|status| observer.handlers.note_failure("v3electionpb.Election/Observe", status));
             Some((leader, observer))
         });
@@ -111,6 +114,7 @@ struct Observer {
     handlers: Handlers,
     election: Lock,
     seen: Option<Queue>,
+    began_without_auth: bool,
 }
 
 impl Observer {

@@ -95,6 +95,29 @@ pub(super) fn exhausted(detail: &str) -> Status {
     known(Code::ResourceExhausted, detail)
 }
 
+/// Maps an error after which a stream can continue, now or on another member. Clients give up after other codes, and etcd's Go client
+/// retries `INTERNAL` without a delay.
+pub(super) fn temporary(rejection: RequestError) -> Status {
+    Status::new(Code::Unavailable, of(rejection).message)
+}
+
+/// Maps an error of a call whose credentials were accepted earlier, if a new login can resolve it. Clients resume a stream because of the
+/// code, and repeat a unary call with a new token because of the message.
+pub(super) fn outdated_credentials(rejection: &RequestError, began_without_auth: bool) -> Option<Status> {
+    let RequestError::State(CommandError::Auth(error)) = rejection else {
+        return None;
+    };
+    if *error == AuthError::WrongCredentials {
+        return Some(known(Code::Unavailable, NO_TOKEN));
+    }
+    // A client gets no token while authentication is disabled, so the permissions of `anonymous` or its certificate prove nothing.
+    if *error == AuthError::NoCredentials || began_without_auth {
+        return Some(known(Code::Unavailable, NO_USER));
+    }
+    None
+}
+
+const NO_USER: &str = "user name is empty";
 const NO_TOKEN: &str = "invalid auth token";
 const NO_RIGHT: &str = "permission denied";
 
@@ -106,7 +129,7 @@ pub(super) fn is_permission_error(status: &Status) -> bool {
 
 fn auth(rejection: &AuthError) -> Status {
     match rejection {
-        AuthError::NoCredentials => invalid("user name is empty"),
+        AuthError::NoCredentials => invalid(NO_USER),
         AuthError::WrongCredentials => known(Code::Unauthenticated, NO_TOKEN),
         AuthError::Denied(_) | AuthError::NoCertificateUser => known(Code::PermissionDenied, NO_RIGHT),
         AuthError::NoSuchUser(_) => known(Code::FailedPrecondition, "user name not found"),

@@ -18,6 +18,11 @@ pub(super) fn failed(rejected: FailedRequest) -> Status {
     Status::unknown(error::refused(rejected).message)
 }
 
+/// Like [`failed`], for a call that has waited. After a new login, the same request continues at its place in the queue.
+pub(super) fn wait_failed(rejected: FailedRequest, began_without_auth: bool) -> Status {
+    error::outdated_credentials(&rejected.rejection, began_without_auth).unwrap_or_else(|| failed(rejected))
+}
+
 /// Like [`failed`]. `lost` is the message for a missing entry.
 pub(super) fn lock_failed(error: LockError, lost: &'static str) -> Status {
     match error {
@@ -29,8 +34,7 @@ pub(super) fn lock_failed(error: LockError, lost: &'static str) -> Status {
 
 impl Handlers {
     pub(super) async fn lock(&self, request: LockRequest) -> Result<LockResponse, Status> {
-        let acquired = self.acquire(request.name, request.lease, None).await;
-        let acquired = acquired.map_err(|error| lock_failed(error, "mutex: session is expired"))?;
+        let acquired = self.acquire(request.name, request.lease, None, "mutex: session is expired").await?;
         Ok(LockResponse {
             header: self.header(acquired.revision),
             key: acquired.entry.key,
@@ -58,8 +62,19 @@ impl Handlers {
         self.api.lock(&self.call_now().context(), name, Dialect::Etcd)
     }
 
-    /// Waits for a lock or the leadership without a timeout.
-    pub(super) async fn acquire(&self, name: Bytes, lease: i64, value: Option<Bytes>) -> Result<Acquired, LockError> {
+    /// Waits for a lock or the leadership without a timeout. `lost` is the message for a missing entry.
+    pub(super) async fn acquire(&self, name: Bytes, lease: i64, value: Option<Bytes>, lost: &'static str) -> Result<Acquired, Status> {
+        let began_without_auth = !self.api.is_auth_enabled();
+        // Like a stream, the wait can outlive the token's idle timeout.
+        let _renewal = self.api.keep_token_alive(&self.caller);
+        match self.contend(name, lease, value).await {
+            Ok(acquired) => Ok(acquired),
+            Err(LockError::Failed(rejected)) => Err(wait_failed(rejected, began_without_auth)),
+            Err(error) => Err(lock_failed(error, lost)),
+        }
+    }
+
+    async fn contend(&self, name: Bytes, lease: i64, value: Option<Bytes>) -> Result<Acquired, LockError> {
         let lease = match lease {
             0 => {
                 let grant = LeaseGrant {

@@ -7,9 +7,12 @@
 //! - `created` precedes all events of its watch.
 //! - A message contains complete revisions, or is the next fragment of a split message.
 //! - The revision of a progress notification is not above any pending event and not below any sent event.
+//! - Clients never retry a canceled watch. They resume all watches of a stream that ends with `UNAVAILABLE`, after a new login and on the
+//!   next member. A temporary condition therefore ends the stream or delays the watch.
 
 mod feed;
 mod message;
+mod waiting;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,9 +20,11 @@ use futures_util::future::{BoxFuture, pending};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt as _, stream};
 use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep_until};
 
 use self::feed::{Feed, Update};
 use self::message::Message;
+use self::waiting::Waiting;
 use super::message::{Framed, Stream};
 use super::proto::etcdserverpb::watch_create_request::FilterType;
 use super::proto::etcdserverpb::watch_request::RequestUnion;
@@ -32,6 +37,8 @@ use crate::api::{self, Caller, CommandError, FailedRequest, KeySpan, RequestErro
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 /// Watch ID of a message that concerns no watch or all watches.
 const NO_WATCH: i64 = -1;
+/// Requests behind a waiting watch. If the queue is full, the stream is not read.
+const MAX_DEFERRED: usize = 64;
 
 impl Handlers {
     /// Serves a watch stream and returns its framed responses.
@@ -54,6 +61,15 @@ struct Session {
     feeds: FuturesUnordered<BoxFuture<'static, Option<Feed>>>,
     messages: VecDeque<Message>,
     next_id: i64,
+    began: Instant,
+    began_without_auth: bool,
+    /// The member has accepted the credentials at some time. They cannot change during a stream.
+    was_accepted: bool,
+    waiting: Option<Waiting>,
+    /// Requests that must follow `waiting`, because clients match `created` to their requests by order.
+    deferred: VecDeque<RequestUnion>,
+    /// The status that follows the queued messages.
+    end: Option<Status>,
     is_over: bool,
 }
 
@@ -63,6 +79,8 @@ struct Open {
     fragment: bool,
     /// Progress of the watch.
     mark: WatchMark,
+    /// The last revision that the client knows for this watch. It resumes from there.
+    reported_revision: u64,
     /// Dropping the sender cancels the feed.
     _feed: oneshot::Sender<()>,
 }
@@ -70,17 +88,24 @@ struct Open {
 enum Step {
     Request(Option<Result<WatchRequest, Status>>),
     Feed(Option<Feed>),
+    Retry,
 }
 
 impl Session {
     fn new(handlers: Handlers, requests: Stream<WatchRequest>) -> Session {
         Session {
+            began: Instant::now(),
+            began_without_auth: !handlers.api.is_auth_enabled(),
+            was_accepted: handlers.accepts(&handlers.caller),
             handlers,
             requests: Some(requests),
             open: BTreeMap::new(),
             feeds: FuturesUnordered::new(),
             messages: VecDeque::new(),
             next_id: 0,
+            waiting: None,
+            deferred: VecDeque::new(),
+            end: None,
             is_over: false,
         }
     }
@@ -90,12 +115,12 @@ impl Session {
             if let Some(message) = self.messages.pop_front() {
                 match self.confirm(&message) {
                     Ok(()) => return Some(Ok(message)),
-                    Err(failed) => self.revoke(message.response.watch_id, failed.rejection),
+                    Err(failed) => self.fail(message.response.watch_id, failed.rejection),
                 }
                 continue;
             }
             if self.is_over {
-                return None;
+                return self.end.take().map(Err);
             }
             if let Err(status) = self.step().await {
                 self.is_over = true;
@@ -105,20 +130,76 @@ impl Session {
     }
 
     /// Checks the permission again before events are sent. It may have been revoked while a slow client was not reading.
-    fn confirm(&self, message: &Message) -> Result<(), FailedRequest> {
-        match self.open.get(&message.response.watch_id) {
-            Some(open) if !message.events.is_empty() => self.handlers.api.confirm_watch(&self.handlers.caller, &open.span),
-            Some(_) | None => Ok(()),
+    fn confirm(&mut self, message: &Message) -> Result<(), FailedRequest> {
+        let Some(open) = self.open.get_mut(&message.response.watch_id) else {
+            return Ok(());
+        };
+        if !message.events.is_empty() {
+            self.handlers.api.confirm_watch(&self.handlers.caller, &open.span)?;
+        }
+        // The revision of `created` can be above pending events.
+        if !message.response.created
+            && let Some(header) = &message.response.header
+        {
+            open.reported_revision = header.revision.cast_unsigned();
+        }
+        Ok(())
+    }
+
+    /// Reports the error of an open watch, and discards its queued messages. Clients discard incomplete fragments.
+    fn fail(&mut self, id: i64, rejection: RequestError) {
+        self.messages.retain(|message| message.response.watch_id != id);
+        if let Some(status) = error::outdated_credentials(&rejection, self.began_without_auth) {
+            self.interrupt(status);
+        } else if let RequestError::State(CommandError::Compacted { compacted_revision }) = rejection {
+            self.cancel(id, compacted_revision, "");
+        } else if let RequestError::State(CommandError::Auth(_)) = rejection {
+            self.cancel(id, 0, &not_permitted(rejection));
+        } else {
+            self.end_with(error::temporary(rejection));
         }
     }
 
-    /// Cancels a watch and discards its queued messages. Clients discard incomplete fragments.
-    fn revoke(&mut self, id: i64, rejection: RequestError) {
-        self.messages.retain(|message| message.response.watch_id != id);
-        self.cancel(id, 0, &not_permitted(rejection));
+    /// Ends the stream of a healthy member, so that the client resumes its watches.
+    fn interrupt(&mut self, status: Status) {
+        let compacted_revision = self.handlers.api.compacted_revision();
+        let mut positions = Vec::new();
+        for (id, open) in &self.open {
+            // An idle watch would resume in the compacted history. Other watches get no message, because clients may not expect it.
+            let is_compacted = compacted_revision > 0 && open.reported_revision <= compacted_revision;
+            let delivered_revision = open.mark.delivered_revision();
+            if is_compacted && delivered_revision > open.reported_revision {
+                positions.push((*id, delivered_revision));
+            }
+        }
+        for (id, revision) in positions {
+            self.progress(id, revision);
+        }
+        self.end_with(status);
+    }
+
+    fn end_with(&mut self, status: Status) {
+        // Frees the permits, also if the client does not read.
+        self.open.clear();
+        self.feeds.clear();
+        self.end = Some(status);
+        self.is_over = true;
     }
 
     async fn step(&mut self) -> Result<(), Status> {
+        if self.waiting.is_none()
+            && let Some(request) = self.deferred.pop_front()
+        {
+            self.handle(request).await;
+            return Ok(());
+        }
+        let retry_at = self.waiting.as_ref().map(|waiting| waiting.retry_at);
+        let retry = async {
+            match retry_at {
+                Some(retry_at) => sleep_until(retry_at).await,
+                None => pending().await,
+            }
+        };
         let requests = &mut self.requests;
         let request = async {
             match requests {
@@ -127,52 +208,72 @@ impl Session {
             }
         };
         let step = tokio::select! {
-            request = request => Step::Request(request),
+            request = request, if self.deferred.len() < MAX_DEFERRED => Step::Request(request),
+            () = retry => Step::Retry,
             Some(feed) = self.feeds.next() => Step::Feed(feed),
             status = self.handlers.idle(), if self.open.is_empty() => return Err(status),
         };
         match step {
             Step::Request(None) => self.requests = None,
-            Step::Request(Some(request)) => match request?.request_union {
-                Some(RequestUnion::CreateRequest(request)) => self.create(request).await?,
-                Some(RequestUnion::CancelRequest(request)) => self.cancel(request.watch_id, 0, ""),
-                Some(RequestUnion::ProgressRequest(_)) => self.report_progress(),
-                None => {}
-            },
+            Step::Request(Some(request)) => {
+                if let Some(request) = request?.request_union {
+                    self.handle(request).await;
+                }
+            }
+            Step::Retry => {
+                if let Some(waiting) = self.waiting.take() {
+                    self.create(waiting.request, waiting.since).await;
+                }
+            }
             // The watch was canceled.
             Step::Feed(None) => {}
-            Step::Feed(Some(feed)) => self.pass(feed)?,
+            Step::Feed(Some(feed)) => self.pass(feed),
         }
         Ok(())
     }
 
-    async fn create(&mut self, request: WatchCreateRequest) -> Result<(), Status> {
+    async fn handle(&mut self, request: RequestUnion) {
+        match request {
+            // Not deferred, because it frees a permit.
+            RequestUnion::CancelRequest(cancel) if self.open.contains_key(&cancel.watch_id) => self.cancel(cancel.watch_id, 0, ""),
+            RequestUnion::CreateRequest(_) | RequestUnion::CancelRequest(_) if self.waiting.is_some() => self.deferred.push_back(request),
+            RequestUnion::CreateRequest(create) => self.create(create, Instant::now()).await,
+            RequestUnion::CancelRequest(_) => {}
+            RequestUnion::ProgressRequest(_) => self.report_progress(),
+        }
+    }
+
+    /// `since` is the time of the first attempt.
+    async fn create(&mut self, request: WatchCreateRequest, since: Instant) {
         let wanted = request.watch_id;
         if wanted != 0 && self.open.contains_key(&wanted) {
-            self.refuse("mvcc: duplicate watch ID provided on the WatchStream");
-            return Ok(());
+            return self.refuse("mvcc: duplicate watch ID provided on the WatchStream");
         }
-        let (fragment, progress_notify) = (request.fragment, request.progress_notify);
-        let (filter, from) = match filter(request) {
+        let (filter, from) = match filter(request.clone()) {
             Ok(wanted) => wanted,
-            Err(reason) => {
-                self.refuse(&reason);
-                return Ok(());
-            }
+            Err(reason) => return self.refuse(&reason),
         };
         let span = filter.span.clone();
         match feed::open(&self.handlers, filter, from).await {
             Ok((watch, revision)) => {
+                self.was_accepted = true;
                 let id = self.created(wanted, revision);
-                self.begin(id, watch, span, fragment, progress_notify);
-                Ok(())
+                self.begin(id, watch, span, request.fragment, request.progress_notify);
+            }
+            Err(failed) if matches!(failed.rejection, RequestError::TooManyWatchers { .. }) => {
+                let waiting = Waiting::new(request, since);
+                if waiting.ends_stream(&self.handlers, self.open.len(), self.began) {
+                    self.interrupt(error::temporary(failed.rejection));
+                } else {
+                    self.waiting = Some(waiting);
+                }
             }
             Err(failed) => self.not_opened(wanted, failed.rejection),
         }
     }
 
-    /// Reports a failed create request. A compacted watch is created and canceled immediately. Errors of one watch leave the stream open.
-    fn not_opened(&mut self, wanted: i64, rejection: RequestError) -> Result<(), Status> {
+    /// Reports a failed create request. A compacted watch is created and canceled immediately.
+    fn not_opened(&mut self, wanted: i64, rejection: RequestError) {
         if let RequestError::State(CommandError::Compacted { compacted_revision }) = rejection {
             let id = self.created(wanted, self.handlers.api.revision());
             self.canceled(id, compacted_revision, "");
@@ -181,13 +282,17 @@ impl Session {
             if self.handlers.caller != Caller::Anonymous {
                 self.handlers.audit_rejection("etcdserverpb.Watch/Watch");
             }
-            self.refuse(&not_permitted(rejection));
-        } else if let RequestError::TooManyWatchers { .. } = rejection {
-            self.refuse(&error::of(rejection).message);
+            // If the credentials were never valid, the client would send them again without end.
+            if self.was_accepted
+                && let Some(status) = error::outdated_credentials(&rejection, self.began_without_auth)
+            {
+                self.interrupt(status);
+            } else {
+                self.refuse(&not_permitted(rejection));
+            }
         } else {
-            return Err(error::of(rejection));
+            self.end_with(error::temporary(rejection));
         }
-        Ok(())
     }
 
     /// Queues the `created` response with the requested ID or the next free ID.
@@ -209,6 +314,7 @@ impl Session {
             span,
             fragment,
             mark: watch.mark(),
+            reported_revision: watch.after(),
             _feed: feed,
         };
         self.open.insert(id, open);
@@ -260,27 +366,18 @@ impl Session {
     }
 
     /// Queues the update of a watch and restarts its feed.
-    fn pass(&mut self, mut feed: Feed) -> Result<(), Status> {
+    fn pass(&mut self, mut feed: Feed) {
         let id = feed.id();
         match feed.take_update() {
             Update::None => {}
             Update::Progress(revision) => self.progress(id, revision),
             Update::Changes(changes) => {
-                let Some(open) = self.open.get(&id) else { return Ok(()) };
+                let Some(open) = self.open.get(&id) else { return };
                 message::push(&mut self.messages, &self.handlers, id, &changes, open.fragment);
             }
-            Update::Refused(RequestError::State(CommandError::Compacted { compacted_revision })) => {
-                self.cancel(id, compacted_revision, "");
-                return Ok(());
-            }
-            Update::Refused(rejection @ RequestError::State(CommandError::Auth(_))) => {
-                self.cancel(id, 0, &not_permitted(rejection));
-                return Ok(());
-            }
-            Update::Refused(rejection) => return Err(error::of(rejection)),
+            Update::Refused(rejection) => return self.fail(id, rejection),
         }
         self.run(feed);
-        Ok(())
     }
 
     fn progress(&mut self, watch_id: i64, revision: u64) {

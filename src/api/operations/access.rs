@@ -128,6 +128,11 @@ impl Api {
         self.0.access.node.reader().revision()
     }
 
+    /// Returns the oldest revision that this member can read.
+    pub(crate) fn compacted_revision(&self) -> u64 {
+        self.0.access.node.reader().compacted_revision()
+    }
+
     /// Returns whether a request can skip [`wait_for_auth_state`](Self::wait_for_auth_state).
     pub fn is_auth_state_current(&self) -> bool {
         self.0.access.node.shared().is_auth_state_current()

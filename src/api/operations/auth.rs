@@ -194,7 +194,7 @@ impl Api {
             NewPassword::Text(text) => {
                 // Hashing is expensive, so check permissions first.
                 self.0.access.admit(context, Request::Accounts).await?;
-                let hash = self.hash_password(context, text).await?;
+                let hash = self.hash_for(context, &put.name, text).await?;
                 put.bcrypt = self.bcrypt_hash(context, text).await?;
                 Some(hash)
             }

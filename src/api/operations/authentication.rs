@@ -15,7 +15,10 @@ use super::request::Request;
 use super::{Api, AuthDone, CommandError, NewToken, Stages, Unavailable};
 use crate::config::{Config, TokenLifetime};
 use crate::state::auth::command::{AuthChange, ChangePassword, CreateToken};
-use crate::state::auth::{AuthError, Credentials};
+use crate::state::auth::{AuthError, Credentials, is_bcrypt};
+
+/// bcrypt ignores the rest of a longer password.
+const BCRYPT_BYTES: usize = 72;
 
 /// The periods of the tokens of etcd's clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -212,14 +215,39 @@ impl Api {
 
     // ---- passwords
 
+    /// Returns the hash to store for a user. An unchanged password keeps its hash, because a new hash revokes the user's logins, and setup
+    /// scripts set the password on each run. If the local state is outdated, the result is still a hash of `password`.
+    pub(super) async fn hash_for(&self, context: &Context<'_>, user: &str, password: &str) -> Result<String, FailedRequest> {
+        self.validate_password(password)?;
+        let access = &self.0.access;
+        let known = access
+            .authorized_node(&Caller::Local, Request::Identity)?
+            .reader()
+            .password_of(user);
+        // Only a new hash adds or removes the bcrypt hash.
+        let is_stored_as_configured = known.is_some_and(|known| known.has_bcrypt == self.0.config.auth.store_bcrypt);
+        if is_stored_as_configured && let Some(known) = access.check_password(context, user, password).await? {
+            let is_compared_in_full = !is_bcrypt(&known.hash) || password.len() < BCRYPT_BYTES;
+            if is_compared_in_full {
+                return Ok(known.hash);
+            }
+        }
+        access.hash_password(context, password, Algorithm::Argon2id).await
+    }
+
     /// Validates and hashes a new password.
-    pub(super) async fn hash_password(&self, context: &Context<'_>, password: &str) -> Result<String, FailedRequest> {
+    async fn hash_password(&self, context: &Context<'_>, password: &str) -> Result<String, FailedRequest> {
+        self.validate_password(password)?;
+        self.0.access.hash_password(context, password, Algorithm::Argon2id).await
+    }
+
+    fn validate_password(&self, password: &str) -> Result<(), FailedRequest> {
         let min = self.0.config.auth.min_password;
         let wrong = match password.len() {
             length if length < min => format!("a password must have at least {min} bytes (`auth.min_password`)"),
             length if length > MAX_PASSWORD_BYTES => format!("a password must have at most {MAX_PASSWORD_BYTES} bytes"),
             _ if Credentials::new(None, password).is_token() => "a password must not look like a token".to_owned(),
-            _ => return self.0.access.hash_password(context, password, Algorithm::Argon2id).await,
+            _ => return Ok(()),
         };
         Err(RequestError::Invalid(wrong).into())
     }

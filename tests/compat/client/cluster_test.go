@@ -25,7 +25,7 @@ const (
 	attempt = 5 * time.Second
 )
 
-// cluster has three members and is stopped after the test.
+// cluster has three members by default, and is stopped after the test.
 type cluster struct {
 	t         *testing.T
 	folder    string
@@ -35,8 +35,13 @@ type cluster struct {
 
 func start(t *testing.T) (context.Context, *cluster) {
 	t.Helper()
+	return startWith(t, members)
+}
+
+func startWith(t *testing.T, size int) (context.Context, *cluster) {
+	t.Helper()
 	c := &cluster{t: t, folder: t.TempDir()}
-	endpoints, alive := testserver.Start(t, &testserver.Settings{Members: members, Folder: c.folder})
+	endpoints, alive := testserver.Start(t, &testserver.Settings{Members: size, Folder: c.folder})
 	ctx, cancel := context.WithTimeout(alive, 4*time.Minute)
 	t.Cleanup(cancel)
 	c.endpoints = endpoints

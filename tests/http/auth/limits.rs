@@ -34,9 +34,9 @@ impl Guarded {
             &[("Authorization", token)],
             br#"{"create_request":{"key":"YQ=="}}"#,
         );
-        assert_eq!(watch.head().status, 200);
-        let first = String::from_utf8(watch.chunk().unwrap()).unwrap();
-        (!first.contains("limits.max_watchers")).then_some(watch)
+        let status = watch.head().status;
+        assert!(matches!(status, 200 | 503), "{status}");
+        (status == 200).then_some(watch)
     }
 }
 

@@ -37,6 +37,10 @@ use crate::v1::lock_of_entry;
 
 /// Delay before a step is retried after a transient error.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Interval at which a waiter without a watch reads the queue.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Lowest limit of such waiters on a member. `limits.max_watchers` raises it. Further waiters fail.
+const MIN_POLLING: usize = 10_000;
 /// No further values of a queue are read beyond this size.
 const MAX_VALUE_BYTES: usize = 4 << 20;
 
@@ -81,7 +85,7 @@ impl From<RequestError> for LockError {
 pub enum Dialect {
     /// A waiter fails if its member is unavailable.
     Native,
-    /// As in etcd, a waiter outlasts a quorum loss.
+    /// As in etcd, a waiter outlasts a quorum loss and polls at the limit of watches.
     Etcd,
 }
 
@@ -281,6 +285,13 @@ impl Lock {
 
     /// Pauses before a retry if a waiter of this dialect continues after the error. Returns other errors.
     async fn outlast(&self, failed: FailedRequest) -> Result<(), FailedRequest> {
+        if self.dialect == Dialect::Etcd && matches!(failed.rejection, RequestError::TooManyWatchers { .. }) {
+            let inner = &self.api.0;
+            let limit = inner.config.limits.max_watchers.max(MIN_POLLING);
+            let _permit = inner.polling.acquire(inner.access.consumer(&self.caller), 0, limit).ok_or(failed)?;
+            sleep(POLL_INTERVAL).await;
+            return Ok(());
+        }
         let is_compacted = matches!(failed.rejection, RequestError::State(CommandError::Compacted { .. }));
         if !(is_compacted || self.dialect == Dialect::Etcd && is_transient(&failed)) {
             return Err(failed);

@@ -9,6 +9,19 @@ use super::kind::Kind;
 use super::{MAX_VALUE_BYTES, texts};
 use crate::member_url::without_password;
 
+/// The keys of limits that etcd lacks, with their defaults under the name `etcd`. No load reaches them before it exhausts the machine.
+pub(crate) const LIFTED_LIMITS: [(&str, u64); 5] = [
+    ("limits.max_connections", MAX_CONNECTIONS as u64),
+    ("limits.max_leases_per_user", 1_000_000_000),
+    ("limits.max_range_delete", MAX_COUNT),
+    ("limits.max_watchers", MAX_COUNT),
+    ("raft.proposal_queue", 1_000_000),
+];
+const MAX_CONNECTIONS: usize = 1_000_000;
+const MAX_COUNT: u64 = 1_000_000_000;
+/// The largest message that etcd's server and its Go client accept, less a margin for the encoding.
+pub(crate) const ETCD_RESPONSE_BYTES: u64 = 2_000 << 20;
+
 /// The settings without a key. The default has the behavior of `metcd serve`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AsEtcd {
@@ -40,6 +53,11 @@ impl super::Config {
     /// Returns [`AsEtcd::force_new_cluster`].
     pub fn forces_new_cluster(&self) -> bool {
         self.as_etcd.as_ref().is_some_and(|etcd| etcd.force_new_cluster)
+    }
+
+    /// Returns whether only the limit of open files bounds the connections, as in etcd.
+    pub(crate) fn has_no_connection_limit(&self) -> bool {
+        self.as_etcd.is_some() && self.limits.max_connections == MAX_CONNECTIONS
     }
 }
 
@@ -105,6 +123,7 @@ pub(super) fn wider_kind(path: &str) -> Option<Kind> {
         "cluster.members" => Kind::Members(peer_url),
         "cluster.join_peers" => Kind::TextList(peer_url),
         "limits.max_txn_ops" => Kind::Integer(0, u32::MAX.into()),
+        "limits.max_range_delete" | "limits.max_watchers" => Kind::Integer(1, MAX_COUNT),
         "etcd.max_request_bytes" => Kind::Size(0, MAX_VALUE_BYTES),
         _ => return None,
     })

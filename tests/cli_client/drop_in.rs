@@ -307,3 +307,21 @@ fn waiting_lock_renews_its_token() {
     let (status, body) = curl(&["-H", &format!("Authorization: {token}"), "-d", r#"{"name":"bA=="}"#, &url]);
     assert_eq!(status, 200, "{body}");
 }
+
+#[test]
+fn responses_and_connections_have_no_limit_that_etcd_lacks() {
+    let member = Member::new();
+    let [metrics] = free_ports();
+    let _running = member.serve(&[&format!("--listen-metrics-urls=http://127.0.0.1:{metrics}")]);
+    let _idle = [(); 40].map(|()| std::net::TcpStream::connect(("127.0.0.1", metrics)).unwrap());
+    assert_eq!(curl(&[&format!("http://127.0.0.1:{metrics}/livez")]).0, 200);
+    assert!(!member.read("stderr").contains("limits.max_connections"));
+
+    let file = member.dir.path().join("value");
+    fs::write(&file, vec![b'v'; 1 << 20]).unwrap();
+    let url = format!("http://127.0.0.1:{}", member.client);
+    assert_eq!(curl(&["-T", file.to_str().unwrap(), &format!("{url}/a")]).0, 201);
+    // The results exceed 16 MiB.
+    let gets = json!({"success": vec![json!({"request_range": {"key": "YQ=="}}); 17]}).to_string();
+    assert_eq!(curl(&["-o", "/dev/null", "-d", &gets, &format!("{url}/v3/kv/txn")]).0, 200);
+}

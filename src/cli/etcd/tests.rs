@@ -52,7 +52,32 @@ fn defaults_match_etcd() {
     assert_eq!(config.limits.max_store_bytes, 2 << 30);
     assert!(config.history.retain > Duration::from_secs(365 * 86_400) && config.history.retain_revisions > 1 << 39);
     assert!(config.auth.store_bcrypt && config.wal.sync);
-    assert_eq!(config.raft, Config::default().raft);
+    let mut raft = Config::default().raft;
+    raft.proposal_queue = config.raft.proposal_queue;
+    assert_eq!(config.raft, raft);
+}
+
+#[test]
+fn limits_that_etcd_lacks_apply_only_if_they_are_set() {
+    let limits_of = |config: Config| {
+        let limits = config.limits;
+        let counts = [limits.max_connections, limits.max_watchers, config.raft.proposal_queue];
+        [
+            &counts.map(|count| count as u64)[..],
+            &[limits.max_leases_per_user, limits.max_range_delete],
+        ]
+        .concat()
+    };
+    let lifted = limits_of(config("--name=a"));
+    assert!(lifted.iter().all(|limit| *limit >= 1_000_000), "{lifted:?}");
+    let variables = [
+        ("METCD__LIMITS__MAX_CONNECTIONS", "700"),
+        ("METCD__LIMITS__MAX_WATCHERS", "700"),
+        ("METCD__LIMITS__MAX_LEASES_PER_USER", "700"),
+        ("METCD__LIMITS__MAX_RANGE_DELETE", "700"),
+        ("METCD__RAFT__PROPOSAL_QUEUE", "700"),
+    ];
+    assert_eq!(limits_of(try_load("--name=a", &variables).unwrap().0.config), [700; 5]);
 }
 
 #[test]

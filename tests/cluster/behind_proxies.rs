@@ -1,14 +1,19 @@
 //! Members behind nginx, HAProxy and Varnish, with default configurations and with the examples of docs/load-balancers.md.
 
+use std::future::ready;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use axum::body::Body;
 use futures_util::{StreamExt as _, stream};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
+use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use reqwest::Method;
 use serde_json::json;
 
 use crate::gateway::Gateway;
@@ -16,15 +21,25 @@ use crate::harness::{Cluster, SOON, Setup, client, eventually, free_port};
 
 const PAGE: &str = include_str!("../../docs/load-balancers.md");
 
-/// Returns the documented configuration with the addresses of this cluster.
-fn documented(language: &str, cluster: &Cluster, grpc_port: u16) -> String {
+/// Returns the code block of the page in this language.
+fn block(language: &str) -> &'static str {
     let begin = format!("```{language}\n");
     let text = PAGE.split(&begin).nth(1).unwrap_or_else(|| panic!("no {language} in the page"));
-    let mut text = text.split("```").next().unwrap().to_owned();
-    for (port, node) in [3379, 4379, 5379].into_iter().zip(&cluster.nodes) {
+    text.split("```").next().unwrap()
+}
+
+/// Returns the documented configuration with the addresses of this cluster.
+fn documented(language: &str, cluster: &Cluster, grpc_port: u16) -> String {
+    let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.client_port).collect();
+    documented_for(language, &ports, grpc_port)
+}
+
+fn documented_for(language: &str, members: &[u16], grpc_port: u16) -> String {
+    let mut text = block(language).to_owned();
+    for (port, member) in [3379, 4379, 5379].into_iter().zip(members) {
         let address = format!("127.0.0.1:{port}");
         assert!(text.contains(&address), "{language}: {address}");
-        text = text.replace(&address, &format!("127.0.0.1:{}", node.client_port));
+        text = text.replace(&address, &format!("127.0.0.1:{member}"));
     }
     for listening in ["listen 8080", "bind :8080"] {
         let word = listening.split(' ').next().unwrap();
@@ -126,52 +141,63 @@ async fn haproxy_as_documented_serves_three_members() {
     assert_transparent(&mut cluster, &gateway).await;
 }
 
-/// If a member is paused, nginx retries a PUT on the next member. The paused member processes its copy when it resumes.
+/// Starts a server that closes the connection without a response after a request for `/lost`. Returns its port.
+async fn forgetful_member(lost: Arc<AtomicUsize>) -> u16 {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let respond = service_fn(move |request: http::Request<Incoming>| {
+        if request.uri().path() != "/lost" {
+            return ready(Ok(http::Response::new(Body::empty())));
+        }
+        lost.fetch_add(1, Ordering::SeqCst);
+        ready(Err(std::io::Error::other("crashed")))
+    });
+    tokio::spawn(async move {
+        while let Ok((socket, _)) = listener.accept().await {
+            tokio::spawn(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(socket), respond.clone()));
+        }
+    });
+    port
+}
+
 #[tokio::test]
-async fn nginx_retry_does_not_overwrite_a_newer_value() {
-    let mut cluster = Cluster::start(Setup::default()).await;
-    let config = documented("nginx", &cluster, free_port());
-    assert!(config.contains("proxy_read_timeout 75s"), "{config}");
-    // Long enough for running members on a busy machine.
-    let Some(gateway) = Gateway::nginx(&config.replace("proxy_read_timeout 75s", "proxy_read_timeout 10s")) else {
+async fn no_documented_proxy_repeats_a_write_that_was_sent() {
+    let lost = Arc::new(AtomicUsize::new(0));
+    let mut ports = Vec::new();
+    for _ in 0..3 {
+        ports.push(forgetful_member(lost.clone()).await);
+    }
+    let gateways = [
+        Gateway::nginx(&documented_for("nginx", &ports, free_port())),
+        Gateway::haproxy(&documented_for("haproxy", &ports, free_port())),
+        Gateway::varnish(ports[0], block("vcl")),
+    ];
+    for (proxy, gateway) in gateways.iter().enumerate() {
+        let Some(gateway) = gateway else { continue };
+        for (method, body) in [(Method::DELETE, ""), (Method::PUT, ""), (Method::PUT, "x"), (Method::POST, "x")] {
+            // Some proxies repeat a request only on a reused connection.
+            for _ in 0..3 {
+                assert_eq!(client().get(gateway.url()).send().await.unwrap().status(), 200);
+            }
+            let request = client().request(method.clone(), format!("{}/lost", gateway.url()));
+            let response = request.body(body).send().await;
+            assert!(!response.is_ok_and(|response| response.status().is_success()));
+            assert_eq!(lost.swap(0, Ordering::SeqCst), 1, "proxy {proxy}: {method} {body}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn nginx_passes_a_write_to_the_next_member_if_the_connection_fails() {
+    let cluster = Cluster::start(Setup::of(1)).await;
+    let member = cluster.nodes[0].client_port;
+    let Some(gateway) = Gateway::nginx(&documented_for("nginx", &[free_port(), member, member], free_port())) else {
         return;
     };
-    let (leader, ids) = (cluster.leader().await, cluster.ids());
-    let slow = ids.into_iter().find(|&id| id != leader).unwrap();
-    let handled = async |cluster: &Cluster| {
-        let metrics = client()
-            .get(format!("{}/metrics", cluster.url(slow)))
-            .send()
-            .await
-            .ok()?
-            .text()
-            .await
-            .ok()?;
-        let of_puts = metrics
-            .lines()
-            .filter(|line| line.starts_with("metcd_http_requests_total{route=\"/{key}\""));
-        Some(of_puts.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum::<u64>())
-    };
-    let before = handled(&cluster).await.unwrap();
-    cluster.node(slow).pause();
-    // Round robin sends one request to each member.
-    for number in 0..3 {
-        let response = client()
-            .put(format!("{}/a", gateway.url()))
-            .body(format!("old{number}"))
-            .send()
-            .await
-            .unwrap();
-        assert!(response.status().is_success(), "{response:?}");
-    }
-    cluster.put(leader, "a", "new").await.unwrap();
-    cluster.node(slow).resume();
-    cluster.ready(slow).await;
-    eventually("the slow member to process its request", SOON, async || {
-        (handled(&cluster).await? > before).then_some(())
-    })
-    .await;
-    assert_eq!(cluster.get(leader, "a").await, (200, "new".to_owned()));
+    // nginx keeps a body of this size in a file.
+    let value = "x".repeat(100_000);
+    assert_eq!(raw(gateway.port, "PUT", "/a//b", &value), 201);
+    assert_eq!(cluster.get(1, "a//b").await, (200, value));
 }
 
 /// A distribution's nginx with one line: `proxy_pass`.
@@ -196,9 +222,9 @@ async fn default_nginx_does_not_buffer_streams() {
 }
 
 #[tokio::test]
-async fn default_varnish_serves_current_values() {
+async fn varnish_as_documented_serves_current_values() {
     let cluster = Cluster::start(Setup::of(1)).await;
-    let Some(gateway) = Gateway::varnish(cluster.nodes[0].client_port) else {
+    let Some(gateway) = Gateway::varnish(cluster.nodes[0].client_port, block("vcl")) else {
         return;
     };
     let get = async |query: &str, accept: &str| {

@@ -59,10 +59,10 @@ impl Gateway {
         })
     }
 
-    /// Starts Varnish with its defaults in front of one member.
-    pub fn varnish(member: u16) -> Option<Gateway> {
+    /// Starts Varnish with its defaults and `rules` in front of one member.
+    pub fn varnish(member: u16, rules: &str) -> Option<Gateway> {
         let port = free_port();
-        let vcl = format!("vcl 4.1;\nbackend default {{ .host = \"127.0.0.1\"; .port = \"{member}\"; }}\n# {{port}}\n");
+        let vcl = format!("vcl 4.1;\nbackend default {{ .host = \"127.0.0.1\"; .port = \"{member}\"; }}\n{rules}# {{port}}\n");
         Gateway::start_at(port, "varnishd", &vcl, |dir| {
             let path = |name: &str| dir.join(name).display().to_string();
             let address = format!("127.0.0.1:{port}");

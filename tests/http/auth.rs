@@ -5,6 +5,7 @@ mod etcd;
 mod limits;
 mod locks;
 mod logs;
+mod retries;
 mod usage;
 
 use std::collections::BTreeSet;

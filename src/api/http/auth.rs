@@ -11,14 +11,16 @@ use serde_json::{Map, Value, json};
 
 use super::conditions::ConditionHeaders;
 use super::error::{ApiError, Reply};
-use super::extract::{EmptyBody, JsonBody, LoginBody, Name, NoQuery, Reader, Requester, TokenId, Unconditional};
+use super::extract::{
+    EmptyBody, JsonBody, LenientIdempotency, LoginBody, Name, NoQuery, RawBody, Reader, Requester, TokenId, Unconditional,
+};
 use super::json::{Object, each, invalid, optional_bytes, parse};
 use super::lease::ttl_ms;
 use super::state::App;
 use super::{respond, span};
 use crate::api::{
-    Api, AuthStatus, Authenticated, Caller, ClaimedUser, Context, DeleteNamed, KeyAccess, KeySpan, LoginLifetime, NewPassword, NewToken,
-    Permission, PutRole, PutUser, RoleInfo, RoleNames, UserInfo, check_key,
+    Api, AuthChange, AuthDone, AuthError, AuthStatus, Authenticated, Caller, ClaimedUser, Context, DeleteNamed, FailedRequest, KeyAccess,
+    KeySpan, LoginLifetime, NewPassword, NewToken, Permission, PutRole, PutUser, RoleInfo, RoleNames, UserInfo, WriteResult, check_key,
 };
 use crate::v1::{self, Access, seconds};
 
@@ -48,13 +50,24 @@ pub(crate) async fn enable(
     caller: Requester,
     _: NoQuery,
     _: Unconditional,
-    JsonBody(v1::EnableAuth { enabled }): JsonBody<v1::EnableAuth>,
-) -> Reply<Json<v1::AuthStatus>> {
-    let mut status = describe_status(app.api.enable_auth(&caller.context(), enabled).await?);
-    if enabled {
+    LenientIdempotency(idempotency): LenientIdempotency,
+    RawBody(body): RawBody,
+) -> Reply {
+    let v1::EnableAuth { enabled } = parse(&body)?;
+    let context = caller.context();
+    let changed = app
+        .api
+        .change_once(&context, AuthChange::Enable(enabled), idempotency.key_for(None, &body))
+        .await?;
+    let revision = changed.result.revision;
+    let mut status = describe_status(AuthStatus { enabled, revision });
+    if changed.replayed {
+        status = describe_status(app.api.auth_status(&applied_here(context)).await?);
+    }
+    if status.enabled {
         status.warnings = app.config.unauthenticated_ports();
     }
-    Ok(Json(status))
+    Ok(respond::mark_replay(&changed, Json(status)))
 }
 
 fn describe_status(status: AuthStatus) -> v1::AuthStatus {
@@ -133,6 +146,7 @@ pub(crate) async fn user(State(api): State<Api>, Name(name): Name, caller: Reade
 }
 
 /// `PUT` and `PATCH /v1/auth/users/{name}`
+#[expect(clippy::too_many_arguments, reason = "each argument is an extractor")]
 pub(crate) async fn put_user(
     State(api): State<Api>,
     Name(name): Name,
@@ -140,6 +154,7 @@ pub(crate) async fn put_user(
     _: NoQuery,
     method: Method,
     conditions: ConditionHeaders,
+    LenientIdempotency(idempotency): LenientIdempotency,
     JsonBody(update): JsonBody<v1::UserUpdate>,
 ) -> Reply {
     let context = caller.context();
@@ -166,9 +181,13 @@ pub(crate) async fn put_user(
                 "`old_password` requires a PATCH with `password`, without other fields or conditions",
             ));
         }
+        // The old password prevents a second application, so the idempotency key is not used.
         api.change_password(&context, &name, &old, new).await?;
-        return respond_with_user(&api, context, &name, false).await;
+        let user = api.user(&applied_here(context), &name).await?;
+        return Ok(tagged(Json(describe_user(&user)), user.revision));
     }
+    let without_password = json!([roles, certificate, password == NewPassword::Removed]).to_string();
+    let idempotency = idempotency.key_for(conditions.as_ref(), without_password.as_bytes());
     let put = PutUser {
         name: name.clone(),
         // PUT resets absent fields. PATCH keeps them.
@@ -179,14 +198,11 @@ pub(crate) async fn put_user(
         password: None,
         bcrypt: String::new(),
     };
-    let created = api.put_user(&context, put, password).await?.created;
-    respond_with_user(&api, context, &name, created).await
-}
-
-/// Responds with the current state of the user.
-async fn respond_with_user(api: &Api, context: Context<'_>, name: &str, created: bool) -> Reply {
-    let user = api.user(&applied_here(context), name).await?;
-    Ok(tagged((created_or_ok(created), Json(describe_user(&user))), user.revision))
+    let changed = api.put_user_once(&context, put, password, idempotency).await?;
+    match api.user(&applied_here(context), &name).await {
+        Ok(user) => Ok(respond_to_put(&changed, Json(describe_user(&user)), user.revision)),
+        Err(failed) => respond_if_deleted(&changed, failed),
+    }
 }
 
 /// `DELETE /v1/auth/users/{name}`
@@ -196,10 +212,13 @@ pub(crate) async fn delete_user(
     caller: Requester,
     _: NoQuery,
     conditions: ConditionHeaders,
-) -> Reply<StatusCode> {
+    LenientIdempotency(idempotency): LenientIdempotency,
+) -> Reply {
     let conditions = conditions.to_command();
-    api.delete_user(&caller.context(), DeleteNamed { name, conditions }).await?;
-    Ok(StatusCode::NO_CONTENT)
+    let idempotency = idempotency.key_for(conditions.as_ref(), b"");
+    let delete = AuthChange::DeleteUser(DeleteNamed { name, conditions });
+    let deleted = api.change_once(&caller.context(), delete, idempotency).await?;
+    Ok(respond::mark_replay(&deleted, StatusCode::NO_CONTENT))
 }
 
 fn describe_user(user: &UserInfo) -> v1::User {
@@ -231,19 +250,23 @@ pub(crate) async fn put_role(
     caller: Requester,
     _: NoQuery,
     conditions: ConditionHeaders,
-    JsonBody(role): JsonBody<v1::RoleUpdate<Object<PermissionJson>>>,
+    LenientIdempotency(idempotency): LenientIdempotency,
+    RawBody(body): RawBody,
 ) -> Reply {
+    let role: v1::RoleUpdate<Object<PermissionJson>> = parse(&body)?;
     let context = caller.context();
     let conditions = conditions.to_command();
+    let idempotency = idempotency.key_for(conditions.as_ref(), &body);
     let put = PutRole {
         name: name.clone(),
         permissions: each("permissions", role.permissions, permission)?,
         conditions,
     };
-    let created = api.put_role(&context, put).await?.created;
-    let context = applied_here(context);
-    let role = api.role(&context, &name).await?;
-    Ok(tagged((created_or_ok(created), Json(describe_role(&role))), role.revision))
+    let changed = api.put_role_once(&context, put, idempotency).await?;
+    match api.role(&applied_here(context), &name).await {
+        Ok(role) => Ok(respond_to_put(&changed, Json(describe_role(&role)), role.revision)),
+        Err(failed) => respond_if_deleted(&changed, failed),
+    }
 }
 
 /// `DELETE /v1/auth/roles/{name}`
@@ -253,10 +276,13 @@ pub(crate) async fn delete_role(
     caller: Requester,
     _: NoQuery,
     conditions: ConditionHeaders,
-) -> Reply<StatusCode> {
+    LenientIdempotency(idempotency): LenientIdempotency,
+) -> Reply {
     let conditions = conditions.to_command();
-    api.delete_role(&caller.context(), DeleteNamed { name, conditions }).await?;
-    Ok(StatusCode::NO_CONTENT)
+    let idempotency = idempotency.key_for(conditions.as_ref(), b"");
+    let delete = AuthChange::DeleteRole(DeleteNamed { name, conditions });
+    let deleted = api.change_once(&caller.context(), delete, idempotency).await?;
+    Ok(respond::mark_replay(&deleted, StatusCode::NO_CONTENT))
 }
 
 fn permission(json: PermissionJson) -> Result<Permission, ApiError> {
@@ -371,10 +397,13 @@ pub(crate) async fn delete_token(
     caller: Requester,
     _: NoQuery,
     _: Unconditional,
+    LenientIdempotency(idempotency): LenientIdempotency,
     _: EmptyBody,
-) -> Reply<StatusCode> {
-    api.delete_token(&caller.context(), id).await?;
-    Ok(StatusCode::NO_CONTENT)
+) -> Reply {
+    let deleted = api
+        .change_once(&caller.context(), AuthChange::DeleteToken(id), idempotency.key())
+        .await?;
+    Ok(respond::mark_replay(&deleted, StatusCode::NO_CONTENT))
 }
 
 // ---- helpers
@@ -387,8 +416,22 @@ fn applied_here(mut context: Context<'_>) -> Context<'_> {
     context
 }
 
-fn created_or_ok(created: bool) -> StatusCode {
-    if created { StatusCode::CREATED } else { StatusCode::OK }
+/// Responds with the current state of a user or role.
+fn respond_to_put(changed: &WriteResult<AuthDone>, body: impl IntoResponse, revision: u64) -> Response {
+    let status = if changed.result.created {
+        StatusCode::CREATED
+    } else {
+        StatusCode::OK
+    };
+    respond::mark_replay(changed, tagged((status, body), revision))
+}
+
+/// Reports a change whose user or role was deleted afterwards. A 404 would claim that the change was not applied.
+fn respond_if_deleted(changed: &WriteResult<AuthDone>, failed: FailedRequest) -> Reply {
+    if matches!(failed.auth_error(), Some(AuthError::NoSuchUser(_) | AuthError::NoSuchRole(_))) {
+        return Ok(respond::mark_replay(changed, StatusCode::NO_CONTENT));
+    }
+    Err(failed.into())
 }
 
 /// Sets the `ETag` to the auth revision of the last change, for use in `If-Match`.

@@ -29,6 +29,8 @@ pub(crate) struct Measurements {
     pub(crate) received: AtomicU64,
     /// The body was dropped before its end. An HTTP/1 connection may not be reusable.
     pub(crate) has_unread_body: AtomicBool,
+    /// The handler has passed the `Idempotency-Key` to its operation.
+    pub(crate) uses_idempotency_key: AtomicBool,
 }
 
 /// A request body that counts its bytes, and that is drained if it is dropped early.

@@ -19,6 +19,10 @@ pub(crate) static METCD_REVISION: HeaderName = HeaderName::from_static("metcd-re
 static METCD_DATA_AGE: HeaderName = HeaderName::from_static("metcd-data-age");
 /// Marks a stored response to a repeated request.
 pub(super) static IDEMPOTENT_REPLAYED: HeaderName = HeaderName::from_static("idempotent-replayed");
+/// The request header that identifies a write.
+pub(crate) static IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+/// Marks the response to a request whose `Idempotency-Key` had no effect.
+pub(crate) static IDEMPOTENCY_KEY_IGNORED: HeaderName = HeaderName::from_static("idempotency-key-ignored");
 /// The estimated size of a backup, for progress bars.
 pub(super) static METCD_SNAPSHOT_BYTES_ESTIMATE: HeaderName = HeaderName::from_static("metcd-snapshot-bytes-estimate");
 static X_ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
@@ -82,7 +86,12 @@ pub(super) fn text(text: impl Into<Body>) -> Response {
 
 /// Adds the headers of a successful write.
 pub(super) fn applied<T>(applied: &WriteResult<T>, response: impl IntoResponse) -> Response {
-    let mut response = at_revision(response, applied.revision);
+    mark_replay(applied, at_revision(response, applied.revision))
+}
+
+/// Sets `Idempotent-Replayed` if the result is that of an earlier request.
+pub(super) fn mark_replay<T>(applied: &WriteResult<T>, response: impl IntoResponse) -> Response {
+    let mut response = response.into_response();
     if applied.replayed {
         response
             .headers_mut()

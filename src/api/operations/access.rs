@@ -59,7 +59,7 @@ impl Request<'_> {
 /// Size limit of the idempotency records of plain keys, and of those of sessions. At the limit, new idempotency keys are rejected.
 const MAX_IDEMPOTENCY_BYTES: u64 = 256 << 20;
 
-/// Minimum number of idempotency records above the limit that only releases can use.
+/// Minimum number of idempotency records above the limit that only releases and changes of users can use.
 const MIN_RELEASE_RESERVE: u64 = 500_000;
 
 /// Returns whether the command revokes a lease, or deletes one key on the condition of its creation, as the release of a lock does.
@@ -353,7 +353,8 @@ impl AuthorizedNode {
             let mut max_entries = self.max_idempotency_entries;
             let mut max_bytes = MAX_IDEMPOTENCY_BYTES;
             // Other clients wait for a release. It still needs its record, because a duplicate could release a later acquisition.
-            if is_release(&body) {
+            // A full table must not prevent a revocation either.
+            if is_release(&body) || matches!(body, Body::Auth(_)) {
                 max_entries += max_entries.max(MIN_RELEASE_RESERVE);
                 max_bytes *= 2;
             }

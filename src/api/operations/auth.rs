@@ -1,8 +1,11 @@
 //! Management of users, roles and tokens.
 
+use bytes::Bytes;
+
 use super::authentication::NewPassword;
-use super::context::{Caller, Context};
+use super::context::{Caller, Context, IdempotencyKey, Written};
 use super::error::{FailedRequest, RequestError};
+use super::passwords::Algorithm;
 use super::request::Request;
 use super::{Api, CommandError};
 use crate::replication::raft_loop::Unavailable;
@@ -124,8 +127,24 @@ impl Api {
     }
 
     pub(super) async fn change(&self, context: &Context<'_>, change: AuthChange) -> Result<AuthDone, FailedRequest> {
+        Ok(self.change_once(context, change, None).await?.result)
+    }
+
+    /// Applies a change at most once per idempotency key. A replayed result has only default values, because its record has no details.
+    pub(crate) async fn change_once(
+        &self,
+        context: &Context<'_>,
+        change: AuthChange,
+        idempotency: Option<IdempotencyKey>,
+    ) -> Written<AuthDone> {
         let command = Body::Auth(AuthCommand { change: Some(change) });
-        Ok(self.write(context, command, None, Success::into_auth).await?.result)
+        let pick = |success: Success| {
+            if matches!(success, Success::Done) {
+                return Ok(AuthDone::default());
+            }
+            success.into_auth()
+        };
+        self.write(context, command, idempotency, pick).await
     }
 
     /// Returns the parts of `wanted` that the user lacks. The default user is the caller.
@@ -186,7 +205,18 @@ impl Api {
     }
 
     /// Creates or updates a user.
-    pub async fn put_user(&self, context: &Context<'_>, mut put: PutUser, password: NewPassword<'_>) -> Result<AuthDone, FailedRequest> {
+    pub async fn put_user(&self, context: &Context<'_>, put: PutUser, password: NewPassword<'_>) -> Result<AuthDone, FailedRequest> {
+        Ok(self.put_user_once(context, put, password, None).await?.result)
+    }
+
+    /// Like [`put_user`](Self::put_user). The fingerprint must not cover the password, which is added here.
+    pub(crate) async fn put_user_once(
+        &self,
+        context: &Context<'_>,
+        mut put: PutUser,
+        password: NewPassword<'_>,
+        mut idempotency: Option<IdempotencyKey>,
+    ) -> Written<AuthDone> {
         check_name("user", &put.name)?;
         put.password = match password {
             NewPassword::Same => None,
@@ -196,10 +226,23 @@ impl Api {
                 self.0.access.admit(context, Request::Accounts).await?;
                 let hash = self.hash_for(context, &put.name, text).await?;
                 put.bcrypt = self.bcrypt_hash(context, text).await?;
+                if let Some(idempotency) = &mut idempotency {
+                    idempotency.fingerprint = self.fingerprint_with(context, idempotency, text).await?;
+                }
                 Some(hash)
             }
         };
-        self.change(context, AuthChange::PutUser(put)).await
+        self.change_once(context, AuthChange::PutUser(put), idempotency).await
+    }
+
+    /// Adds a password to a fingerprint. Fingerprints are in the log and in backups, so a fast hash would expose the password to guessing.
+    async fn fingerprint_with(&self, context: &Context<'_>, idempotency: &IdempotencyKey, password: &str) -> Result<Bytes, FailedRequest> {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(&idempotency.fingerprint).update(idempotency.key.as_bytes());
+        let mut salt = [0; 16];
+        hasher.finalize_xof().fill(&mut salt);
+        let hash = self.0.access.hash_password(context, password, Algorithm::Fingerprint(salt)).await?;
+        Ok(Bytes::copy_from_slice(blake3::hash(hash.as_bytes()).as_bytes()))
     }
 
     /// Edits the roles of a user, and retries after a concurrent change. Returns `None` if `edit` changes nothing.
@@ -253,8 +296,17 @@ impl Api {
 
     /// Creates or updates a role.
     pub async fn put_role(&self, context: &Context<'_>, put: PutRole) -> Result<AuthDone, FailedRequest> {
+        Ok(self.put_role_once(context, put, None).await?.result)
+    }
+
+    pub(crate) async fn put_role_once(
+        &self,
+        context: &Context<'_>,
+        put: PutRole,
+        idempotency: Option<IdempotencyKey>,
+    ) -> Written<AuthDone> {
         check_name("role", &put.name)?;
-        self.change(context, AuthChange::PutRole(put)).await
+        self.change_once(context, AuthChange::PutRole(put), idempotency).await
     }
 
     /// Edits the permissions of a role, and retries after a concurrent change. Returns `None` if `edit` changes nothing.

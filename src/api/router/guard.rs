@@ -308,7 +308,8 @@ fn cross_origin(origin: &str) -> ApiError {
 /// Adds the CORS headers for an allowed origin.
 pub(super) fn add_cors(headers: &mut HeaderMap, origin: HeaderValue, method: &Method, allow: &'static str) {
     headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-    let exposed = "ETag, Link, Retry-After, Metcd-Cluster, Metcd-Member, Metcd-Revision, Metcd-Data-Age, Idempotent-Replayed, traceparent";
+    let exposed = "ETag, Link, Retry-After, Metcd-Cluster, Metcd-Member, Metcd-Revision, Metcd-Data-Age, Idempotent-Replayed, Idempotency-Key-Ignored, \
+                   traceparent";
     headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(exposed));
     if method == Method::OPTIONS {
         headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static(allow));

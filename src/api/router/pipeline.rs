@@ -248,6 +248,9 @@ impl Pipeline {
         if let Some(age) = exchange.measurements.stages.times().data_age {
             respond::set_data_age(headers, age);
         }
+        if !exchange.measurements.uses_idempotency_key.load(Ordering::Relaxed) && parts.headers.contains_key(&respond::IDEMPOTENCY_KEY) {
+            headers.insert(&respond::IDEMPOTENCY_KEY_IGNORED, HeaderValue::from_static("true"));
+        }
         headers.insert(&trace::TRACEPARENT, exchange.trace.header());
         if let Some(member) = self.startup.member_header() {
             headers.insert(&respond::METCD_MEMBER, member);
@@ -292,7 +295,17 @@ impl Pipeline {
     }
 
     /// Serves a gRPC call. The HTTP status is always 200, because gRPC has a separate status.
-    pub(super) async fn grpc(&self, mut parts: Parts, body: Body) -> Response {
+    pub(super) async fn grpc(&self, parts: Parts, body: Body) -> Response {
+        let has_idempotency_key = parts.headers.contains_key(&respond::IDEMPOTENCY_KEY);
+        let mut response = self.serve_grpc(parts, body).await;
+        if has_idempotency_key {
+            let headers = response.headers_mut();
+            headers.insert(&respond::IDEMPOTENCY_KEY_IGNORED, HeaderValue::from_static("true"));
+        }
+        response
+    }
+
+    async fn serve_grpc(&self, mut parts: Parts, body: Body) -> Response {
         let timeout = self.config.limits.request_timeout;
         let is_witness = self.config.node.witness;
         let mut layers = self.startup.layers();

@@ -1,11 +1,13 @@
 //! Extractors for request headers.
 
+use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use axum::extract::FromRequestParts;
 use bytes::Bytes;
 use http::Method;
-use http::header::{HeaderName, IF_MATCH, IF_NONE_MATCH};
+use http::header::{IF_MATCH, IF_NONE_MATCH};
 use http::request::Parts;
 use prost::Message as _;
 
@@ -13,11 +15,11 @@ use crate::api::http::accept::{Form, negotiate};
 use crate::api::http::conditions::ConditionHeaders;
 use crate::api::http::error::ApiError;
 use crate::api::http::json::invalid;
+use crate::api::http::respond::IDEMPOTENCY_KEY;
 use crate::api::http::route::Route;
 use crate::api::http::state::{HandlerState, RequestState};
 use crate::api::{Conditions, IdempotencyKey};
 
-static IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 /// Maximum length of an `Idempotency-Key`.
 const MAX_IDEMPOTENCY_KEY: usize = 64;
 
@@ -85,6 +87,18 @@ impl FromRequestParts<HandlerState> for Idempotency {
     }
 }
 
+/// Like [`Idempotency`], for routes on which earlier releases accept any header. An invalid key is ignored.
+pub(crate) struct LenientIdempotency(pub(crate) Idempotency);
+
+impl FromRequestParts<HandlerState> for LenientIdempotency {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, state: &HandlerState) -> Result<Self, Infallible> {
+        let idempotency = Idempotency::from_request_parts(parts, state).await;
+        Ok(LenientIdempotency(idempotency.unwrap_or(Idempotency(None))))
+    }
+}
+
 impl Idempotency {
     /// Returns the key for a request without conditions and without a body.
     pub(crate) fn key(self) -> Option<IdempotencyKey> {
@@ -95,6 +109,7 @@ impl Idempotency {
     /// parameters except `timeout`. Fingerprints are stored, so their format cannot change.
     pub(crate) fn key_for(self, conditions: Option<&Conditions>, body: &[u8]) -> Option<IdempotencyKey> {
         let KeyedRequest { key, method, state } = self.0?;
+        state.measurements.uses_idempotency_key.store(true, Ordering::Relaxed);
         let mut hasher = blake3::Hasher::new();
         // Length prefixes keep the fields unambiguous.
         let mut add = |chunk: &[u8]| {

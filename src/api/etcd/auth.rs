@@ -1,5 +1,7 @@
 //! The `Auth` service. It manages the same users, roles and permissions as `/v1/auth`.
 
+mod role_names;
+
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,7 +22,7 @@ use super::services::{Requests, one};
 use super::status::{Code, Status};
 use super::{Handlers, error, range};
 use crate::api::{
-    ANONYMOUS, AuthError, Authenticated, Caller, Conditions, Context, Credentials, DeleteNamed, FailedRequest, KeyAccess, KeySpan,
+    ANONYMOUS, AuthError, Authenticated, BuiltIn, Caller, Conditions, Context, Credentials, DeleteNamed, FailedRequest, KeyAccess, KeySpan,
     LoginLifetime, NewPassword, Permission, PutRole, PutUser, RequestError,
 };
 
@@ -182,7 +184,7 @@ impl Handlers {
 
     async fn user_get(&self, call: &RpcCall, request: AuthUserGetRequest) -> Result<AuthUserGetResponse, Status> {
         let user = self.api.user(&call.context(), &request.name).await.map_err(error::refused)?;
-        let (header, roles) = (self.header_now(), user.roles);
+        let (header, roles) = (self.header_now(), role_names::shown(user.roles));
         Ok(AuthUserGetResponse { header, roles })
     }
 
@@ -226,6 +228,7 @@ impl Handlers {
 
     async fn user_grant_role(&self, call: &RpcCall, request: AuthUserGrantRoleRequest) -> Result<Done, Status> {
         let AuthUserGrantRoleRequest { user, role } = request;
+        let role = self.existing_role(call, role).await?;
         let grant = |roles: &mut Vec<String>| {
             if !roles.contains(&role) {
                 roles.push(role.clone());
@@ -240,9 +243,12 @@ impl Handlers {
         if name == ROOT && role == ROOT {
             self.keep_root(call).await?;
         }
+        let existing = self.existing_role(call, role.clone()).await?;
+        // The user can have both roles that appear under this name.
+        let is_revoked = |has: &String| *has == existing || (*has == role && BuiltIn::named(&role).is_some());
         let revoke = |roles: &mut Vec<String>| {
             let before = roles.len();
-            roles.retain(|has| *has != role);
+            roles.retain(|has| !is_revoked(has));
             roles.len() < before
         };
         let revoked = self.api.edit_roles(&call.context(), &name, revoke).await;
@@ -253,26 +259,42 @@ impl Handlers {
 
     // ---- roles
 
+    /// Returns the stored name of a role. Unless the client has defined its own role, the name keeps its meaning in the HTTP API, so that
+    /// the built-in roles can be granted.
+    async fn existing_role(&self, call: &RpcCall, name: String) -> Result<String, Status> {
+        if !role_names::is_renamed(&name) {
+            return Ok(name);
+        }
+        let stored = role_names::stored(&name);
+        let is_defined = self.api.is_role_defined(&call.context(), &stored).await.map_err(error::refused)?;
+        Ok(if is_defined { stored } else { name })
+    }
+
     async fn role_add(&self, call: &RpcCall, request: AuthRoleAddRequest) -> Result<Done, Status> {
         if request.name.is_empty() {
             return Err(error::invalid("role name is empty"));
         }
         let put = PutRole {
-            name: request.name,
+            name: role_names::stored(&request.name),
             permissions: Vec::new(),
             conditions: Some(is_new()),
         };
         let added = self.api.put_role(&call.context(), put).await;
-        // `Invalid` is the error for a built-in role.
         added.map_err(|rejected| match rejected.auth_error() {
-            Some(AuthError::Changed { .. } | AuthError::Invalid(_)) => unmet("role name already exists"),
+            Some(AuthError::Changed { .. }) => unmet("role name already exists"),
             _ => error::rejected_change(rejected),
         })?;
         Ok(self.done())
     }
 
     async fn role_get(&self, call: &RpcCall, request: AuthRoleGetRequest) -> Result<AuthRoleGetResponse, Status> {
-        let role = self.api.role(&call.context(), &request.role).await.map_err(error::refused)?;
+        let context = call.context();
+        let name = self.existing_role(call, request.role.clone()).await?;
+        let role = self.api.role(&context, &name).await.map_err(error::refused)?;
+        // A script that adds only missing roles would grant the built-in role. `etcdctl user get --detail` needs the roles of each user.
+        if is_hidden(&name) && !self.api.is_role_granted(&context, &name).await.map_err(error::refused)? {
+            return Err(unmet("role name not found"));
+        }
         let mut permissions = role.permissions;
         permissions.sort_by(|one, other| one.span.start.cmp(&other.span.start));
         let mut perm: Vec<authpb::Permission> = permissions.into_iter().map(described).collect();
@@ -288,9 +310,13 @@ impl Handlers {
 
     async fn role_list(&self, call: &RpcCall) -> Result<AuthRoleListResponse, Status> {
         let roles = self.api.roles(&call.context()).await.map_err(error::refused)?;
-        let mut roles: Vec<String> = roles.into_iter().map(|role| role.name).collect();
-        // The API lists built-in roles first.
-        roles.sort_unstable();
+        let mut names: Vec<String> = roles.into_iter().map(|role| role.name).collect();
+        // As in etcd, each listed role can be deleted.
+        names.retain(|name| BuiltIn::named(name).is_none());
+        if self.api.is_role_defined(&call.context(), ROOT).await.map_err(error::refused)? {
+            names.push(ROOT.to_owned());
+        }
+        let roles = role_names::shown(names);
         let header = self.header_now();
         Ok(AuthRoleListResponse { header, roles })
     }
@@ -300,7 +326,7 @@ impl Handlers {
             self.keep_root(call).await?;
         }
         let delete = DeleteNamed {
-            name: request.role,
+            name: self.existing_role(call, request.role).await?,
             conditions: None,
         };
         self.changed(self.api.delete_role(&call.context(), delete).await)
@@ -310,6 +336,12 @@ impl Handlers {
         let AuthRoleGrantPermissionRequest { name, perm } = request;
         let granted = permission(perm.ok_or_else(|| error::invalid("permission not given"))?)?;
         let context = call.context();
+        let mut name = self.existing_role(call, name).await?;
+        // A script that has found the built-in role defines its own role with this call.
+        if is_hidden(&name) {
+            self.role_add(call, AuthRoleAddRequest { name: name.clone() }).await?;
+            name = role_names::stored(&name);
+        }
         if name == ROOT {
             // The role already has all permissions. Only the caller's permission is checked.
             self.api.roles(&context).await.map_err(error::refused)?;
@@ -329,6 +361,7 @@ impl Handlers {
 
     async fn role_revoke_permission(&self, call: &RpcCall, request: AuthRoleRevokePermissionRequest) -> Result<Done, Status> {
         let AuthRoleRevokePermissionRequest { role, key, range_end } = request;
+        let role = self.existing_role(call, role).await?;
         let span = range::span(key, range_end);
         let revoke = |permissions: &mut Vec<Permission>| {
             let before = permissions.len();
@@ -349,6 +382,11 @@ pub(super) fn authenticated_by(name: &str, response: &Bytes) -> Option<Authentic
     }
     let response = AuthenticateResponse::decode(response.slice(FRAME_HEAD..)).ok()?;
     Some(Authenticated(Caller::with_token(&response.token)))
+}
+
+/// Returns whether a stored name is that of a built-in role that etcd lacks.
+fn is_hidden(role: &str) -> bool {
+    role != ROOT && BuiltIn::named(role).is_some()
 }
 
 fn unmet(message: &str) -> Status {

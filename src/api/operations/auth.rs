@@ -294,6 +294,20 @@ impl Api {
         role.ok_or_else(|| CommandError::Auth(AuthError::NoSuchRole(name.to_owned())).into())
     }
 
+    /// Returns whether a role was created, unlike a built-in role. Checks no permission, so the result is only for administrators.
+    pub(crate) async fn is_role_defined(&self, context: &Context<'_>, name: &str) -> Result<bool, FailedRequest> {
+        self.0
+            .access
+            .find(context, Request::Identity, |reader| reader.is_role_defined(name))
+            .await
+    }
+
+    /// Returns whether any user has a role. Like [`is_role_defined`](Self::is_role_defined), it checks no permission.
+    pub(crate) async fn is_role_granted(&self, context: &Context<'_>, name: &str) -> Result<bool, FailedRequest> {
+        let users = self.0.access.find(context, Request::Identity, StateReader::users).await?;
+        Ok(users.iter().any(|user| user.roles.iter().any(|role| role == name)))
+    }
+
     /// Creates or updates a role.
     pub async fn put_role(&self, context: &Context<'_>, put: PutRole) -> Result<AuthDone, FailedRequest> {
         Ok(self.put_role_once(context, put, None).await?.result)

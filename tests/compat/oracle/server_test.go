@@ -23,9 +23,6 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// ownRoles are the built-in roles that etcd lacks.
-var ownRoles = []string{"backup", "join", "monitor", "root"}
-
 // call is a request in either protocol.
 type call struct {
 	method string // gRPC name, such as etcdserverpb.KV/Range
@@ -224,12 +221,6 @@ func (c call) normal(status string, documents []any) answer {
 		}
 		if document["code"] != nil {
 			documents[i] = refusal(document)
-		}
-		if roles, ok := document["roles"].([]any); ok && c.method == "etcdserverpb.Auth/RoleList" {
-			roles = slices.DeleteFunc(roles, func(role any) bool { return slices.Contains(ownRoles, fmt.Sprint(role)) })
-			if document["roles"] = roles; len(roles) == 0 {
-				delete(document, "roles")
-			}
 		}
 		// etcd lists leases by expiry and their keys in undefined order.
 		for _, field := range []string{"leases", "keys"} {

@@ -1,4 +1,4 @@
-//! The effect of account changes and limits on open calls of the etcd API.
+//! The effect of account changes and limits on open calls of the etcd API, and its role names.
 
 use serde_json::Value;
 
@@ -116,4 +116,46 @@ fn watch_at_the_limit_gets_the_permit_of_a_canceled_watch_in_order() {
         let message = next(&mut stream);
         assert!(message["result"]["watch_id"] == id && message["result"][event] == true, "{message}");
     }
+}
+
+#[test]
+fn own_role_with_a_built_in_name_has_only_its_permissions() {
+    let guarded = Guarded::start();
+    let call = |path: &str, body: Value| guarded.send(&guarded.root, &format!("POST /v3/auth/{path}"), &body.to_string());
+    let succeed = |path: &str, body: Value| guarded.root(&format!("POST /v3/auth/{path}"), &body.to_string()).json();
+    let permission = |name: &str| json!({"name": name, "perm": {"key": "YQ=="}});
+    assert!(call("role/get", json!({"role": "backup"})).text().contains("role name not found"));
+    let [earlier, own] = ["earlier", "own"].map(|name| {
+        succeed("user/add", json!({"name": name}));
+        guarded.token_of(name)
+    });
+    for role in ["backup", "monitor"] {
+        succeed("user/grant", json!({"user": "earlier", "role": role}));
+    }
+
+    // The script has found `monitor`, and does not add it.
+    succeed("role/get", json!({"role": "monitor"}));
+    for name in ["backup", "etcd-backup", "join"] {
+        succeed("role/add", json!({"name": name}));
+    }
+    for name in ["backup", "join", "monitor"] {
+        succeed("role/grant", permission(name));
+        succeed("user/grant", json!({"user": "own", "role": name}));
+    }
+    assert!(succeed("role/get", json!({"role": "etcd-backup"}))["perm"].is_null());
+    assert_eq!(
+        succeed("user/get", json!({"name": "own"}))["roles"],
+        json!(["backup", "join", "monitor"])
+    );
+    let statuses = |token: &str| ["GET /a", "GET /v1/snapshot", "GET /metrics"].map(|request| guarded.send(token, request, "").status);
+    assert_eq!([statuses(&own), statuses(&earlier)], [[404, 403, 403], [403, 200, 200]]);
+    succeed("user/revoke", json!({"name": "earlier", "role": "backup"}));
+    assert_eq!(statuses(&earlier), [403, 403, 200]);
+
+    let listed = succeed("role/list", json!({}));
+    assert_eq!(listed["roles"], json!(["backup", "etcd-backup", "join", "monitor"]));
+    for role in listed["roles"].as_array().unwrap() {
+        succeed("role/delete", json!({"role": role}));
+    }
+    assert!(succeed("role/list", json!({}))["roles"].is_null());
 }

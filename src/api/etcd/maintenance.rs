@@ -13,7 +13,7 @@ use super::proto::etcdserverpb::{
 };
 use super::status::{Code, Status};
 use super::{CLUSTER_VERSION, Handlers, VERSION, error, range};
-use crate::api::{CommandError, EtcdBackup, EtcdBackupError, RequestError, Role};
+use crate::api::{Alarms, CommandError, EtcdBackup, EtcdBackupError, RequestError, Role};
 use crate::listener::WriteTimeout;
 
 /// Maximum size of the blob in a snapshot message, as in etcd.
@@ -22,7 +22,10 @@ const BLOB_BYTES: usize = 32 << 10;
 impl Handlers {
     pub(super) async fn alarm(&self, call: &RpcCall, request: AlarmRequest) -> Result<AlarmResponse, Status> {
         let alarms = match AlarmAction::try_from(request.action) {
-            Ok(AlarmAction::Get) => self.alarms(call)?,
+            Ok(AlarmAction::Get) => {
+                let members = self.api.alarms(&call.context()).await.map_err(error::refused)?;
+                members.into_iter().flat_map(|(id, alarms)| active(id, alarms)).collect()
+            }
             // Alarms clear automatically, so deactivation has no effect.
             Ok(AlarmAction::Deactivate) => {
                 self.api.authorize_maintenance(&call.context()).await.map_err(error::refused)?;
@@ -48,7 +51,8 @@ impl Handlers {
             errors.push(error::no_leader().message);
         }
         let describe = |alarm: &AlarmMember| format!("memberID:{} alarm:{}", alarm.member_id, alarm.alarm().as_str_name());
-        errors.extend(self.alarms(call)?.iter().map(describe));
+        let alarms = self.api.own_alarms(&call.caller).map_err(error::refused)?;
+        errors.extend(active(status.node.id, alarms).iter().map(describe));
         // etcdctl divides by this value.
         let bytes = signed(status.store_bytes.max(1));
         Ok(StatusResponse {
@@ -124,18 +128,17 @@ impl Handlers {
         })?;
         Ok(MoveLeaderResponse { header: None })
     }
+}
 
-    /// Returns the active alarms of this member.
-    fn alarms(&self, call: &RpcCall) -> Result<Vec<AlarmMember>, Status> {
-        let status = self.api.status(&call.caller).map_err(error::refused)?;
-        let alarm = |alarm: AlarmType| AlarmMember {
-            member_id: status.node.id,
-            alarm: alarm as i32,
-        };
-        let is_full = self.api.quota_error().is_some().then(|| alarm(AlarmType::Nospace));
-        let is_corrupt = status.node.quarantined.is_some().then(|| alarm(AlarmType::Corrupt));
-        Ok(is_full.into_iter().chain(is_corrupt).collect())
-    }
+/// Returns the active alarms of a member.
+fn active(member_id: u64, alarms: Alarms) -> Vec<AlarmMember> {
+    let alarm = |alarm: AlarmType| AlarmMember {
+        member_id,
+        alarm: alarm as i32,
+    };
+    let no_space = alarms.is_full.then(|| alarm(AlarmType::Nospace));
+    let corrupt = alarms.is_quarantined.then(|| alarm(AlarmType::Corrupt));
+    no_space.into_iter().chain(corrupt).collect()
 }
 
 /// Returns the error of each `Downgrade`. etcd accepts only its previous minor version as the target.

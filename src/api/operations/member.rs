@@ -1,8 +1,10 @@
 //! Member list, membership changes and leadership. The leader executes a change, and this member responds after applying it.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::context::{Caller, Context};
@@ -17,8 +19,16 @@ use crate::replication::replica::{LeaderReply, LeaderRequest, NewMember};
 use crate::state::command::{Body, MemberRecord, MemberRole, MemberUpdate};
 use crate::state::{LogPosition, level};
 
-/// Time for which [`Api::versions`] waits for a peer.
-const VERSION_WITHIN: Duration = Duration::from_secs(1);
+/// Time for which a request for the versions or the alarms waits for a peer.
+const PEER_WITHIN: Duration = Duration::from_secs(1);
+
+/// The conditions under which a member rejects requests. Peers exchange them as JSON.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Alarms {
+    /// The store or the disk is full.
+    pub(crate) is_full: bool,
+    pub(crate) is_quarantined: bool,
+}
 
 /// The member list according to this member.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -129,7 +139,7 @@ impl Api {
     /// Asks each member for its release. The version of a member that does not respond is `None`.
     pub async fn versions(&self, context: &Context<'_>, members: &Members) -> Result<Vec<Option<String>>, FailedRequest> {
         let node = self.0.access.authorized_node(&context.caller, Request::Members)?;
-        let timeout = VERSION_WITHIN.min(context.deadline.saturating_duration_since(Instant::now()));
+        let timeout = PEER_WITHIN.min(context.deadline.saturating_duration_since(Instant::now()));
         // A silent peer does not make this member slow.
         context.stages.note(|times| times.waited = true);
         let ask = |id: u64| async move {
@@ -140,6 +150,24 @@ impl Api {
         };
         let ids: Vec<u64> = members.members.iter().map(|(member, _)| member.id).collect();
         Ok(join_all(ids.into_iter().map(ask)).await)
+    }
+
+    /// Returns the alarms of this member.
+    pub(crate) fn own_alarms(&self, caller: &Caller) -> Result<Alarms, FailedRequest> {
+        Ok(self.0.access.authorized_node(caller, Request::Members)?.alarms())
+    }
+
+    /// Returns the alarms of each member with keys that responds, by ID. Needs no quorum.
+    pub(crate) async fn alarms(&self, context: &Context<'_>) -> Result<BTreeMap<u64, Alarms>, FailedRequest> {
+        let node = self.0.access.authorized_node(&context.caller, Request::Members)?;
+        // A silent peer must not fail the request.
+        let timeout = PEER_WITHIN.min(context.deadline.saturating_duration_since(Instant::now()) / 2);
+        let mut peers = node.reader().members();
+        peers.retain(|member| member.id != node.id() && !member.witness);
+        let ask = |peer: MemberRecord| async move { Some((peer.id, node.alarms_of(&peer.peer_url, timeout).await?)) };
+        let mut alarms: BTreeMap<u64, Alarms> = join_all(peers.into_iter().map(ask)).await.into_iter().flatten().collect();
+        alarms.insert(node.id(), node.alarms());
+        Ok(alarms)
     }
 
     async fn progress(&self, context: &Context<'_>) -> Result<Vec<PeerProgress>, FailedRequest> {

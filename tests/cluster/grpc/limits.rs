@@ -143,3 +143,20 @@ async fn rule_31_an_open_stream_creates_no_watch_while_an_authentication_change_
     let response = client.wait(stream, |response| response.has_ended || response.messages.len() > 1);
     assert_eq!((response.status, response.messages.len()), (UNAVAILABLE, 1));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn alarm_list_has_the_alarms_of_each_member_that_responds() {
+    let mut cluster = Cluster::prepare(Setup::default()).await;
+    cluster.node(2).add_args(&["--set", "limits.max_store_bytes=1000"]);
+    for id in cluster.ids() {
+        cluster.node(id).start();
+    }
+    cluster.all_ready().await;
+    assert_eq!(cluster.put(1, "a", &"v".repeat(2000)).await.unwrap(), 201);
+    cluster.node(3).pause();
+    crate::harness::eventually("member 1 to report the alarm of member 2", crate::harness::SOON, async || {
+        let (_, listed) = cluster.call(Method::POST, 1, "/v3/maintenance/alarm", Some(json!({}))).await;
+        (listed["alarms"] == json!([{"memberID": "2", "alarm": "NOSPACE"}])).then_some(())
+    })
+    .await;
+}

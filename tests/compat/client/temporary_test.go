@@ -81,6 +81,8 @@ var accountChanges = map[string]struct {
 	"auth enable with anonymous": {false, func(ctx context.Context, root *clientv3.Client) {
 		must(root.UserAddWithOptions(ctx, "anonymous", "", &clientv3.UserAddOptions{NoPassword: true}))
 		must(root.AuthEnable(ctx))
+		// A new stream logs in. A denied request does not.
+		root.Watch(ctx, "other")
 	}},
 	"revoked token": {true, func(ctx context.Context, root *clientv3.Client) {
 		must(root.UserChangePassword(ctx, "app", "another"))

@@ -36,6 +36,7 @@ pub mod units;
 mod witness;
 
 pub use as_etcd::{AsEtcd, GeneratedCertificate, PeersWithoutCa, TokenLifetime, peer_url as parse_etcd_peer_url};
+pub(crate) use as_etcd::{ETCD_RESPONSE_BYTES, LIFTED_LIMITS};
 pub use backup_url::{BackupLocation, BackupUrl, Bucket, Provider};
 pub use error::{ConfigError, Problem};
 pub use filter::parse_filter;

@@ -71,17 +71,23 @@ impl Clients {
         };
         let shutdown = shutdown.shared();
         let descriptors = Descriptors::of(config);
-        let limits = ServeLimits {
+        let mut limits = ServeLimits {
             open_files: descriptors.clients,
             idle_timeout: config.limits.idle_timeout,
             // The host check distinguishes the listeners only if both kinds exist.
             marks_loopback: config.etcd.drop_in && config.client_listeners().any(|url| !url.address.ip().to_canonical().is_loopback()),
             ..serve_limits(config, member.clone())
         };
+        let mut max_metrics_connections = MAX_METRICS_CONNECTIONS;
+        // etcd lacks both limits.
+        if config.as_etcd.is_some() {
+            limits.max_streams = i32::MAX.cast_unsigned();
+            max_metrics_connections = max_metrics_connections.max(config.limits.max_connections);
+        }
         if !metrics_listeners.is_empty() {
             // Separate limits keep the probes working while clients use all their connections.
             let limits = ServeLimits {
-                max_connections: MAX_METRICS_CONNECTIONS,
+                max_connections: max_metrics_connections,
                 open_files: descriptors.peers,
                 ..limits.clone()
             };

@@ -87,6 +87,9 @@ impl Descriptors {
 
 /// Returns a warning if the open file limit is too low for `limits.max_connections`.
 pub fn warning(config: &Config) -> Option<String> {
+    if config.has_no_connection_limit() {
+        return None;
+    }
     let (max, serving) = (config.limits.max_connections, Descriptors::of(config).clients.serving);
     let connections = serving.saturating_sub(OWN_FILES);
     (connections < max as u64).then(|| {

@@ -235,6 +235,7 @@ impl PeerService for Service {
         let mut table = serde_json::to_value(table).unwrap_or_default();
         table["check"] = serde_json::json!(shared.cluster_check.report());
         table["version"] = env!("CARGO_PKG_VERSION").into();
+        table["alarms"] = serde_json::json!(self.node.alarms());
         table["is_led"] = shared.is_led().into();
         table["is_current"] = is_current.into();
         table["backup"] = serde_json::json!(shared.backup.get().map(|backup| backup.report_for_peers()));

@@ -38,6 +38,11 @@ impl AsRef<[u8]> for Counted {
 }
 
 impl Gzip {
+    /// Limits only the size of each message, as etcd does.
+    pub(super) fn without_total() -> Gzip {
+        Gzip(Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)))
+    }
+
     /// Decompresses a message, and stops as soon as it exceeds `max_bytes`.
     pub(super) fn decompress(&self, compressed: &[u8], max_bytes: usize) -> Result<Bytes, Status> {
         let mut message = Vec::new();

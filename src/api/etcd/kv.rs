@@ -23,7 +23,10 @@ const PIECE_BYTES: usize = 128 << 10;
 impl Handlers {
     pub(super) async fn range(&self, call: &RpcCall, request: RangeRequest) -> Result<RangeResponse, Status> {
         let serializable = request.serializable;
-        let query = range::query(request)?;
+        let mut query = range::query(request)?;
+        if self.config.as_etcd.is_some() {
+            query.max_bytes = crate::config::ETCD_RESPONSE_BYTES as usize;
+        }
         let is_current = query.revision.is_none();
         let context = call.read(serializable);
         let response = self.api.range(&context, query, answer_range).await;
@@ -198,9 +201,9 @@ fn split_range(mut whole: RangeResponse, max_bytes: usize) -> Vec<RangeResponse>
 }
 
 /// Returns the page's revision and the response without its header. Runs on the thread that read the page.
-fn answer_range(_query: &RangeQuery, page: RangePage) -> (u64, Result<RangeResponse, Status>) {
+fn answer_range(query: &RangeQuery, page: RangePage) -> (u64, Result<RangeResponse, Status>) {
     if page.is_cut {
-        let max = range::MAX_ANSWER_BYTES >> 20;
+        let max = query.max_bytes >> 20;
         let detail = format!("the range holds more than the {max} MiB that one answer may: ask for it in pages, with a limit");
         return (page.revision, Err(error::exhausted(&detail)));
     }

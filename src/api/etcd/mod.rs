@@ -70,6 +70,10 @@ impl Etcd {
     pub fn new(api: Api, config: Arc<Config>) -> Etcd {
         let descriptions = json::descriptions();
         let slow_calls = config.as_etcd.as_ref().and_then(|as_etcd| as_etcd.slow_calls);
+        let mut shared = handlers::Resources::default();
+        if config.as_etcd.is_some() {
+            shared.gzip = gzip::Gzip::without_total();
+        }
         Etcd {
             handlers: Handlers {
                 api,
@@ -77,7 +81,7 @@ impl Etcd {
                 caller: Caller::Anonymous,
                 address: None,
                 claimed_user: None,
-                shared: Arc::default(),
+                shared: Arc::new(shared),
             },
             json: Arc::new(json::Calls::new(&descriptions)),
             calls: Arc::new(call_metrics::CallMetrics::new(&descriptions, slow_calls)),

@@ -138,9 +138,9 @@ impl Handlers {
         ResponseFrames::Many(frames.boxed())
     }
 
-    /// Audits permission errors of locks and elections. Their code is `UNKNOWN`, so the HTTP layer cannot recognize them.
+    /// Audits permission errors of locks and elections. The HTTP layer cannot recognize them by their code.
     pub(super) fn note_failure(&self, name: &str, status: &Status) {
-        if status.code == Code::Unknown && error::is_permission_error(status) {
+        if matches!(status.code, Code::Unknown | Code::Unavailable) && error::is_permission_error(status) {
             self.audit_rejection(name);
         }
     }

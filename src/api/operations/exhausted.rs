@@ -66,7 +66,7 @@ impl Limit {
                 "the idempotency table is full, writes with a new key fail: reduce idempotency.retain, or raise idempotency.max_entries"
             }
             Limit::PendingWrites => "too many writes are pending, new writes fail: reduce the load, or raise raft.proposal_queue",
-            Limit::Watchers => "too many watches and waits are open, new watches fail: raise limits.max_watchers",
+            Limit::Watchers => "too many watches and waits are open, new watches fail or wait: raise limits.max_watchers",
             Limit::Connections => {
                 "too many connections are open, new connections fail: raise limits.max_connections and the limit of open files"
             }

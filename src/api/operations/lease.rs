@@ -81,6 +81,8 @@ impl Api {
             let max = match consumer.tier {
                 Tier::Admin => u64::MAX,
                 Tier::Regular => self.0.config.limits.max_leases_per_user,
+                // etcd has no such limit.
+                Tier::Unprivileged if self.0.config.as_etcd.is_some() => self.0.config.limits.max_leases_per_user,
                 Tier::Unprivileged => self.0.config.limits.max_leases_per_user.min(MAX_UNPRIVILEGED_LEASES),
             };
             let is_retry = || idempotency.is_some_and(|idempotency| reader.has_stored_result(&idempotency.key, Some(caller)));

@@ -62,6 +62,7 @@ pub use self::kv::{GetResult, MAX_KEY_BYTES, check_key, check_key_size};
 pub use self::lease::{Lease, Leases, MAX_TTL};
 pub use self::lock::{Acquired, Claim, Dialect, EntryId, Fence, Lock, LockError, LockPage, Queue, Tenure};
 use self::logins::Logins;
+pub(crate) use self::member::Alarms;
 pub use self::member::{Changed, Health, Leader, Member, Members, Progress};
 pub use self::metrics::MemberMetrics;
 use self::node::Node;
@@ -83,6 +84,7 @@ pub use crate::replication::consensus::{Impairment, PeerProgress, Role};
 pub use crate::replication::raft_loop::{BackupStatus, Histogram, HistogramView, StageTimes, Stages, TimeoutCause, Unavailable, WalShare};
 pub use crate::replication::replica::NewMember;
 pub use crate::replication::transport::{PeerMetrics, StreamMetrics};
+pub(crate) use crate::state::auth::command::AuthChange;
 pub use crate::state::auth::command::{DeleteNamed, Permission, PermissionType as KeyAccess, PutRole, PutUser, RoleNames};
 pub use crate::state::auth::needs::BuiltIn;
 pub use crate::state::auth::reader::{RoleInfo, TokenInfo, UserInfo};
@@ -128,6 +130,8 @@ struct Inner {
     watches: Permits,
     /// Open backups. They share the limit of watches, but a user's own watches do not reduce its share of backups.
     backups: Permits,
+    /// Waiters and observers of the etcd API that got no watch.
+    polling: Permits,
     samples: Samples,
     started: Instant,
 }
@@ -144,6 +148,7 @@ impl Api {
             logins: Logins::default(),
             watches: Permits::default(),
             backups: Permits::default(),
+            polling: Permits::default(),
             samples: Samples::default(),
             started: Instant::now(),
         }))

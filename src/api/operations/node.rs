@@ -10,6 +10,7 @@ use prost::Message as _;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::member::Alarms;
 use crate::replication::consensus::proposals::{Gate, Proposal};
 use crate::replication::consensus::{CAUGHT_UP_ENTRIES, Impairment, PeerProgress, Role, Stall};
 use crate::replication::raft_loop::{
@@ -112,6 +113,20 @@ impl Node {
     pub async fn version_of(&self, peer_url: &str, timeout: Duration) -> Option<String> {
         let table = self.transport.fetch_members(peer_url, timeout).await.ok()?;
         Some(table["version"].as_str().unwrap_or("<0.3.0").to_owned())
+    }
+
+    /// Returns the alarms of this member.
+    pub(crate) fn alarms(&self) -> Alarms {
+        Alarms {
+            is_full: self.shared.quota.error_for(self.shared.reader.logical_bytes()).is_some(),
+            is_quarantined: self.shared.quarantine().is_some(),
+        }
+    }
+
+    /// Asks a peer for its alarms. Returns `None` if it does not respond in time, or has an older release.
+    pub(super) async fn alarms_of(&self, peer_url: &str, timeout: Duration) -> Option<Alarms> {
+        let mut table = self.transport.fetch_members(peer_url, timeout).await.ok()?;
+        serde_json::from_value(table.get_mut("alarms")?.take()).ok()
     }
 
     /// Returns the number of pending proposals and its limit, `raft.proposal_queue`.

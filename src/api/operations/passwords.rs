@@ -40,6 +40,8 @@ pub(super) enum Algorithm {
     Argon2id,
     /// For snapshots in the format of etcd.
     Bcrypt,
+    /// Argon2id with this salt, for a result that each member can reproduce.
+    Fingerprint([u8; 16]),
 }
 
 /// Work for the hashing thread.
@@ -78,6 +80,7 @@ impl Job {
             } => {
                 let _ = result.send(match algorithm {
                     Algorithm::Argon2id => hashed(&password, rand::random()),
+                    Algorithm::Fingerprint(salt) => hashed(&password, salt),
                     Algorithm::Bcrypt => bcrypt::hashed(&password, rand::random()),
                 });
             }

@@ -10,7 +10,6 @@ use super::context::{Caller, Context, IdempotencyKey, Written};
 use super::error::FailedRequest;
 use super::request::Request;
 use super::scans::{Admit, memory_of};
-use super::txn::max_response_bytes;
 use super::{Api, Unavailable};
 use crate::listener::Reservation;
 use crate::state::command::{Body, DeleteRange};
@@ -92,7 +91,11 @@ impl Api {
     ) -> Written<DeleteRangeResult> {
         let limits = &self.0.config.limits;
         delete.max_keys = limits.max_range_delete;
-        delete.max_response_bytes = if delete.want_prev { max_response_bytes(limits) } else { 0 };
+        delete.max_response_bytes = if delete.want_prev {
+            self.response_limit(idempotency.as_ref())
+        } else {
+            0
+        };
         let deleted = self
             .write(context, Body::DeleteRange(delete), idempotency, Success::into_delete_range)
             .await?;

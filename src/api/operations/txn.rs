@@ -15,7 +15,7 @@ use super::error::TxnList;
 use super::kv::{check_key, check_put};
 use super::request::Request;
 use super::scans::memory_of;
-use crate::config::LimitsConfig;
+use crate::config::{ETCD_RESPONSE_BYTES, LimitsConfig};
 use crate::state::command::{Body, Txn, TxnOp, TxnOpBody};
 use crate::state::outcome::{CommandError, Success, TxnResponse, TxnResult};
 use crate::state::reader::StateReader;
@@ -35,12 +35,22 @@ impl Api {
     /// Executes a transaction. Overwrites the limits in `txn`.
     pub async fn txn(&self, context: &Context<'_>, mut txn: Txn, idempotency: Option<IdempotencyKey>) -> Written<TxnResult> {
         check_txn(&mut txn, &self.0.config.limits)?;
+        txn.max_response_bytes = self.response_limit(idempotency.as_ref());
         if idempotency.is_none() && only_reads(&txn) {
             return self.read_txn(context, txn).await;
         }
         let applied = self.write(context, Body::Txn(txn), idempotency, Success::into_txn).await?;
         self.0.access.scans.count(memory_of_txn(&applied.result.responses));
         Ok(applied)
+    }
+
+    /// Returns the size limit of the key-values in the response to a transaction or a delete.
+    pub(super) fn response_limit(&self, idempotency: Option<&IdempotencyKey>) -> u64 {
+        // etcd has no limit of its own. The response to a request with an idempotency key is stored, so it stays small.
+        if self.0.config.as_etcd.is_some() && idempotency.is_none() {
+            return ETCD_RESPONSE_BYTES;
+        }
+        max_response_bytes(&self.0.config.limits)
     }
 
     async fn read_txn(&self, context: &Context<'_>, txn: Txn) -> Written<TxnResult> {
@@ -110,7 +120,7 @@ fn reads_few_keys(txn: &Txn) -> bool {
 }
 
 /// Returns the size limit of the key-values in the response to a write.
-pub(super) fn max_response_bytes(limits: &LimitsConfig) -> u64 {
+fn max_response_bytes(limits: &LimitsConfig) -> u64 {
     MAX_ANSWER_BYTES.max(limits.max_request_bytes).max(limits.max_value_bytes)
 }
 

@@ -170,6 +170,11 @@ impl StateReader {
         Some(describe_role(name, &role.record))
     }
 
+    /// Returns whether a role was created. A built-in role exists without that.
+    pub(crate) fn is_role_defined(&self, name: &str) -> bool {
+        self.shared.with(|published| published.auth.roles.contains_key(name))
+    }
+
     /// Returns the granted TTL of a token in milliseconds, or 0 if the token does not expire.
     pub fn token_ttl(&self, id: u64) -> Option<u64> {
         self.shared

@@ -240,6 +240,19 @@ impl WatchMark {
         Some(hub.head())
     }
 
+    /// Returns the highest revision up to which this watch is known to have delivered every event.
+    pub(crate) fn delivered_revision(&self) -> u64 {
+        let hub = self.shared.hub.lock();
+        let taken = self.taken.load(Ordering::Acquire);
+        let state = self.group.state.lock();
+        // The list lacks the revisions up to `base`.
+        if taken < state.base {
+            return taken;
+        }
+        let first_pending = state.revisions.iter().find(|revision| **revision > taken);
+        first_pending.map_or(hub.head(), |revision| revision - 1)
+    }
+
     fn is_up_to(&self, head: u64) -> bool {
         let taken = self.taken.load(Ordering::Acquire);
         let state = self.group.state.lock();

@@ -1,9 +1,11 @@
 //! Users, roles and tokens.
 
 mod credentials;
+mod etcd;
 mod limits;
 mod locks;
 mod logs;
+mod retries;
 mod usage;
 
 use std::collections::BTreeSet;

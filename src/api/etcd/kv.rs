@@ -31,7 +31,11 @@ impl Handlers {
 
     async fn read_range(&self, call: &RpcCall, request: RangeRequest) -> Result<Range, Status> {
         let context = call.read(request.serializable);
-        let query = range::query(request)?;
+        let mut query = range::query(request)?;
+        if self.config.as_etcd.is_some() {
+            query.max_bytes = crate::config::ETCD_RESPONSE_BYTES as usize;
+        }
+        let max_bytes = query.max_bytes;
         let is_current = query.revision.is_none();
         // A watch that starts after the header's revision must not miss changes made after the read.
         let header = |revision| self.header(if is_current { revision } else { self.api.revision() });
@@ -41,7 +45,7 @@ impl Handlers {
                 header: header(revision),
                 ..response?
             }),
-            Listed::Large(page) if page.summary.is_cut => return Err(too_large()),
+            Listed::Large(page) if page.summary.is_cut => return Err(too_large(max_bytes)),
             Listed::Large(page) => Range::Large(Box::new(LargeRange::new(header(page.summary.revision), *page))),
         })
     }
@@ -186,17 +190,17 @@ impl Pages {
     }
 }
 
-fn too_large() -> Status {
-    let max = range::MAX_ANSWER_BYTES >> 20;
+fn too_large(max_bytes: usize) -> Status {
+    let max = max_bytes >> 20;
     error::exhausted(&format!(
         "the range holds more than the {max} MiB that one answer may: ask for it in pages, with a limit"
     ))
 }
 
 /// Returns the page's revision and the response without its header. Runs on the thread that read the page.
-fn answer_range(_query: &RangeQuery, page: RangePage) -> (u64, Result<RangeResponse, Status>) {
+fn answer_range(query: &RangeQuery, page: RangePage) -> (u64, Result<RangeResponse, Status>) {
     if page.is_cut {
-        return (page.revision, Err(too_large()));
+        return (page.revision, Err(too_large(query.max_bytes)));
     }
     let response = RangeResponse {
         header: None,

@@ -24,7 +24,7 @@ use super::node::Node;
 use super::passwords::{Algorithm, Passwords};
 use super::permits::{Permit, Permits};
 use super::request::Request;
-use super::scans::{Admit, Scans};
+use super::scans::{Admit, Scans, Threads};
 use super::{Api, CommandError, TimeoutCause, Unavailable, blocking, permissions};
 use crate::config::Config;
 use crate::replication::raft_loop::{ProposeError, WalShare};
@@ -59,7 +59,7 @@ impl Request<'_> {
 /// Size limit of the idempotency records of plain keys, and of those of sessions. At the limit, new idempotency keys are rejected.
 const MAX_IDEMPOTENCY_BYTES: u64 = 256 << 20;
 
-/// Minimum number of idempotency records above the limit that only releases can use.
+/// Minimum number of idempotency records above the limit that only releases and changes of users can use.
 const MIN_RELEASE_RESERVE: u64 = 500_000;
 
 /// Returns whether the command revokes a lease, or deletes one key on the condition of its creation, as the release of a lock does.
@@ -84,8 +84,6 @@ const NAMES_CALLERS: u32 = 2;
 
 /// The admission that a read with a small result needs. See [`super::scans`].
 pub(super) enum Cost {
-    /// The read is faster than waking a thread.
-    FewKeys,
     /// A holder must renew its lock during any overload.
     LockQueue,
     /// Any number of keys.
@@ -126,6 +124,11 @@ impl Api {
     /// Returns the revision that this member has applied.
     pub fn revision(&self) -> u64 {
         self.0.access.node.reader().revision()
+    }
+
+    /// Returns the oldest revision that this member can read.
+    pub(crate) fn compacted_revision(&self) -> u64 {
+        self.0.access.node.reader().compacted_revision()
     }
 
     /// Returns whether a request can skip [`wait_for_auth_state`](Self::wait_for_auth_state).
@@ -348,7 +351,8 @@ impl AuthorizedNode {
             let mut max_entries = self.max_idempotency_entries;
             let mut max_bytes = MAX_IDEMPOTENCY_BYTES;
             // Other clients wait for a release. It still needs its record, because a duplicate could release a later acquisition.
-            if is_release(&body) {
+            // A full table must not prevent a revocation either.
+            if is_release(&body) || matches!(body, Body::Auth(_)) {
                 max_entries += max_entries.max(MIN_RELEASE_RESERVE);
                 max_bytes *= 2;
             }
@@ -552,9 +556,8 @@ impl AuthorizedNode {
         let reader = self.read(context, request).await?.clone();
         let scan = move || Ok(scan(&reader)?);
         let found = match cost {
-            Cost::FewKeys => scan(),
             Cost::LockQueue => blocking(scan).await,
-            Cost::Survey => Box::pin(async { self.scans.survey_turn(context.deadline).await?.run(scan).await }).await,
+            Cost::Survey => Box::pin(async { self.scans.survey_turn(context.queue_deadline()).await?.run(scan).await }).await,
         };
         self.confirm(&context.caller, request)?;
         found.map_err(|failed| self.counted(failed))
@@ -575,7 +578,7 @@ impl AuthorizedNode {
             admit(memory_of(&page));
             Ok(page)
         };
-        let found = Box::pin(self.scans.page(reader, None, context.deadline, read, encode)).await;
+        let found = Box::pin(self.scans.page(reader, Threads::Scans, context.queue_deadline(), read, encode)).await;
         self.confirm(&context.caller, request)?;
         found.map_err(|failed| self.counted(failed))
     }

@@ -116,6 +116,39 @@ fn watch_resumes_after_a_restart_and_fails_at_a_compacted_revision() {
 }
 
 #[test]
+fn a_candidate_and_a_keepalive_survive_an_outage() {
+    let dir = tempfile::tempdir().unwrap();
+    let data_dir = dir.path().join("data").to_str().unwrap().to_owned();
+    let (client, peer) = (crate::support::free_port(), crate::support::free_port());
+    let mut server = Server::with(client, peer, &["--data-dir", &data_dir]);
+    server.ready();
+    let start = |args: &[&str]| {
+        let mut command = server.command();
+        Running(command.args(args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap())
+    };
+    let lease = server.ok(&["lease", "grant", "30s"]).trim().to_owned();
+    let mut keepalive = start(&["lease", "keepalive", &lease, "--forever", "--timeout", "5s"]);
+    let mut renewals = BufReader::new(keepalive.0.stdout.take().unwrap()).lines();
+    renewals.next().unwrap().unwrap();
+    let held = crate::program::request(client, "POST /v1/locks/elect/e?ttl=1h", "").unwrap();
+    assert!(held.starts_with("HTTP/1.1 200"), "{held}");
+    let holder = server.json(&["elect", "e"])["key"].as_str().unwrap().to_owned();
+    // The candidate notices the outage after 60 % of its TTL or later, and thus after the next renewal of the keepalive.
+    let mut candidate = start(&["elect", "e", "me", "--ttl", "15s", "--", "true"]);
+    let mut notices = BufReader::new(candidate.0.stderr.take().unwrap()).lines();
+    assert!(notices.next().unwrap().unwrap().contains("waiting"));
+    server.kill();
+    let notice = notices.next().unwrap().unwrap();
+    assert!(notice.contains("queue again"), "{notice}");
+
+    let server = Server::with(client, peer, &["--data-dir", &data_dir]);
+    server.ready();
+    assert!(renewals.next().is_some(), "the keepalive has exited");
+    server.ok(&["del", &holder]);
+    assert!(candidate.end().success());
+}
+
+#[test]
 fn leases_are_granted_shown_kept_and_revoked() {
     let server = Server::start();
     let id = server.ok(&["lease", "grant", "30s"]).trim().to_owned();

@@ -13,6 +13,8 @@ use super::{Client, ClientError, KeyValue, ListOptions, Page, Range};
 
 /// Delay before a failed list or watch is retried.
 const RETRY: Duration = Duration::from_millis(200);
+/// Delay after a rejection that only an administrator can resolve, such as a missing permission.
+const RETRY_REJECTED: Duration = Duration::from_secs(2);
 
 /// The keys of a range in memory. The copy always equals the range at one revision. It stays current across failovers and compactions,
 /// and keeps its last state during an outage, which [`is_current`](LocalCopy::is_current) reports.
@@ -39,7 +41,7 @@ struct State {
     /// The cluster of the revision, if a member has named it.
     cluster: Option<u64>,
     is_current: bool,
-    /// The error that ended the updates.
+    /// The rejection that prevents the updates.
     error: Option<ClientError>,
 }
 
@@ -68,7 +70,7 @@ impl LocalCopy {
         self.get(key.as_ref()).map(|kv| kv.value)
     }
 
-    /// Returns false while the copy is known to receive no changes: during an outage, and after a permanent error.
+    /// Returns false while the copy is known to receive no changes: during an outage, and while the cluster rejects its requests.
     #[must_use]
     pub fn is_current(&self) -> bool {
         self.state.borrow().is_current && !self.updates.is_finished()
@@ -89,7 +91,8 @@ impl LocalCopy {
     /// Waits for a change since the previous call, or since the copy was created. Cancel safe.
     ///
     /// # Errors
-    /// Fails if the updates have ended permanently, for example after a loss of the permission. The copy then keeps its last state.
+    /// Fails if the cluster rejects the updates, for example after a loss of the permission. The copy then keeps its last state, and
+    /// resumes when the cause has passed. The next call waits for that.
     pub async fn changed(&mut self) -> Result<(), ClientError> {
         let changed = self.state.changed().await;
         match &self.state.borrow().error {
@@ -131,26 +134,21 @@ async fn read(client: &Client, range: &Range) -> Result<State, ClientError> {
 async fn keep_current(client: Client, range: Range, state: watch::Sender<State>) {
     let mut must_read = false;
     loop {
-        if must_read {
-            match read(&client, &range).await {
-                Ok(new) => replace(&state, new),
-                Err(error) if needs_list(&error) || client.can_recover(&error) => {
-                    sleep(RETRY).await;
-                    continue;
-                }
-                Err(error) => return state.send_modify(|state| state.error = Some(error)),
+        let update = async {
+            if must_read {
+                replace(&state, read(&client, &range).await?);
+                must_read = false;
             }
-        }
-        let Err(error) = follow(&client, &range, &state).await else {
-            must_read = false;
-            continue;
+            follow(&client, &range, &state).await
         };
+        let Err(error) = update.await else { continue };
         update_silently(&state, |state| state.is_current = false);
-        must_read = needs_list(&error);
-        if !must_read && !client.can_recover(&error) {
-            return state.send_modify(|state| state.error = Some(error));
+        let is_rejected = !needs_list(&error) && !client.can_recover(&error);
+        must_read |= is_rejected || needs_list(&error);
+        if is_rejected {
+            state.send_if_modified(|state| state.error.replace(error).is_none());
         }
-        sleep(RETRY).await;
+        sleep(if is_rejected { RETRY_REJECTED } else { RETRY }).await;
     }
 }
 
@@ -160,7 +158,10 @@ fn needs_list(error: &ClientError) -> bool {
 }
 
 fn replace(state: &watch::Sender<State>, new: State) {
-    state.send_if_modified(|state| std::mem::replace(state, new).kvs != state.kvs);
+    state.send_if_modified(|state| {
+        let old = std::mem::replace(state, new);
+        old.kvs != state.kvs || old.error.is_some()
+    });
 }
 
 /// Changes the state without waking [`LocalCopy::changed`].

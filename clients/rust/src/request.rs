@@ -266,7 +266,9 @@ impl Client {
     }
 
     /// Returns whether background work continues after the error.
-    pub(super) fn can_recover(&self, error: &ClientError) -> bool {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn can_recover(&self, error: &ClientError) -> bool {
         error.is_transient() || self.needs_new_token(error)
     }
 

@@ -509,3 +509,19 @@ async fn token_function_is_called_after_its_failure_and_after_a_rejection() {
         assert!(request.contains(&format!("Bearer {token}")), "{request}");
     }
 }
+
+#[test]
+fn watch_has_no_time_limit_by_default() {
+    assert_eq!(WatchOptions::key(b"a").outage, Duration::MAX);
+}
+
+#[tokio::test]
+async fn local_copy_reports_a_rejection_once_and_resumes() {
+    const DENIED: Step = Step::Answer(403, "", r#"{"status":403,"code":"permission_denied"}"#);
+    const EMPTY: Step = Step::Answer(200, "", r#"{"revision":4,"kvs":[],"count":0,"more":false,"next":null}"#);
+    let server = Scripted::new(&[EMPTY, DENIED, DENIED, EMPTY, Step::Hang]).await;
+    let mut copy = client(&[&server.url]).local_copy(Range::prefix("a")).await.unwrap();
+    assert_eq!(copy.changed().await.unwrap_err().code(), Some("permission_denied"));
+    timeout(TIMEOUT, copy.changed()).await.unwrap().unwrap();
+    assert!(copy.is_current());
+}

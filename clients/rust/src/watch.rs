@@ -34,7 +34,7 @@ pub struct WatchOptions {
     pub prev: bool,
     /// Only puts, or only deletions.
     pub only: Option<EventKind>,
-    /// Maximum time to retry after an interruption. The watch then fails with the last error.
+    /// Maximum time to retry after an interruption. The watch then fails with the last error. Default: no limit.
     pub outage: Duration,
 }
 
@@ -63,7 +63,7 @@ impl WatchOptions {
             from_revision: None,
             prev: false,
             only: None,
-            outage: Duration::from_secs(60),
+            outage: Duration::MAX,
         }
     }
 }

@@ -5,13 +5,16 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Subcommand;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::cli::CliError;
 use crate::cli::client::Session;
 use crate::cli::client::args::{duration, lease_id};
 use crate::cli::io::output::visible;
 use crate::client::{ClientError, Lease, LeaseDetail};
+
+/// Delay before a failed renewal is retried.
+const RETRY: Duration = Duration::from_millis(200);
 
 /// `metcd lease …`
 #[derive(Debug, Subcommand)]
@@ -39,7 +42,7 @@ pub enum LeaseCommand {
         /// Lease ID (decimal, or hexadecimal as in etcdctl).
         #[arg(value_parser = lease_id)]
         id: u64,
-        /// Keep renewing until interrupted or until the lease is lost.
+        /// Keep renewing until interrupted, or until the lease is lost, or can have expired during an outage.
         #[arg(long)]
         forever: bool,
     },
@@ -103,8 +106,22 @@ fn show(session: &Session, lease: &LeaseDetail) -> Result<(), CliError> {
 }
 
 async fn keep_alive(session: &Session, id: &str, forever: bool) -> Result<(), CliError> {
+    let client = &session.client;
+    let mut renewed_at = Instant::now();
+    let mut valid_for = Duration::ZERO;
     loop {
-        let lease = session.client.keep_lease_alive(id).await?;
+        let sent_at = Instant::now();
+        let lease = match client.keep_lease_alive(id).await {
+            Ok(lease) => lease,
+            // Scripts stop their work when this command exits, so a further attempt must end before the lease can expire.
+            Err(error) if client.can_recover(&error) && renewed_at.elapsed() + RETRY + client.timeout() < valid_for => {
+                sleep(RETRY).await;
+                continue;
+            }
+            Err(error) => return Err(error.into()),
+        };
+        renewed_at = sent_at;
+        valid_for = Duration::try_from_secs_f64(lease.ttl).unwrap_or_default();
         let ttl = seconds(lease.ttl);
         session.show(&lease, &format!("lease {id} renewed, TTL {ttl}"), [("ID", &id), ("TTL", &ttl)])?;
         if !forever {

@@ -19,13 +19,15 @@ use crate::cli::io::family::GRACE;
 use crate::cli::io::output::{self, Format};
 use crate::cli::io::process::{Ended, adopt_orphans, interrupted, spawn};
 use crate::cli::io::watchdog::Watchdog;
-use crate::client::{KeyValue, Lock, LockError};
+use crate::client::{ClientError, KeyValue, Lock, LockError};
 
 const LOCKS: &str = "lock/";
 const ELECTIONS: &str = "elect/";
 
 /// A candidate reports the holder after this time, so that brief contention prints nothing.
 const REPORT_AFTER: Duration = Duration::from_secs(1);
+/// Delay between the attempts of a candidate to return to the queue.
+const REJOIN_PAUSE: Duration = Duration::from_millis(500);
 /// Time for the release after a signal.
 const EXIT_WITHIN: Duration = Duration::from_secs(2);
 
@@ -147,7 +149,7 @@ async fn compete(session: &Session, name: &[u8], value: Option<&[u8]>, args: &Ho
     let has_signal = Cell::new(false);
     // One listener covers the wait and the command, so that no signal is lost.
     let stop = interrupted().inspect(|_| has_signal.set(true));
-    let result = hold(session, &mut lock, value, args, stop).await;
+    let result = hold(session, &mut lock, name, value, args, stop).await;
     // The release can be interrupted, because the lease expires anyway.
     tokio::select! {
         _ = lock.release() => {}
@@ -160,6 +162,7 @@ async fn compete(session: &Session, name: &[u8], value: Option<&[u8]>, args: &Ho
 async fn hold(
     session: &Session,
     lock: &mut Lock,
+    name: &[u8],
     value: Option<&[u8]>,
     args: &HoldArgs,
     stop: impl Future<Output = u8>,
@@ -168,7 +171,7 @@ async fn hold(
     tokio::select! {
         biased;
         number = &mut stop => return Err(CliError::Interrupted(number)),
-        acquired = acquire(session, lock, value, args.wait) => acquired?,
+        acquired = acquire(session, lock, name, value, args) => acquired?,
     }
     if args.command.is_empty() {
         announce(session.format, lock)?;
@@ -260,28 +263,67 @@ fn announce(format: Format, lock: &Lock) -> Result<(), CliError> {
 }
 
 /// Joins the queue and waits for all predecessors. The first attempt always completes, even if `wait` is zero.
-async fn acquire(session: &Session, lock: &mut Lock, value: Option<&[u8]>, wait: Option<Duration>) -> Result<(), CliError> {
-    let deadline = wait.map(|wait| Instant::now() + wait);
-    if let Err(error) = lock.join(value.map_or_else(holder::this_process, <[u8]>::to_vec).into()).await {
+async fn acquire(session: &Session, lock: &mut Lock, name: &[u8], value: Option<&[u8]>, args: &HoldArgs) -> Result<(), CliError> {
+    let deadline = args.wait.map(|wait| Instant::now() + wait);
+    if let Err(error) = join(lock, value).await {
         let is_denied = error.code() == Some("permission_denied");
         let advice = if is_denied { prefix_advice(lock.key()) } else { String::new() };
         return Err(CliError::from(error).map_message(|message| message + &advice));
     }
+    loop {
+        let result = wait_in_queue(session, lock, value, deadline).await;
+        // A removal by an administrator is final. It is noticed at the next renewal, after a third of the TTL.
+        let had_outage = lock.renewed().borrow().elapsed() > args.ttl / 2;
+        let is_in_time = deadline.is_none_or(|deadline| Instant::now() < deadline);
+        if !(matches!(result, Err(CliError::Failed(_))) && had_outage && is_in_time) {
+            return result;
+        }
+        output::warn("the place in the queue is lost in an outage, trying to queue again");
+        tokio::select! {
+            next = rejoin(session, name, value, args) => *lock = next?,
+            () = until(deadline) => return result,
+        }
+    }
+}
+
+async fn join(lock: &mut Lock, value: Option<&[u8]>) -> Result<(), ClientError> {
+    lock.join(value.map_or_else(holder::this_process, <[u8]>::to_vec).into()).await
+}
+
+/// Joins the queue with a new lease, as soon as the cluster is available.
+async fn rejoin(session: &Session, name: &[u8], value: Option<&[u8]>, args: &HoldArgs) -> Result<Lock, ClientError> {
+    loop {
+        let attempt = async {
+            let mut lock = Lock::prepare_with_grace(&session.client, name, args.ttl, args.grace()).await?;
+            join(&mut lock, value).await.map(|()| lock)
+        };
+        match attempt.await {
+            Err(error) if session.client.can_recover(&error) || error.code() == Some("lease_not_found") => sleep(REJOIN_PAUSE).await,
+            result => return result,
+        }
+    }
+}
+
+async fn until(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => sleep_until(deadline).await,
+        None => std::future::pending().await,
+    }
+}
+
+async fn wait_in_queue(session: &Session, lock: &Lock, value: Option<&[u8]>, deadline: Option<Instant>) -> Result<(), CliError> {
     let (_, ahead) = lock.predecessors().await.map_err(failed)?;
     let Some(first) = ahead.first() else { return Ok(()) };
     let subject = if value.is_some() { "leadership" } else { "lock" };
     let expired = async {
-        if wait.is_none_or(|wait| wait > REPORT_AFTER) {
+        if deadline.is_none_or(|deadline| deadline > Instant::now() + REPORT_AFTER) {
             sleep(REPORT_AFTER).await;
             output::warn(&format!(
                 "waiting: the {subject} is {}",
                 describe_holder(session, lock, first).await
             ));
         }
-        match deadline {
-            Some(deadline) => sleep_until(deadline).await,
-            None => std::future::pending().await,
-        }
+        until(deadline).await;
     };
     tokio::select! {
         () = expired => return Err(CliError::NotMet(format!("the {subject} is {}", describe_holder(session, lock, first).await))),

@@ -102,3 +102,52 @@ async def test_close_ends_waiting_readers(adb: metcd.AsyncClient, p: str) -> Non
         await asyncio.sleep(0)
         await adb.aclose()
         assert [type(result) for result in await readers] == [metcd.Closed, metcd.Closed]
+
+
+def is_readable(mirror: metcd.Mirror | metcd.AsyncMirror) -> bool:
+    with suppress(metcd.PermissionDenied):
+        return len(mirror) > 0
+    return False
+
+
+async def test_mirrors_and_watches_resume_when_the_permission_returns(cluster: Cluster, adb: metcd.AsyncClient, p: str) -> None:
+    token = cluster.new_token("frank", "read", p)
+    await adb.put(p, "first")
+    with metcd.Client(cluster.urls(), token=token, cacert=cluster.cacert) as db, db.mirror(p) as in_block:
+        async with metcd.AsyncClient(cluster.urls(), token=token, cacert=cluster.cacert) as reader, reader.watch(p) as events:
+            of_asyncio = await reader.mirror(p).open()
+            mirrors = (db.mirror(p).open(), in_block, of_asyncio)
+            snapshots = of_asyncio.snapshots()
+            await snapshots.next()
+
+            cluster.new_token("frank", "read", "other/")
+            await adb.put(p, "second")
+            await eventually(lambda: not any(map(is_readable, mirrors)))
+            for action in (events.next, snapshots.next, of_asyncio.open):
+                with pytest.raises(metcd.PermissionDenied):
+                    await action()
+
+            cluster.new_token("frank", "read", p)
+            await eventually(lambda: all(map(is_readable, mirrors)))
+            assert [mirror[p].text for mirror in mirrors] == ["second"] * 3
+            assert (await snapshots.next())[p].text == (await events.next()).kv.text == "second"
+
+
+async def test_mirror_raises_a_rejection_until_it_has_loaded_again(adb: metcd.AsyncClient, proxy: Proxy, p: str) -> None:
+    async with proxy.client(timeout=1) as db:
+        mirror = db.mirror(p)
+        while not mirror.connected:
+            with suppress(metcd.Unavailable):
+                await mirror.open()
+        proxy.fault = problem(401, "unauthenticated")
+        await proxy.disconnect_all()
+        with pytest.raises(metcd.Unauthenticated):
+            async for _ in mirror.snapshots():
+                pass
+        proxy.fault = proxy.disconnect
+        with pytest.raises(metcd.Unauthenticated):
+            await mirror.open()
+        await adb.put(p, "")
+        proxy.fault = proxy.forward
+        await eventually(lambda: mirror.connected)
+        assert p in mirror

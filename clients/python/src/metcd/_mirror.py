@@ -3,17 +3,21 @@
 import asyncio
 from abc import abstractmethod
 from collections.abc import ItemsView, Iterator, KeysView, Mapping, ValuesView
+from contextlib import suppress
 from typing import Self
 
 from ._errors import Closed, Error
 from ._keys import Changes, ChangesAfter, list_keys
 from ._model import Event, KeyValue, Snapshot, to_key
-from ._stream import RECONNECT_PAUSE, AsyncFeed, persist
+from ._stream import RECONNECT_PAUSE, AsyncFeed
 from ._threads import native_lock
 from ._transport import Transport, log
 
 # `future_revision` means that the endpoints now belong to a new cluster.
 _HISTORY_ERRORS = ("compacted", "future_revision")
+# The longest pauses between two loads, in seconds. A rejection usually lasts until an administrator acts.
+_MAX_PAUSE = 1
+_MAX_PAUSE_REJECTED = 4
 CLOSED = "the mirror is closed, or its `with` block has ended"
 
 
@@ -30,7 +34,11 @@ class Copy:
         self._snapshot: Snapshot | None = None
         self._changed = asyncio.Event()
         self._changes: Changes | None = None
+        # The reason why the copy has stopped.
         self._error: Exception | None = None
+        # Reads raise this error instead of returning stale keys, until the next successful load.
+        self._rejection: Exception | None = None
+        self._retry_now = asyncio.Event()
         self._task = transport.spawn(self._follow())
         self._task.add_done_callback(lambda _: self.stop(Closed("the client is closed")))
 
@@ -76,6 +84,10 @@ class Copy:
         return AsyncFeed(self._transport, fetch)
 
     async def wait_until_loaded(self) -> None:
+        if self._rejection:
+            self._retry_now.set()
+            await self._changed.wait()
+            self._check()
         while not self.is_loaded:
             self._check()
             await self._changed.wait()
@@ -101,28 +113,47 @@ class Copy:
                 await asyncio.sleep(RECONNECT_PAUSE)
         with self._mutex:
             # A reconnect without a change is no new state for `snapshots`.
-            if listing.kvs != self._kvs or listing.revision < self._revision:
+            if self._rejection or listing.kvs != self._kvs or listing.revision < self._revision:
                 self._snapshot = None
             self._kvs = listing.kvs
             self._revision = listing.revision
             self._changes = changes
+            self._rejection = None
         self._notify()
         return changes
 
     async def _follow(self) -> None:
         try:
             changes = await self._load()
-            while True:
-                try:
-                    self._apply(await changes.next())
-                except Error as error:
-                    if error.code not in _HISTORY_ERRORS:
-                        raise
-                    changes = await persist(self._transport, self._load, f"the mirror of {self._prefix!r}")
         except Exception as error:
-            if self.is_loaded:
-                log.error("the mirror of %r has stopped: %s", self._prefix, error)
-            self.stop(error)
+            return self.stop(error)
+        while True:
+            try:
+                self._apply(await changes.next())
+            except Exception as error:
+                changes.stream.disconnect()
+                changes = await self._reload(error)
+
+    async def _reload(self, error: Exception) -> Changes:
+        """Loads the keys as soon as the cause of `error` has passed."""
+        pause = RECONNECT_PAUSE
+        while True:
+            if isinstance(error, Closed):
+                self.stop(error)
+            if not isinstance(error, Error) or not (error.code in _HISTORY_ERRORS or self._transport.is_temporary(error)):
+                if self._rejection is None:
+                    log.error("the mirror of %r is rejected, retrying: %s", self._prefix, error)
+                self._rejection = error
+            self._notify()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(pause):
+                    await self._retry_now.wait()
+            self._retry_now.clear()
+            pause = min(pause * 2, _MAX_PAUSE_REJECTED if self._rejection else _MAX_PAUSE)
+            try:
+                return await self._load()
+            except Exception as next_error:
+                error = next_error
 
     def _apply(self, events: list[Event]) -> None:
         with self._mutex:
@@ -139,14 +170,15 @@ class Copy:
         self._changed.clear()
 
     def _check(self) -> None:
-        if self._error:
-            raise self._error.with_traceback(None)
+        if error := self._error or self._rejection:
+            raise error.with_traceback(None)
 
 
 class BaseMirror(Mapping[str, KeyValue]):
     """A mapping that follows a prefix. Reads send no request, and see each transaction entirely or not at all.
 
-    During an outage, it keeps the last state. After a permanent error, such as a revoked token, each read raises that error.
+    During an outage, it keeps the last state. While the cluster rejects it, as after a revoked role, each read raises that error.
+    It resumes when the cause has passed.
     """
 
     @abstractmethod

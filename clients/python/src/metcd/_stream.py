@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Generic, Self, TypeVar
 
-from ._errors import Closed, Error
+from ._errors import Closed, Compacted, Error
 from ._model import Json
 from ._transport import NETWORK_ERRORS, Request, Response, Transport, log
 
@@ -126,8 +126,11 @@ class AsyncFeed(Generic[T]):
         """Returns the next item. Raises `TimeoutError` if none arrives within `timeout` seconds."""
         async with asyncio.timeout(timeout):
             while not self._items:
-                if self._error:
-                    raise self._error
+                if error := self._error:
+                    # The cause can pass, as when a role is granted again, so the next call tries again.
+                    if isinstance(error, Error) and not isinstance(error, Closed | Compacted):
+                        self._error = None
+                    raise error
                 # A separate task, so that a reconnect continues while the caller polls with short timeouts.
                 fetching = self._fetching = self._fetching or self._transport.spawn(self._fill())
                 await asyncio.wait([fetching])

@@ -156,7 +156,8 @@ fn command() -> clap::Command {
 
 fn run(cli: &Cli) -> Result<(), CliError> {
     if !matches!(cli.command, Command::Client(_) | Command::Cert(cert::CertCommand::Show { .. })) {
-        cli.client.reject_elsewhere(matches!(cli.command, Command::Version))?;
+        cli.client
+            .check_elsewhere(matches!(cli.command, Command::Version), misleading_flags(&cli.command))?;
     }
     if matches!(cli.command, Command::Client(_) | Command::Recover(_)) {
         crate::telemetry::print_progress_with(io::output::warn);
@@ -172,6 +173,26 @@ fn run(cli: &Cli) -> Result<(), CliError> {
         Command::Wal(command) => inspect_wal(command),
         Command::Version => version(cli.client.format()),
         Command::Completions { shell } => completions(*shell),
+    }
+}
+
+/// Returns the client flags from which a user expects another result of this command: a format, TLS, a CA or a certain member.
+fn misleading_flags(command: &Command) -> &'static [&'static str] {
+    match command {
+        Command::Serve(_) | Command::Witness(_) | Command::Etcd { .. } => &[
+            "--output",
+            "--endpoints",
+            "--local",
+            "--cacert",
+            "--cert",
+            "--key",
+            "--timeout",
+            "--serializable",
+        ],
+        Command::Cert(_) => &["--output", "--cert", "--key"],
+        Command::Config(_) | Command::Recover(_) => &["--output", "--local"],
+        Command::Wal(_) => &["--output"],
+        Command::Client(_) | Command::Version | Command::Completions { .. } => &[],
     }
 }
 

@@ -359,3 +359,25 @@ fn quoted_list_variables_are_accepted() {
         assert_eq!(show(&list), expected, "{list}");
     }
 }
+
+#[test]
+fn the_flags_of_a_wrapper_cause_only_a_warning() {
+    let server = Server::start();
+    let dir = tempfile::tempdir().unwrap();
+    for (line, warnings) in [
+        ("snapshot save backup.snap", 0),
+        ("snapshot restore backup.snap --data-dir restored", 1),
+        ("cert secret", 1),
+        ("version", 1),
+    ] {
+        let mut wrapper = metcd();
+        wrapper.args(["--endpoints", &server.url]).args(line.split(' ')).current_dir(&dir);
+        if warnings == 0 {
+            wrapper.args(crate::support::TIMEOUT);
+        }
+        let done = run(&mut wrapper, b"");
+        let found = done.stderr.matches("--endpoints has no effect").count();
+        assert_eq!((done.code, found), (0, warnings), "{line}: {}", done.stderr);
+    }
+    server.fails(2, &["config", "show", "--output", "json"]);
+}

@@ -327,7 +327,7 @@ fn invalid_source_is_rejected() {
         (&["--from-etcd", &nobody], 1, "refused"),
         (&["--from-etcd", "ftp://a"], 2, "http://host:2379"),
         (&["--from-etcd", &server.url, "file"], 2, "cannot be used"),
-        (&["--once"], 2, "--from-etcd"),
+        (&["--delete"], 2, "--from-etcd"),
         (
             &["--from-etcd", "https://127.0.0.1:1", "--etcd-cert", "/dev/null"],
             2,

@@ -354,3 +354,12 @@ fn export_is_imported_under_any_name_and_an_at_sign_gets_a_hint() {
     let error = server.fails(1, &["import", &format!("@{file}")]);
     assert!(error.contains(&format!("Omit the @: write {file}")), "{error}");
 }
+
+#[test]
+fn a_prefix_selects_the_keys_of_a_file() {
+    let server = Server::start();
+    let input = r#"[{"key":"app/a","value":"1"},{"key":"billing/b","value":"2"}]"#;
+    assert!(imports(&server, &["--prefix", "app/"], input, 1).contains("outside of --prefix"));
+    rejects(&server, &["--prefix", "other/"], input, "check --prefix");
+    assert_eq!(server.ok(&["ls"]), "app/a\n");
+}

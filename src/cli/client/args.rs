@@ -56,7 +56,7 @@ pub struct ClientArgs {
         value_name = "CONFIG",
         num_args = 0..=1,
         require_equals = true,
-        conflicts_with_all = ["endpoints", "cacert"],
+        conflicts_with = "endpoints",
         help_heading = CLIENT_OPTIONS
     )]
     local: Option<Option<PathBuf>>,
@@ -102,8 +102,8 @@ impl ClientArgs {
     /// Validates the options for a command that is not a client command. `has_formats` allows `--output`.
     ///
     /// # Errors
-    /// A client option is set.
-    pub fn reject_elsewhere(&self, has_formats: bool) -> Result<(), CliError> {
+    /// An option of `misleading` is set. The other options cause a warning.
+    pub fn check_elsewhere(&self, has_formats: bool, misleading: &[&str]) -> Result<(), CliError> {
         let given = [
             ("--endpoints", !self.endpoints.is_empty()),
             ("--cacert", self.cacert.is_some()),
@@ -114,10 +114,14 @@ impl ClientArgs {
             ("--timeout", self.timeout.is_some()),
             ("--serializable", self.serializable),
         ];
-        match given.iter().find(|(_, given)| *given) {
-            Some((name, _)) => Err(CliError::Usage(format!("{name} applies only to client commands: see --help"))),
-            None => Ok(()),
+        let given: Vec<&str> = given.into_iter().filter_map(|(name, is_given)| is_given.then_some(name)).collect();
+        if let Some(name) = given.iter().find(|name| misleading.contains(name)) {
+            return Err(CliError::Usage(format!("{name} applies only to client commands: see --help")));
         }
+        for name in given {
+            warn(&format!("warning: {name} has no effect here: this command contacts no cluster"));
+        }
+        Ok(())
     }
 
     /// Returns a copy with `--local` resolved to an endpoint, a certificate and a token.

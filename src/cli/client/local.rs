@@ -10,7 +10,8 @@ use crate::datadir::ADMIN_TOKEN;
 const INSTALLED: &str = "/etc/metcd/metcd.toml";
 
 /// Connection settings for the local member.
-pub(super) struct Local {
+pub(in crate::cli) struct Local {
+    pub(in crate::cli) data_dir: PathBuf,
     pub(super) url: String,
     /// The server certificate, if TLS is enabled.
     pub(super) certificate: Option<PathBuf>,
@@ -19,7 +20,7 @@ pub(super) struct Local {
 }
 
 /// Loads the configuration like `metcd serve`, from `file` or the packaged file, and the environment.
-pub(super) fn find(file: Option<&Path>) -> Result<Local, CliError> {
+pub(in crate::cli) fn find(file: Option<&Path>) -> Result<Local, CliError> {
     let installed = || Some(Path::new(INSTALLED)).filter(|path| path.exists());
     let config = crate::cli::config::load(file.or_else(installed))?;
     let data_dir = &config.node.data_dir;
@@ -34,6 +35,7 @@ pub(super) fn find(file: Option<&Path>) -> Result<Local, CliError> {
     let scheme = if config.tls_client.cert.is_some() { "https" } else { "http" };
     let socket = config.listen.sockets.first().filter(|_| config.listen.sockets_only);
     Ok(Local {
+        data_dir: data_dir.clone(),
         url: socket.map_or_else(|| format!("{scheme}://{}", reachable(config.listen.client)), ToString::to_string),
         certificate: config.tls_client.cert,
         token,

@@ -2,7 +2,7 @@
 
 pub(super) mod advice;
 pub(super) mod args;
-mod local;
+pub(super) mod local;
 mod session;
 
 use clap::Subcommand;

@@ -33,6 +33,7 @@ use self::live::LiveArgs;
 use self::table::TableArgs;
 use super::CliError;
 use super::client::Session;
+use super::client::args::bytes;
 use super::export::{Unit, progress};
 use super::io::foreign::{self, Foreign};
 use super::io::output::{hint, warn};
@@ -163,8 +164,8 @@ pub(crate) async fn run(session: &Session, args: &ImportArgs) -> Result<(), CliE
     if args.file == Path::new("-") && io::stdin().is_terminal() {
         hint("reading keys from the terminal: finish with Ctrl-D");
     }
-    let (input, bytes) = open(&args.file).map_err(unreadable)?;
-    let bar = progress("import", Unit::Bytes, bytes);
+    let (input, size) = open(&args.file).map_err(unreadable)?;
+    let bar = progress("import", Unit::Bytes, size);
     let mut input = bar.wrap_read(input);
     let mut head = Vec::new();
     let begun = (&mut input).take(foreign::HEAD_BYTES as u64).read_to_end(&mut head);
@@ -176,7 +177,8 @@ pub(crate) async fn run(session: &Session, args: &ImportArgs) -> Result<(), CliE
     let text = Utf8Reader::new(head.chain(input));
     let source = Source::new(format, &args.table, BufReader::with_capacity(READ_BYTES, text));
     let mut source = source.map_err(|InputError { line, why }| CliError::Failed(format!("line {line}: {why}; no keys were imported")))?;
-    let mut import = Import::new(&session.client, format != FileFormat::Etcd);
+    let prefix = args.live.prefix.as_ref().map(bytes).unwrap_or_default();
+    let mut import = Import::new(&session.client, format, prefix);
     let result = import.read(&mut source).await;
     bar.finish_and_clear();
     if let Source::Flat(flat) = &source {
@@ -188,6 +190,12 @@ pub(crate) async fn run(session: &Session, args: &ImportArgs) -> Result<(), CliE
     result.map_err(|error| error.reworded(format!("{error}; {} keys were imported before", import.imported)))?;
     if let Some(lost) = import.lost.warning() {
         warn(&lost);
+    }
+    if import.outside > 0 {
+        if import.outside == import.read {
+            return Err(CliError::Failed(format!("no key of {name} starts with the prefix: check --prefix")));
+        }
+        warn(&format!("keys outside of --prefix are not imported: {}", import.outside));
     }
     // `consul kv import` also accepts objects without `flags`, which cannot be told from those of metcd.
     if format == FileFormat::Json && import.lost.looks_encoded == Some(true) && !source.needs_an_end(import.read) {
@@ -311,6 +319,9 @@ impl Lost {
 /// Writes the items of a source.
 struct Import {
     writer: BatchWriter,
+    prefix: Vec<u8>,
+    /// Number of keys that were skipped, because they do not start with `prefix`.
+    outside: u64,
     /// The origin of a write is its line number.
     batch: Batch<u64>,
     /// Number of keys that the server has rejected for their size.
@@ -326,17 +337,19 @@ struct Import {
 }
 
 impl Import {
-    fn new(client: &Client, needs_values: bool) -> Import {
+    fn new(client: &Client, format: FileFormat, prefix: &[u8]) -> Import {
         Import {
             // A repeated put has the same effect, and a full idempotency table would stop the writes of other clients.
             writer: BatchWriter::new(client.clone().without_idempotency_keys()),
+            prefix: prefix.to_vec(),
+            outside: 0,
             batch: Batch::default(),
             oversized: 0,
             read: 0,
             imported: 0,
             lost: Lost::default(),
             end: End::Open,
-            needs_values,
+            needs_values: format != FileFormat::Etcd,
             without_value: 0,
         }
     }
@@ -376,6 +389,10 @@ impl Import {
 
     async fn add(&mut self, number: u64, entry: Entry) -> Result<(), CliError> {
         self.read += 1;
+        if !entry.key.starts_with(&self.prefix) {
+            self.outside += 1;
+            return Ok(());
+        }
         // Without its lease, an entry would block the clients of etcd permanently.
         if entry.had_lease && crate::v1::lock_of_entry(&entry.key, entry.lease, 1).is_some() {
             self.lost.locks += 1;

@@ -95,7 +95,7 @@ pub struct DelArgs {
     #[arg(long, value_name = "REVISION", value_parser = if_match, conflicts_with = "prefix")]
     if_match: Option<Condition>,
     /// Delete a prefix with several requests, so that the number of keys is unlimited. Not atomic.
-    #[arg(long, requires = "prefix")]
+    #[arg(long)]
     batches: bool,
     /// Skip the confirmation that a terminal shows before all keys are deleted.
     #[arg(long, short)]

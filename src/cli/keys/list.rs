@@ -43,7 +43,7 @@ pub struct LsArgs {
     #[arg(long)]
     desc: bool,
     /// Print only the number of keys.
-    #[arg(long, conflicts_with_all = ["limit", "desc", "values"])]
+    #[arg(long, conflicts_with_all = ["limit", "desc"])]
     count: bool,
     /// Include the values. The plain format separates key and value with a tab.
     #[arg(long)]

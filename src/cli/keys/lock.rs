@@ -52,7 +52,6 @@ pub struct LockArgs {
 /// `metcd elect`
 #[derive(Debug, Args)]
 #[command(after_help = format!("Examples:\n  metcd elect scheduler node-7 -- ./scheduler\n  metcd elect scheduler    # print the leader\n\n{ENVIRONMENT}"))]
-#[command(mut_arg("ttl", |ttl| ttl.requires("value")), mut_arg("wait", |wait| wait.requires("value")))]
 pub struct ElectArgs {
     /// Election name. The full name is elect/NAME.
     name: OsString,

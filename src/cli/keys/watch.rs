@@ -33,7 +33,7 @@ pub struct WatchArgs {
     #[arg(long, value_name = "N")]
     from_revision: Option<u64>,
     /// Include the previous value.
-    #[arg(long, conflicts_with = "command")]
+    #[arg(long)]
     prev: bool,
     /// Show only events of this type: put or delete.
     #[arg(long, value_name = "KIND", value_parser = PossibleValuesParser::new([PUT, DELETE]).map(|name| kind(&name)), hide_possible_values = true)]

@@ -1,9 +1,18 @@
-//! Rejects flags that clap accepts although they would have no effect.
+//! Finds flags that clap accepts although they have no effect.
+//!
+//! Such a flag is an error only if the command would give a wrong result. Otherwise it causes a warning, because wrappers pass the same
+//! flags to each command.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
 
 use clap::builder::Resettable;
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
-use clap::{Arg, ArgMatches, Command};
+use clap::{ArgMatches, Command, FromArgMatches as _};
+
+use crate::cli::client::local;
+use crate::cli::serve::ConfigArgs;
 
 /// Returns a command that enforces each `requires`. clap drops a requirement if another argument conflicts with its target.
 pub(super) fn without_conflicts(command: Command) -> Command {
@@ -12,8 +21,8 @@ pub(super) fn without_conflicts(command: Command) -> Command {
         .mut_subcommands(without_conflicts)
 }
 
-/// Checks the rules that clap cannot express.
-pub(super) fn check(mut command: &Command, mut matches: &ArgMatches) -> Result<(), clap::Error> {
+/// Checks the rules that clap cannot express. Returns the warnings.
+pub(super) fn check(mut command: &Command, mut matches: &ArgMatches, words: &[OsString]) -> Result<Vec<String>, clap::Error> {
     let mut path = Vec::new();
     while let Some((name, inner)) = matches.subcommand()
         && let Some(subcommand) = command.find_subcommand(name)
@@ -22,34 +31,58 @@ pub(super) fn check(mut command: &Command, mut matches: &ArgMatches) -> Result<(
         command = subcommand;
         matches = inner;
     }
-    let is_given = |argument: &&Arg| is_given(matches, argument.get_id().as_str());
-    for argument in command.get_arguments().filter(is_given) {
-        let Some(flag) = argument.get_long() else { continue };
-        let rejected = |reason: &str| Err(clap::Error::raw(ErrorKind::ArgumentConflict, format!("--{flag} {reason}")));
-        // clap does not compare the global flags before the name of a command with those after it.
-        if let Some(other) = command.get_arg_conflicts_with(argument).into_iter().find(is_given) {
-            return rejected(&format!("cannot be used with --{}", other.get_long().unwrap_or_default()));
-        }
-        if let Some(reason) = why_ignored(&path, flag, matches) {
-            return rejected(reason);
-        }
+    if let Some(message) = why_wrong(&path, matches, words) {
+        return Err(clap::Error::raw(ErrorKind::ArgumentConflict, message));
     }
-    Ok(())
+    let given = command
+        .get_arguments()
+        .filter(|argument| is_given(matches, argument.get_id().as_str()));
+    let warning = |flag: &str| Some(format!("warning: --{flag} has no effect {}", why_ignored(&path, flag, matches)?));
+    Ok(given.filter_map(|argument| warning(argument.get_long()?)).collect())
 }
 
 fn is_given(matches: &ArgMatches, id: &str) -> bool {
     matches.ids().any(|known| known == id) && matches.value_source(id) == Some(ValueSource::CommandLine)
 }
 
-/// Returns the reason if the mode of a command ignores a flag.
+/// Returns the message if the command would act on another cluster or directory than the user has selected.
+fn why_wrong(path: &[&str], matches: &ArgMatches, words: &[OsString]) -> Option<&'static str> {
+    let has = |id| is_given(matches, id);
+    if !has("local") {
+        return None;
+    }
+    // clap does not compare the flags before the name of a command with those after it. `--local` always takes precedence, which is
+    // right only if it follows the `--endpoints` of a wrapper.
+    let position = |flag: &str| words.iter().position(|word| word.as_encoded_bytes().starts_with(flag.as_bytes()));
+    if has("endpoints") && position("--endpoints") > position("--local") {
+        return Some("--local cannot be used with --endpoints");
+    }
+    let creates_directory = path == ["snapshot", "restore"] || (path == ["backup", "restore"] && !has("file") && !has("into"));
+    if creates_directory && !has("data_dir") && !has("config") && !has("sets") && misses_local_member(matches) {
+        return Some("--local does not select the directory of a restore: use --config with the file of the member");
+    }
+    None
+}
+
+/// Returns whether a restore would use another data directory than the member of `--local`.
+fn misses_local_member(matches: &ArgMatches) -> bool {
+    let file = matches.get_one::<PathBuf>("local").map(PathBuf::as_path);
+    match (local::find(file), ConfigArgs::from_arg_matches(matches).map(|args| args.load())) {
+        (Ok(member), Ok(Ok(restored))) => member.data_dir != restored.config.node.data_dir,
+        // The command reports an invalid configuration.
+        _ => false,
+    }
+}
+
+/// Returns the circumstance if the mode of a command ignores a flag.
 fn why_ignored(path: &[&str], flag: &str, matches: &ArgMatches) -> Option<&'static str> {
     let has = |id| is_given(matches, id);
     let is = |id, value: &str| matches.get_raw(id).is_some_and(|mut values| values.any(|given| given == value));
     Some(match (path, flag) {
-        // The user can mistake this for a restore into the cluster. Commands that only read a file accept the flags of a wrapper.
-        (["snapshot", "restore"], "endpoints" | "local") => "has no effect, because this command does not contact a cluster",
-        (["backup", "restore"], "endpoints") => "has no effect: --into names the cluster",
-        (["backup", "restore"], "local") if !has("into") => "requires --into. For the data directory of a member, use --config",
+        (_, "endpoints" | "cacert") if has("local") && !has("into") => "with --local",
+        (["backup", "restore"], "endpoints") if has("into") => "with --into, which names the cluster",
+        // The user can mistake this for a restore into the cluster. Commands that only read a file accept the flags silently.
+        (["snapshot" | "backup", "restore"], "endpoints" | "local") if !has("into") => "here: this restore changes no running cluster",
         (
             ["backup", "restore"],
             "id"
@@ -62,22 +95,30 @@ fn why_ignored(path: &[&str], flag: &str, matches: &ArgMatches) -> Option<&'stat
             | "join"
             | "store"
             | "wal",
-        ) if has("file") || has("into") => "describes a new data directory, which --file and --into do not create",
-        (["cert", "new"], "san") if has("clients") && !has("members") && !has("renew") => "applies only to --member and --renew",
-        (["bench", _], "theta") if !is("distribution", "zipf") => "requires --distribution zipf",
+        ) if has("file") || has("into") => "with --file and --into, which create no data directory",
+        (["backup", "restore"], "delete-new" | "include-leased") if !has("into") => "without --into",
+        (["bench", _], "theta") if !is("distribution", "zipf") => "without --distribution zipf",
+        (["cert", "new"], "san") if has("clients") && !has("members") && !has("renew") => "without --member or --renew",
+        (["del"], "batches") if !has("prefix") => "without --prefix",
+        (["elect"], "ttl" | "wait") if !has("value") => "without the value of a candidate",
+        (["import"], "once" | "etcd-user" | "etcd-cacert" | "etcd-cert" | "etcd-key") if !has("from_etcd") => "without --from-etcd",
+        (["ls"], "values") if has("count") => "with --count",
+        (["watch"], "prev") if has("command") => "with a command",
         _ => return None,
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use std::ffi::OsString;
+    use clap::Arg;
 
     use super::*;
 
-    fn read(root: &Command, line: &str) -> Result<(), ErrorKind> {
+    /// Returns the number of warnings.
+    fn read(root: &Command, line: &str) -> Result<usize, ErrorKind> {
         let words: Vec<OsString> = line.split_whitespace().map(OsString::from).collect();
-        super::super::read(root, &words).map(drop).map_err(|error| error.kind())
+        let checked = super::super::checked(root, &words);
+        checked.map(|(_, warnings)| warnings.len()).map_err(|error| error.kind())
     }
 
     /// Returns the words of an argument with a valid value.
@@ -115,14 +156,10 @@ mod tests {
             .into_iter()
             .fold(path.to_owned(), |line, argument| format!("{line} {}", typed(argument)));
         let mut combinations = 0;
-        for flag in optional.iter().filter(|argument| !argument.is_positional()) {
-            if flag.is_global_set() {
-                for other in command.get_arg_conflicts_with(flag) {
-                    let line = format!("metcd {} {base} {}", typed(other), typed(flag));
-                    assert!(read(root, &line).is_err(), "{line}");
-                }
-                continue;
-            }
+        for flag in optional
+            .iter()
+            .filter(|argument| !argument.is_positional() && !argument.is_global_set())
+        {
             let line = format!("metcd {base} {}", typed(flag));
             if read(root, &line) != Err(ErrorKind::MissingRequiredArgument) {
                 continue;
@@ -144,14 +181,14 @@ mod tests {
     }
 
     #[test]
-    fn no_combination_of_the_command_tree_lifts_a_requirement_or_a_conflict() {
+    fn no_combination_of_the_command_tree_lifts_a_requirement() {
         let root = crate::cli::command();
         let combinations = combine(&root, &root, "");
-        assert!(combinations >= 40, "{combinations}");
+        assert!(combinations >= 10, "{combinations}");
     }
 
     #[test]
-    fn a_flag_is_rejected_only_in_the_modes_that_ignore_it() {
+    fn a_flag_causes_a_warning_only_in_the_modes_that_ignore_it() {
         let root = crate::cli::command();
         for (ignoring, using, flag) in [
             ("ls --count", "ls", "--values"),
@@ -159,15 +196,39 @@ mod tests {
             ("elect e --observe", "elect e me", "--ttl 1s"),
             ("snapshot restore f", "snapshot save f", "--endpoints a"),
             ("backup restore d --into a --prefix p", "ls", "--endpoints b"),
-            ("backup restore d", "backup restore d --into a --prefix p", "--local"),
+            ("backup restore d --data-dir n", "backup restore d --into a --prefix p", "--local"),
             ("backup restore d --file f", "backup restore d", "--member 1=a"),
             ("cert new d --client a", "cert new d --client a --renew", "--san b"),
             ("bench get", "bench get --distribution zipf", "--theta 0.5"),
             ("watch a --prev", "watch a", "-- true"),
+            ("--cacert c ls", "ls", "--local"),
+            ("--endpoints a ls", "ls", "--local"),
+            ("backup restore d --file f", "backup restore d --into a --prefix p", "--delete-new"),
+            ("del a --if-match 1", "del --prefix a", "--batches"),
+            ("import f", "import --from-etcd a", "--once"),
+            ("import f", "import --from-etcd a", "--etcd-user u"),
         ] {
-            assert_eq!(read(&root, &format!("metcd {ignoring}")), Ok(()), "{ignoring}");
-            assert_eq!(read(&root, &format!("metcd {using} {flag}")), Ok(()), "{using} {flag}");
-            assert!(read(&root, &format!("metcd {ignoring} {flag}")).is_err(), "{ignoring} {flag}");
+            assert_eq!(read(&root, &format!("metcd {ignoring}")), Ok(0), "{ignoring}");
+            assert_eq!(read(&root, &format!("metcd {using} {flag}")), Ok(0), "{using} {flag}");
+            assert_eq!(read(&root, &format!("metcd {ignoring} {flag}")), Ok(1), "{ignoring} {flag}");
+        }
+    }
+
+    #[test]
+    fn a_flag_is_an_error_if_ignoring_it_gives_a_wrong_result() {
+        let root = crate::cli::command();
+        let dir = tempfile::tempdir().unwrap();
+        let member = dir.path().join("metcd.toml");
+        std::fs::write(&member, "[node]\ndata_dir = \"/var/lib/metcd\"").unwrap();
+        for line in [
+            "--local ls --endpoints a",
+            "backup restore d --file f --dry-run",
+            "backup restore d --file f --prefix p",
+            "import f --delete",
+            &format!("snapshot restore f --local={}", member.display()),
+            &format!("backup restore d --local={}", member.display()),
+        ] {
+            assert!(read(&root, &format!("metcd {line}")).is_err(), "{line}");
         }
     }
 }

@@ -12,6 +12,7 @@ use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
+use super::io::output::warn;
 use super::{CliError, one_line, print};
 
 /// Replaces a redacted argument.
@@ -51,15 +52,21 @@ const CHANGE_DATA: [&str; 18] = [
     "restore",
 ];
 
-/// Parses a command line.
+/// Parses a command line, and warns of flags without an effect.
 ///
 /// # Errors
 /// The command line is invalid, or requests the help or the version.
 pub(super) fn read(command: &clap::Command, args: &[OsString]) -> Result<clap::ArgMatches, clap::Error> {
+    let (matches, warnings) = checked(command, args)?;
+    warnings.iter().for_each(|warning| warn(warning));
+    Ok(matches)
+}
+
+fn checked(command: &clap::Command, args: &[OsString]) -> Result<(clap::ArgMatches, Vec<String>), clap::Error> {
     let matches = parse(command, args)?;
     parse(&effects::without_conflicts(command.clone()), args)?;
-    effects::check(command, &matches)?;
-    Ok(matches)
+    let warnings = effects::check(command, &matches, args)?;
+    Ok((matches, warnings))
 }
 
 fn parse(command: &clap::Command, args: &[OsString]) -> Result<clap::ArgMatches, clap::Error> {

@@ -61,7 +61,7 @@ pub(super) const CASES: &[Case] = &[
     (
         "version",
         |stage| assert!(stage.server().ok(&["version"]).starts_with("metcd ")),
-        |stage| stage.fails(2, &["version", "--timeout", "3s"], "--timeout"),
+        |stage| stage.fails(2, &["version", "--output", "xml"], "--output"),
     ),
     (
         "config check",

@@ -54,10 +54,10 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "PREFIX", requires = "into")]
     prefix: Option<OsString>,
     /// With --into, also delete the keys of the prefix that did not exist at the restored moment.
-    #[arg(long, requires = "into")]
+    #[arg(long)]
     delete_new: bool,
     /// With --into, also overwrite and delete keys that are attached to a live lease, such as held locks.
-    #[arg(long, requires = "into")]
+    #[arg(long)]
     include_leased: bool,
     /// With --into, print the changes without writing them.
     #[arg(long, requires = "into")]

@@ -56,26 +56,26 @@ pub(super) struct LiveArgs {
     /// Copy keys and leases from a running etcd, then follow its changes until Ctrl-C. Takes comma-separated client URLs.
     #[arg(long, value_name = "URL", conflicts_with_all = ["file", "format"])]
     pub(super) from_etcd: Option<String>,
-    /// Copy only keys with this prefix.
-    #[arg(long, value_name = "PREFIX", requires = "from_etcd", help_heading = HEADING)]
-    prefix: Option<OsString>,
+    /// Import only keys with this prefix.
+    #[arg(long, value_name = "PREFIX")]
+    pub(super) prefix: Option<OsString>,
     /// Exit after the initial copy.
-    #[arg(long, requires = "from_etcd", help_heading = HEADING)]
+    #[arg(long, help_heading = HEADING)]
     once: bool,
     /// Delete keys in metcd that do not exist in etcd.
     #[arg(long, requires = "from_etcd", help_heading = HEADING)]
     delete: bool,
     /// User name for etcd. Prompts for the password [env: ETCDCTL_USER, ETCDCTL_PASSWORD].
-    #[arg(long, value_name = "NAME", requires = "from_etcd", help_heading = HEADING)]
+    #[arg(long, value_name = "NAME", help_heading = HEADING)]
     etcd_user: Option<String>,
     /// CA certificate for verifying etcd [env: ETCDCTL_CACERT].
-    #[arg(long, value_name = "FILE", requires = "from_etcd", help_heading = HEADING)]
+    #[arg(long, value_name = "FILE", help_heading = HEADING)]
     etcd_cacert: Option<PathBuf>,
     /// Client certificate for etcd [env: ETCDCTL_CERT].
-    #[arg(long, value_name = "FILE", requires = "from_etcd", help_heading = HEADING)]
+    #[arg(long, value_name = "FILE", help_heading = HEADING)]
     etcd_cert: Option<PathBuf>,
     /// Private key of the client certificate [env: ETCDCTL_KEY].
-    #[arg(long, value_name = "FILE", requires = "from_etcd", help_heading = HEADING)]
+    #[arg(long, value_name = "FILE", help_heading = HEADING)]
     etcd_key: Option<PathBuf>,
 }
 

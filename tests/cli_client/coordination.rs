@@ -70,6 +70,45 @@ fn a_watch_runs_a_command_for_each_change() {
     assert!(done.stderr.contains("the command failed for 1 of 2 changes"), "{}", done.stderr);
 }
 
+#[test]
+fn a_watch_starts_with_the_current_values_and_bridges_a_compaction() {
+    let dir = tempfile::tempdir().unwrap();
+    let data_dir = dir.path().join("data").to_str().unwrap().to_owned();
+    let (client, peer) = (crate::support::free_port(), crate::support::free_port());
+    let start = || {
+        let server = Server::with(client, peer, &["--data-dir", &data_dir]);
+        server.ready();
+        server
+    };
+    let mut server = start();
+    for key in ["c/kept", "c/deleted", "c/changed", "c/changed2"] {
+        server.ok(&["put", key, "1"]);
+    }
+    assert_eq!(
+        server.ok(&["watch", "c/changed", "--initial", "--count", "1"]),
+        "4\tput\tc/changed\t1\n"
+    );
+    let script = "echo $METCD_EVENT $METCD_KEY $(cat)";
+    let mut watch = server.command();
+    watch.args(["watch", "--prefix", "c/", "--initial", "--", "sh", "-c", script]);
+    let mut watch = Running(watch.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap());
+    let mut lines = BufReader::new(watch.0.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let mut expect = |expected: &[&str]| assert_eq!(Vec::from_iter(lines.by_ref().take(expected.len())), expected);
+    expect(&["put c/kept 1", "put c/deleted 1", "put c/changed 1", "put c/changed2 1"]);
+
+    watch.pause();
+    server.kill();
+    let server = start();
+    server.ok(&["del", "c/deleted"]);
+    server.ok(&["put", "c/changed", "2"]);
+    let revision = server.json(&["put", "other", ""])["revision"].to_string();
+    server.ok(&["compact", &revision]);
+    watch.signal("CONT");
+    expect(&["put c/changed 2", "delete c/deleted"]);
+    server.ok(&["put", "c/new", "3"]);
+    expect(&["put c/new 3"]);
+}
+
 /// The command is in its own process group, so the signal does not reach it directly.
 #[test]
 fn a_watch_that_is_interrupted_stops_its_command() {
@@ -126,15 +165,15 @@ fn a_candidate_and_a_keepalive_survive_an_outage() {
         let mut command = server.command();
         Running(command.args(args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap())
     };
-    let lease = server.ok(&["lease", "grant", "30s"]).trim().to_owned();
+    let lease = server.ok(&["lease", "grant", "45s"]).trim().to_owned();
     let mut keepalive = start(&["lease", "keepalive", &lease, "--forever", "--timeout", "5s"]);
     let mut renewals = BufReader::new(keepalive.0.stdout.take().unwrap()).lines();
     renewals.next().unwrap().unwrap();
     let held = crate::program::request(client, "POST /v1/locks/elect/e?ttl=1h", "").unwrap();
     assert!(held.starts_with("HTTP/1.1 200"), "{held}");
     let holder = server.json(&["elect", "e"])["key"].as_str().unwrap().to_owned();
-    // The candidate notices the outage after 60 % of its TTL or later, and thus after the next renewal of the keepalive.
-    let mut candidate = start(&["elect", "e", "me", "--ttl", "15s", "--", "true"]);
+    // The candidate reports the outage after 90 % of its TTL, when a renewal of the keepalive has failed too.
+    let mut candidate = start(&["elect", "e", "me", "--ttl", "20s", "--", "true"]);
     let mut notices = BufReader::new(candidate.0.stderr.take().unwrap()).lines();
     assert!(notices.next().unwrap().unwrap().contains("waiting"));
     server.kill();

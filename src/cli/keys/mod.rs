@@ -3,6 +3,7 @@
 pub(super) mod delete_batches;
 pub(super) mod history;
 pub(super) mod holder;
+mod initial;
 pub(super) mod kv;
 pub(super) mod lease;
 pub(super) mod list;

@@ -8,18 +8,20 @@ use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use serde_json::{Value, json};
 
+use super::initial::Initial;
 use super::kv::shortened;
 use crate::cli::client::Session;
 use crate::cli::client::args::{Keys, PrefixFlag, bytes, key, prefix, warn_of_wildcard};
 use crate::cli::io::output::{self, Format, visible};
 use crate::cli::io::process::spawn;
 use crate::cli::{CliError, print};
+use crate::client::Range;
 use crate::client::watch::{Event, EventKind, Message, WatchOptions};
 
 /// `metcd watch`
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  metcd watch greeting\n  metcd watch --prefix session/ --output json\n  metcd watch --prefix config/ -- \
+    after_help = "Examples:\n  metcd watch greeting\n  metcd watch --prefix session/ --output json\n  metcd watch --prefix config/ --initial -- \
      ./reload.sh\n\nThe command runs once per event, sequentially, with METCD_EVENT (put or delete), METCD_KEY and METCD_REVISION \
      in its environment and the value on standard input. With --count, the exit code is 1 if any run failed. If the watch is \
      interrupted, the command gets SIGTERM, then SIGKILL after 5 s."
@@ -32,6 +34,9 @@ pub struct WatchArgs {
     /// Start with the events of this revision.
     #[arg(long, value_name = "N")]
     from_revision: Option<u64>,
+    /// Start with a put for each existing key. If later events are compacted, continue with the differences instead of failing.
+    #[arg(long, conflicts_with = "from_revision")]
+    initial: bool,
     /// Include the previous value.
     #[arg(long)]
     prev: bool,
@@ -76,25 +81,42 @@ pub(crate) async fn run(session: &Session, args: &WatchArgs, stop: impl Future<O
     let keys = args.prefix.or_key(args.key.as_ref())?;
     let (Keys::One(typed) | Keys::Prefix(typed)) = keys;
     warn_of_wildcard(bytes(typed));
-    let mut options = match keys {
-        Keys::One(single) => WatchOptions::key(key(single)?),
-        Keys::Prefix(beginning) => WatchOptions::range(prefix(Some(beginning))),
+    let (mut options, range) = match keys {
+        Keys::One(single) => {
+            let single = key(single)?;
+            let range = Range::Between {
+                start: Some(single.to_vec()),
+                end: Some([single, b"\0"].concat()),
+            };
+            (WatchOptions::key(single), range)
+        }
+        Keys::Prefix(beginning) => (WatchOptions::range(prefix(Some(beginning))), prefix(Some(beginning))),
     };
     options.from_revision = args.from_revision;
     options.prev = args.prev;
     options.only = args.only;
-    let mut watch = session.client.watch(options).await?;
+    let mut initial = args.initial.then(|| Initial::new(&session.client, range, options.clone()));
+    let mut watch = match &mut initial {
+        Some(initial) => initial.start().await?,
+        None => session.client.watch(options).await?,
+    };
     let mut left = args.count.unwrap_or(u64::MAX);
     let (mut runs, mut failed) = (0, 0);
     if session.format == Format::Table && !args.runs_a_command() {
         head(args.prev)?;
     }
     while left > 0 {
+        let next = async {
+            match &mut initial {
+                Some(initial) => initial.next(&mut watch).await,
+                None => watch.next().await,
+            }
+        };
         let message = tokio::select! {
             // Install the signal handlers before a command starts, so that a signal cannot orphan it.
             biased;
             signal = &mut stop => return Err(CliError::Interrupted(signal)),
-            message = watch.next() => message?,
+            message = next => message?,
         };
         let (revision, events) = match message {
             Message::Change { revision, events } => (revision, events),
@@ -104,7 +126,11 @@ pub(crate) async fn run(session: &Session, args: &WatchArgs, stop: impl Future<O
             }
             Message::Open { .. } | Message::Progress { .. } => continue,
         };
-        let events: Vec<Event> = events.into_iter().take(usize::try_from(left).unwrap_or(usize::MAX)).collect();
+        let selected = events.into_iter().filter(|event| args.only.is_none_or(|only| only == event.kind));
+        let events: Vec<Event> = selected.take(usize::try_from(left).unwrap_or(usize::MAX)).collect();
+        if events.is_empty() {
+            continue;
+        }
         left -= events.len() as u64;
         if args.runs_a_command() {
             runs += events.len() as u64;

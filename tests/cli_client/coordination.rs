@@ -258,7 +258,6 @@ fn a_signal_is_passed_on_to_the_command_and_its_exit_code_back() {
         ("-TERM", "trap 'exit 0' TERM", 0),
         ("-TERM", "true", 128 + 15),
         ("-HUP", "trap 'exit 9' TERM", 128 + 1),
-        ("-HUP", "trap 'echo reload' HUP; trap 'exit 8' TERM", 8),
     ];
     for hold in [&["lock", "l"][..], &["elect", "l", "me"]] {
         for (signal, trap, code) in cases {
@@ -277,6 +276,31 @@ fn a_signal_is_passed_on_to_the_command_and_its_exit_code_back() {
             assert_eq!(server.ok(&["lease", "list"]), "", "the lease must be revoked");
             std::fs::remove_file(&began).unwrap();
         }
+    }
+}
+
+#[test]
+fn a_command_reloads_on_sighup_and_has_the_grace_time_to_exit() {
+    let server = Server::start();
+    // The shutdown outlasts the default of 5 s. The worker shows that SIGHUP reaches only the command.
+    let script = "sleep 600 & trap 'kill -0 $! && echo reload' HUP; trap 'echo stopping; sleep $0; exit 8' TERM; echo began; \
+                  while :; do sleep 0.05; done";
+    for (shutdown, code) in [("6", 8), ("600", 128 + 9)] {
+        let mut leader = server.command();
+        leader.args([
+            "elect", "e", "me", "--ttl", "1h", "--grace", "1h", "--", "sh", "-c", script, shutdown,
+        ]);
+        let mut leader = Running(leader.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap());
+        let mut lines = BufReader::new(leader.0.stdout.take().unwrap()).lines().map(Result::unwrap);
+        assert_eq!(lines.next().unwrap(), "began");
+        for (signal, line) in [("HUP", "reload"), ("HUP", "reload"), ("TERM", "stopping")] {
+            leader.signal(signal);
+            assert_eq!(lines.next().unwrap(), line);
+        }
+        if shutdown == "600" {
+            server.ok(&["lease", "revoke", server.ok(&["lease", "list"]).trim()]);
+        }
+        assert_eq!(leader.end().code(), Some(code));
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 /// Interval for polling processes.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Time from the first signal to SIGKILL.
+/// Default time from the first signal to SIGKILL.
 pub(crate) const GRACE: Duration = Duration::from_secs(5);
 
 /// Identifies a process even if its PID is reused. Ordered by creation.
@@ -91,9 +91,9 @@ impl Family {
         }
     }
 
-    /// Sends `first`, then SIGTERM after half of [`GRACE`], because the command may not exit on other signals. SIGKILL follows after
-    /// [`GRACE`], or as soon as `is_overdue` is true. Returns when all processes have exited.
-    pub(super) async fn stop(mut self, first: Option<Signal>, is_overdue: impl Fn() -> bool) {
+    /// Sends `first`, then SIGTERM after half of `grace`, because the command may not exit on other signals. SIGKILL follows after
+    /// `grace`, or as soon as `is_overdue` is true. Returns when all processes have exited.
+    pub(super) async fn stop(mut self, first: Option<Signal>, grace: Duration, is_overdue: impl Fn() -> bool) {
         let begun = Instant::now();
         // The exit of a process hides the origin of its children.
         let mut members = self.members();
@@ -102,11 +102,11 @@ impl Family {
         }
         let mut is_terminated = first == Some(Signal::TERM);
         let mut has_command = true;
-        while begun.elapsed() < GRACE && !is_overdue() {
+        while begun.elapsed() < grace && !is_overdue() {
             if members.is_empty() && !self.has_unlisted_process() {
                 return;
             }
-            if !is_terminated && begun.elapsed() >= GRACE / 2 {
+            if !is_terminated && begun.elapsed() >= grace / 2 {
                 is_terminated = true;
                 self.signal(Signal::TERM);
             }
@@ -124,6 +124,16 @@ impl Family {
         // A process can fork between the listing and the signal.
         while self.members().iter().filter(|member| member.signal(Signal::KILL)).count() > 0 {
             sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Sends SIGHUP only to the command. A server that reloads on this signal can have workers that exit on it.
+    pub(crate) fn hang_up(&self) {
+        if let Some(pid) = Pid::from_raw(self.pid)
+            && !self.is_pid_reused()
+        {
+            // The command may have exited already.
+            let _ = kill_process(pid, Signal::HUP);
         }
     }
 

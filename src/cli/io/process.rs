@@ -4,12 +4,13 @@ use std::ffi::{OsStr, OsString};
 use std::io::{IsTerminal as _, Write as _};
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Child, Command, ExitStatus};
+use std::time::Duration;
 
 use rustix::process::{Signal, WaitOptions};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
-use super::family::{Family, POLL_INTERVAL};
+use super::family::{Family, GRACE, POLL_INTERVAL};
 use super::signals::{is_ignored, is_in_foreground};
 use crate::cli::CliError;
 use crate::storage::linux;
@@ -94,17 +95,17 @@ impl Running {
 
     /// Stops the command and its descendants, starting with SIGTERM.
     pub(crate) async fn stop(&mut self) -> Result<Ended, CliError> {
-        self.stop_with(Signal::TERM.as_raw(), || false).await
+        self.stop_with(Signal::TERM.as_raw(), GRACE, || false).await
     }
 
     /// Like [`Self::stop`], but starts with signal `number`. See [`Family::stop`].
-    pub(crate) async fn stop_with(&mut self, number: i32, is_overdue: impl Fn() -> bool) -> Result<Ended, CliError> {
+    pub(crate) async fn stop_with(&mut self, number: i32, grace: Duration, is_overdue: impl Fn() -> bool) -> Result<Ended, CliError> {
         let mut first = Signal::from_named_raw(number);
         // The terminal already sent the signal to the foreground group. Many programs skip their cleanup on a second one.
         if matches!(first, Some(Signal::INT | Signal::QUIT)) && !self.family.leads_group && is_in_foreground() {
             first = None;
         }
-        let stopped = self.family.clone().stop(first, is_overdue);
+        let stopped = self.family.clone().stop(first, grace, is_overdue);
         tokio::join!(stopped, self.wait()).1
     }
 }
@@ -123,6 +124,8 @@ pub(crate) fn adopt_orphans() {
 /// Resolves to the signal number on SIGINT, SIGTERM, SIGQUIT or SIGHUP. The first poll disables the default action of these signals.
 pub(crate) async fn interrupted() -> u8 {
     tokio::select! {
+        // SIGHUP must not hide a simultaneous signal, because a caller can continue after it.
+        biased;
         number = arrival(SignalKind::interrupt()) => number,
         number = arrival(SignalKind::terminate()) => number,
         number = unless_ignored(SignalKind::quit()) => number,

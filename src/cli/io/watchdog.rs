@@ -15,7 +15,7 @@ use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::family::{Family, POLL_INTERVAL};
+use super::family::{Family, GRACE, POLL_INTERVAL};
 use crate::cli::CliError;
 
 /// The only argument of the watchdog process.
@@ -85,7 +85,7 @@ pub(crate) fn run(runtime: &tokio::runtime::Runtime) -> Result<(), CliError> {
         let Ok(next) = lines.recv_timeout(kill_at.saturating_sub(clock()).max(POLL_INTERVAL)) else {
             // An overdue command must not get the chance to report a success.
             let first = if clock() < kill_at { Some(Signal::TERM) } else { None };
-            runtime.block_on(family.stop(first, || clock() >= kill_at));
+            runtime.block_on(family.stop(first, GRACE, || clock() >= kill_at));
             break;
         };
         line = next;

@@ -17,7 +17,7 @@ use crate::cli::client::Session;
 use crate::cli::client::args::{bytes, duration, duration_or_none, key};
 use crate::cli::io::family::GRACE;
 use crate::cli::io::output::{self, Format};
-use crate::cli::io::process::{Ended, adopt_orphans, interrupted, spawn};
+use crate::cli::io::process::{Ended, Running, adopt_orphans, interrupted, spawn};
 use crate::cli::io::watchdog::Watchdog;
 use crate::client::{ClientError, KeyValue, Lock, LockError};
 
@@ -32,8 +32,9 @@ const REJOIN_PAUSE: Duration = Duration::from_millis(500);
 const EXIT_WITHIN: Duration = Duration::from_secs(2);
 
 const ENVIRONMENT: &str = "The environment of the command contains METCD_FENCING_TOKEN (increases with each holder), METCD_LOCK_KEY and METCD_LEASE_ID. If \
- the lease is lost, the command gets SIGTERM, then SIGKILL within 5 s, before the lease can expire, and metcd exits with code 1. SIGTERM, SIGINT, SIGQUIT and \
- SIGHUP are forwarded. If the command keeps running, it gets SIGTERM after 2.5 s and SIGKILL after 5 s in total. metcd exits with \
+ the lease is lost, the command gets SIGTERM, then SIGKILL within 5 s, before the lease can expire, and metcd exits with code 1. SIGTERM, SIGINT and \
+ SIGQUIT are forwarded. If the command keeps running, it gets SIGTERM after half of --grace and SIGKILL at its end. SIGHUP is only \
+ forwarded, so that the command can reload. metcd exits with \
  the exit code of the command, or with 128 plus the number of the signal that killed it.";
 
 /// `metcd lock`
@@ -76,13 +77,16 @@ struct HoldArgs {
     /// Exit with code 3 if the lock or leadership is not acquired in time. 0s tries once.
     #[arg(long, value_parser = duration_or_none, value_name = "TIME")]
     wait: Option<Duration>,
+    /// Time that the command has to exit after a forwarded signal. The lock or leadership is held meanwhile.
+    #[arg(long = "grace", value_parser = duration, default_value = "5s", value_name = "TIME")]
+    shutdown_grace: Duration,
     /// Command to run while the lock or leadership is held.
     #[arg(last = true, value_name = "CMD")]
     command: Vec<OsString>,
 }
 
 impl HoldArgs {
-    /// Returns the time for stopping the command. It extends the lease, so that the entire TTL remains for a failover.
+    /// Returns the time for stopping the command after a loss. It extends the lease, so that the entire TTL remains for a failover.
     fn grace(&self) -> Duration {
         if self.command.is_empty() {
             return Duration::ZERO;
@@ -183,7 +187,7 @@ async fn hold(
 }
 
 /// Runs the command, and ends it before the lease can expire.
-async fn run_command(lock: &Lock, args: &HoldArgs, mut stop: Pin<&mut impl Future<Output = u8>>) -> Result<(), CliError> {
+async fn run_command(lock: &Lock, args: &HoldArgs, stop: Pin<&mut impl Future<Output = u8>>) -> Result<(), CliError> {
     let renewed = lock.renewed();
     let kill_at = || *renewed.borrow() + args.kill_after();
     let is_overdue = || Instant::now() >= kill_at();
@@ -213,25 +217,51 @@ async fn run_command(lock: &Lock, args: &HoldArgs, mut stop: Pin<&mut impl Futur
         }
         std::future::pending().await
     };
+    let had_hangup = Cell::new(false);
+    let termination = async {
+        let mut number = stop.await;
+        while i32::from(number) == Signal::HUP.as_raw() {
+            had_hangup.set(true);
+            family.hang_up();
+            number = interrupted().await;
+        }
+        number
+    };
     let supervise = async {
         let result = tokio::select! {
             biased;
-            number = &mut stop => return passed_on(running.stop_with(number.into(), is_overdue).await?),
+            number = termination => return shut_down(&mut running, number, lock, args.shutdown_grace, is_overdue).await,
             ended = running.wait() => match ended? {
-                // A command that completes may have started a service on purpose.
-                ended if !ended.is_by_signal() => return passed_on(ended),
+                // A command that completes may have started a service on purpose. After SIGHUP, it may have been interrupted instead.
+                ended if !ended.is_by_signal() && !had_hangup.get() => return passed_on(ended),
                 _ if is_overdue() => Err(failed(LockError::LeaseLost("it was not renewed in time".to_owned()))),
                 ended => passed_on(ended),
             },
             error = lock.lost() => Err(failed(error)),
         };
-        running.stop_with(Signal::TERM.as_raw(), is_overdue).await?;
+        running.stop_with(Signal::TERM.as_raw(), GRACE, is_overdue).await?;
         result
     };
     tokio::select! {
         biased;
         never = report_renewals => never,
         result = supervise => result,
+    }
+}
+
+/// Forwards a signal and waits for the exit of the command.
+async fn shut_down(running: &mut Running, number: u8, lock: &Lock, grace: Duration, is_overdue: impl Fn() -> bool) -> Result<(), CliError> {
+    let must_end = Cell::new(false);
+    // A successor can start after a revocation, so a long `grace` must not delay the end of the command.
+    let notice_loss = async {
+        lock.lost().await;
+        sleep(GRACE).await;
+        must_end.set(true);
+        std::future::pending().await
+    };
+    tokio::select! {
+        ended = running.stop_with(number.into(), grace, || must_end.get() || is_overdue()) => passed_on(ended?),
+        never = notice_loss => never,
     }
 }
 

@@ -101,6 +101,7 @@ fn why_ignored(path: &[&str], flag: &str, matches: &ArgMatches) -> Option<&'stat
         (["cert", "new"], "san") if has("clients") && !has("members") && !has("renew") => "without --member or --renew",
         (["del"], "batches") if !has("prefix") => "without --prefix",
         (["elect"], "ttl" | "wait") if !has("value") => "without the value of a candidate",
+        (["lock" | "elect"], "grace") if !has("command") => "without a command",
         (["import"], "once" | "etcd-user" | "etcd-cacert" | "etcd-cert" | "etcd-key") if !has("from_etcd") => "without --from-etcd",
         (["ls"], "values") if has("count") => "with --count",
         (["watch"], "prev") if has("command") => "with a command",

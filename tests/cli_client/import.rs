@@ -363,3 +363,12 @@ fn a_prefix_selects_the_keys_of_a_file() {
     rejects(&server, &["--prefix", "other/"], input, "check --prefix");
     assert_eq!(server.ok(&["ls"]), "app/a\n");
 }
+
+#[test]
+fn a_prefix_precedes_the_names_of_an_env_or_properties_file() {
+    let server = Server::start();
+    for format in ["env", "properties"] {
+        imports(&server, &["--format", format, "--prefix", &format!("{format}/")], "PORT=1\n", 1);
+    }
+    assert_eq!(server.ok(&["ls"]), "env/PORT\nproperties/PORT\n");
+}

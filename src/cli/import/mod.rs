@@ -54,7 +54,7 @@ const READ_BYTES: usize = 1 << 20;
   zcat then.jsonl.gz | metcd import
   etcdctl get --prefix \"\" -w json | metcd import
   consul kv export | metcd import
-  metcd import --format env settings.env
+  metcd import --format env settings.env --prefix app/
   metcd import --format csv settings.csv
   metcd import --from-etcd http://10.0.0.1:2379
 
@@ -320,6 +320,8 @@ impl Lost {
 struct Import {
     writer: BatchWriter,
     prefix: Vec<u8>,
+    /// The input has names instead of keys, so `prefix` precedes each of them.
+    adds_prefix: bool,
     /// Number of keys that were skipped, because they do not start with `prefix`.
     outside: u64,
     /// The origin of a write is its line number.
@@ -342,6 +344,7 @@ impl Import {
             // A repeated put has the same effect, and a full idempotency table would stop the writes of other clients.
             writer: BatchWriter::new(client.clone().without_idempotency_keys()),
             prefix: prefix.to_vec(),
+            adds_prefix: matches!(format, FileFormat::Env | FileFormat::Properties),
             outside: 0,
             batch: Batch::default(),
             oversized: 0,
@@ -387,8 +390,11 @@ impl Import {
         }
     }
 
-    async fn add(&mut self, number: u64, entry: Entry) -> Result<(), CliError> {
+    async fn add(&mut self, number: u64, mut entry: Entry) -> Result<(), CliError> {
         self.read += 1;
+        if self.adds_prefix {
+            entry.key = [&self.prefix[..], &entry.key[..]].concat();
+        }
         if !entry.key.starts_with(&self.prefix) {
             self.outside += 1;
             return Ok(());

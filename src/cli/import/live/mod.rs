@@ -56,7 +56,7 @@ pub(super) struct LiveArgs {
     /// Copy keys and leases from a running etcd, then follow its changes until Ctrl-C. Takes comma-separated client URLs.
     #[arg(long, value_name = "URL", conflicts_with_all = ["file", "format"])]
     pub(super) from_etcd: Option<String>,
-    /// Import only keys with this prefix.
+    /// Import only keys with this prefix. The formats env and properties put it before each name instead.
     #[arg(long, value_name = "PREFIX")]
     pub(super) prefix: Option<OsString>,
     /// Exit after the initial copy.

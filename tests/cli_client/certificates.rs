@@ -145,3 +145,15 @@ fn all_files_accept_a_byte_order_mark_and_utf16() {
         files.expect("cert new . --renew --member 2=127.0.0.2", 0, "renewed");
     }
 }
+
+#[test]
+fn an_added_member_gets_the_backup_settings_and_their_key() {
+    let files = Files::new();
+    files.expect("cert secret member1/backup.key", 0, "");
+    let backup = "\n[backup]\nkey_file = \"backup.key\"\nurl = \"s3://backups/metcd\"\n";
+    files.write("member1/metcd.toml", files.read("member1/metcd.toml") + backup);
+    files.expect("cert new . --member 2=127.0.0.2", 0, "member2");
+    assert_eq!(files.read("member2/backup.key"), files.read("member1/backup.key"));
+    let added = files.read("member2/metcd.toml");
+    assert!(added.ends_with(backup), "{added}");
+}

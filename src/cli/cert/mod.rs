@@ -1,5 +1,6 @@
 //! `metcd cert`: creates and inspects TLS certificates and peer secrets.
 
+mod backup;
 mod ca;
 mod client;
 mod new;

@@ -195,7 +195,12 @@ fn create_members(args: &NewArgs) -> Result<(), CliError> {
         if let Some((_, hash)) = &token {
             write_new(&directory.join(ROOT_TOKEN), &format!("{hash}\n"), PRIVATE)?;
         }
-        write_new(&directory.join("metcd.toml"), &configuration(member, &new, &there), PUBLIC)?;
+        let backup = super::backup::inherit(there.values().map(|one| one.directory(&args.dir)), &directory)?;
+        write_new(
+            &directory.join("metcd.toml"),
+            &(configuration(member, &new, &there) + &backup),
+            PUBLIC,
+        )?;
     }
     print(&what_next(&args.dir, &new, &there))
 }
@@ -357,6 +362,7 @@ fn what_next(dir: &Path, new: &BTreeMap<u64, Member>, there: &BTreeMap<u64, Memb
     } else {
         text += &format!("Create a join token for the new member:  {environment}\n");
         text += &format!("  metcd user add new-member --role join && metcd token new new-member > {dir}/member{id}/{JOIN_TOKEN}\n");
+        text += &format!("If the members have a section [backup] that their files in {dir} lack, add it to the new metcd.toml.\n");
         text += &format!("Then copy the directory to its machine and start the member:  metcd serve --config member{id}/metcd.toml\n");
     }
     text

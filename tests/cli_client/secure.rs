@@ -213,6 +213,17 @@ fn a_secure_cluster_is_set_up_in_a_minute() {
 
     let local = here(&["health", "--live", "--local=secure/member2/metcd.toml"]);
     assert_eq!(ok(local), "live\n", "it needs no CA");
+    let local = |format| {
+        ok(here(&[
+            "status",
+            "--local=secure/member2/metcd.toml",
+            "--timeout=60s",
+            "-o",
+            format,
+        ]))
+    };
+    until("the peers are shown as healthy", || local("plain").matches("healthy").count() == 2);
+    assert!(!local("json").contains("handshake"));
 
     // `serve` has no --cacert.
     let joins = |url: &str| {

@@ -20,6 +20,9 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Minimum timeout for members that are discovered shortly before the deadline.
 const LEAST_TIMEOUT: Duration = Duration::from_millis(200);
 
+/// The reason why `--local` has no status of a peer with its own certificate.
+const PINNED: &str = "--local reads only the local member: use --endpoints for details";
+
 /// `metcd health`
 #[derive(Debug, Default, Args)]
 #[command(after_help = "\
@@ -59,11 +62,21 @@ struct MemberRow {
     /// The entry in the member list, if the status request failed.
     known: Option<Member>,
     is_witness: bool,
+    /// The member responds, but with another certificate than the one that `--local` accepts.
+    is_unverified: bool,
 }
 
 impl MemberRow {
     fn reported_id(&self) -> Option<u64> {
         self.status.as_ref().ok()?["id"].as_u64()
+    }
+
+    /// Returns whether the leader reaches an unverified member, if that is known.
+    fn reported_health(&self) -> Option<bool> {
+        if !self.is_unverified {
+            return None;
+        }
+        self.known.as_ref()?.healthy
     }
 
     /// Marks the note of a witness.
@@ -118,6 +131,9 @@ pub(crate) async fn status(session: &Session) -> Result<(), CliError> {
         .map(|seen| match &seen.status {
             Ok(status) => json!({"endpoint": seen.url, "status": status}),
             Err(error) => match &seen.known {
+                Some(member) if seen.is_unverified => {
+                    json!({"endpoint": seen.url, "id": member.id, "name": member.name, "healthy": seen.reported_health()})
+                }
                 Some(member) => json!({"endpoint": seen.url, "id": member.id, "name": member.name, "error": name_flags(error)}),
                 None => json!({"endpoint": seen.url, "error": name_flags(error)}),
             },
@@ -255,6 +271,9 @@ async fn query_all_members(session: &Session) -> Result<Vec<MemberRow>, CliError
     for seen in seen.iter_mut().filter(|seen| seen.status.is_err()) {
         seen.known = members.iter().find(|member| is_at(member, &seen.url)).cloned();
     }
+    if session.is_pinned {
+        ask_about_unverified(&session.client, &mut seen, timeout).await;
+    }
     let silent = members
         .into_iter()
         .filter(|member| member.client_url.is_empty() && !responded.contains(&member.id));
@@ -263,6 +282,7 @@ async fn query_all_members(session: &Session) -> Result<Vec<MemberRow>, CliError
         status: Err(ClientError::Unreachable("no client URL is registered yet".to_owned())),
         known: Some(member),
         is_witness: false,
+        is_unverified: false,
     }));
     for seen in &mut seen {
         seen.is_witness |= seen.known.as_ref().is_some_and(|member| witnesses.contains(&member.id));
@@ -273,6 +293,28 @@ async fn query_all_members(session: &Session) -> Result<Vec<MemberRow>, CliError
             .unwrap_or(u64::MAX)
     });
     Ok(seen)
+}
+
+/// Takes the health of peers from the local member, because the pinned certificate cannot verify them.
+async fn ask_about_unverified(client: &Client, seen: &mut [MemberRow], timeout: Duration) {
+    let is_unverified = |seen: &&mut MemberRow| seen.known.is_some() && reason(&seen.status).contains(crate::tls::TLS_FAILED);
+    let unverified: Vec<&mut MemberRow> = seen.iter_mut().filter(is_unverified).collect();
+    if unverified.is_empty() {
+        return;
+    }
+    // Only the leader knows the health. Without a leader, it stays unknown.
+    let client = client.clone().with_serializable_reads(false).with_timeout(timeout);
+    let members = client.members().await.map(|list| list.members).unwrap_or_default();
+    for seen in unverified {
+        seen.is_unverified = true;
+        seen.status = Err(ClientError::Invalid(PINNED.to_owned()));
+        if let Some(known) = &mut seen.known {
+            known.healthy = members
+                .iter()
+                .find(|member| member.id == known.id)
+                .and_then(|member| member.healthy);
+        }
+    }
 }
 
 fn is_at(member: &Member, url: &str) -> bool {
@@ -294,6 +336,7 @@ async fn query_status(client: &Client, urls: Vec<String>, timeout: Duration) -> 
             status,
             known: None,
             is_witness,
+            is_unverified: false,
         })
     });
     join_all(looks).await.into_iter().collect()
@@ -320,6 +363,11 @@ fn table(seen: &[MemberRow]) -> Result<(), CliError> {
                 Some(problem) if matches!(problem.status, 401 | 403) => {
                     format!("responds, no details ({}): the token is sent only to --endpoints", problem.code)
                 }
+                None if seen.is_unverified => match seen.reported_health() {
+                    Some(true) => format!("healthy ({PINNED})"),
+                    Some(false) => format!("unreachable from the leader ({PINNED})"),
+                    None => format!("responds, health unknown ({PINNED})"),
+                },
                 Some(_) => format!("error: {}", reason(&seen.status)),
                 None => format!("unreachable: {}", reason(&seen.status)),
             };

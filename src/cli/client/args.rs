@@ -254,6 +254,7 @@ impl ClientArgs {
             format: self.format(),
             timeout: self.timeout,
             flags: self.again(),
+            is_pinned: self.certificate.is_some(),
             is_shell: false,
         })
     }

@@ -18,6 +18,8 @@ pub(in crate::cli) struct Session {
     pub(in crate::cli) timeout: Option<Duration>,
     /// The flags that select the cluster, for use in suggested commands.
     pub(in crate::cli) flags: String,
+    /// The client accepts only the certificate of the local member.
+    pub(in crate::cli) is_pinned: bool,
     /// Set in `metcd shell`, which has its own quoting rules.
     pub(in crate::cli) is_shell: bool,
 }

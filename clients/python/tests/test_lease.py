@@ -4,7 +4,8 @@ import asyncio
 import time
 
 import pytest
-from harness import PATIENCE, Cluster, Proxy
+from aiohttp import web
+from harness import PATIENCE, Cluster, Proxy, eventually, problem, until
 
 import metcd
 
@@ -51,3 +52,28 @@ async def test_exception_of_the_block_is_not_replaced(adb: metcd.AsyncClient, p:
             await adb.put(p, "", lease=lease)
             raise TimeoutError("mine")
     assert await adb.get(p) is None
+
+
+@pytest.mark.parametrize("access", ["readwrite", "write"])
+def test_registration_survives_the_exit_of_a_second_worker(cluster: Cluster, db: metcd.Client, p: str, access: str) -> None:
+    token = cluster.new_token(access, access, p)
+    with metcd.Client(cluster.urls(), token=token, cacert=cluster.cacert, timeout=PATIENCE) as worker:
+        with worker.register(p, "first", ttl=6) as first:
+            with worker.register(p, "second", ttl=6):
+                pass
+            until(lambda: (kv := db.get(p)) and kv.text == "first" and first.registered)
+        until(lambda: db.get(p) is None)
+
+
+async def test_registration_writes_only_a_missing_key(adb: metcd.AsyncClient, proxy: Proxy, p: str) -> None:
+    async def reject_puts(request: web.Request) -> web.StreamResponse:
+        return await (problem(507, "quota_exceeded") if request.method == "PUT" else proxy.forward)(request)
+
+    async with proxy.client() as db, db.register(p, "mine", ttl=3600) as registration:
+        proxy.fault = reject_puts
+        await adb.delete(p)
+        await eventually(lambda: not registration.registered)
+        await adb.put(p, "other")
+        proxy.fault = proxy.forward
+        await eventually(lambda: registration.registered)
+        assert [kv.text for kv in (await adb.list(p)).values()] == ["other"]

@@ -143,6 +143,8 @@ def test_service_registry(cluster: Cluster, terminal: Terminal, db: metcd.Client
     for lease in leases():
         cluster.call("DELETE", f"/v1/leases/{lease}")
     until(lambda: len(leases()) == 2)
+    db.delete_prefix("services/")
+    until(lambda: len(leases()) == 2)
     for instance in instances:
         instance.stop()
     until(lambda: not leases() and gateway.lines()[-1] == "[]")

@@ -4,6 +4,7 @@ import ssl
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import partial
 from typing import Self
 
 from ._claim import AsyncClaim, AsyncMutex
@@ -167,8 +168,11 @@ class AsyncClient(BaseClient):
         return AsyncMirror(self._transport, prefix)
 
     def register(self, key: str | bytes, value: str | bytes, *, ttl: float = 10) -> AsyncRegistration:
-        """Keeps a key during the block, and for at most `ttl` seconds after a crash. After an outage, it writes the key again."""
-        return AsyncRegistration(self._transport, to_key(key), lambda lease: self.put(key, value, lease=lease), ttl)
+        """Keeps a key during the block, and for at most `ttl` seconds after a crash.
+
+        The key is written again after an outage or a deletion. Workers can share it, and then need the permission `readwrite`.
+        """
+        return AsyncRegistration(self._transport, to_key(key), partial(self.put, key, value), ttl)
 
     def lease(self, ttl: float = 10) -> AsyncClaim[AsyncLease]:
         """Yields a lease that is renewed in the background. The end of the block revokes it and deletes its keys.

@@ -1,5 +1,6 @@
 """Reads of keys: one key, a prefix at one revision, and the changes after a revision."""
 
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from ._errors import Compacted, Error
@@ -117,3 +118,17 @@ class ChangesAfter(Changes):
             raise Compacted("the cluster may have been replaced", "compacted")
         self._has_connected = True
         super()._accept(response)
+
+
+async def wait_while(transport: Transport, key: str | bytes, condition: Callable[[KeyValue], bool]) -> None:
+    """Returns when a key is missing, or no longer meets the condition."""
+    changes = Changes(transport, key, prefix=False, from_revision=None)
+    try:
+        # The watch starts before the read, so that no change falls between them.
+        await changes.connect()
+        kv = await get_key(transport, key, None)
+        while kv and condition(kv):
+            (event,) = await changes.next()
+            kv = event.kv if event.type == "put" else None
+    finally:
+        changes.stream.disconnect()

@@ -12,8 +12,8 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Protocol
 
-from ._errors import Compacted, Error, LeaseLost, LockBusy, LockLost, Unavailable
-from ._keys import Changes, get_key
+from ._errors import Error, LeaseLost, LockBusy, LockLost, Unavailable
+from ._keys import wait_while
 from ._lease import AsyncHeld, Keeper, grant
 from ._model import Json, read_field, to_bytes, to_key
 from ._stream import RECONNECT_PAUSE, AsyncFeed, Stream, feed_of
@@ -28,6 +28,7 @@ _OVERTIME = 1.5
 _MIN_LIMIT = 3
 # Most locks are released sooner, and need no connection for a watch.
 _WATCH_AFTER = 0.1
+_WATCH_RETRY = 1
 
 
 class Fence(Protocol):
@@ -175,21 +176,15 @@ async def _poll(transport: Transport, request: Request, give_up_at: float) -> Re
 
 async def _end_after_eviction(transport: Transport, keeper: Keeper, key: bytes, token: int) -> None:
     """Reports the deletion of the holder's key, or a put without its lease. A renewal of the lease reveals neither."""
+    await asyncio.sleep(_WATCH_AFTER)
     while True:
-        await asyncio.sleep(_WATCH_AFTER)
-        changes = Changes(transport, key, prefix=False, from_revision=None)
         try:
-            await changes.connect()
-            kv = await get_key(transport, key, None)
-            while kv and kv.create_revision == token and kv.lease == keeper.id:
-                (event,) = await changes.next()
-                kv = event.kv if event.type == "put" else None
+            await wait_while(transport, key, lambda kv: kv.create_revision == token and kv.lease == keeper.id)
             return keeper.end("its key was deleted")
         except Error as error:
-            if not isinstance(error, Compacted) and not transport.is_temporary(error):
-                return keeper.end(str(error))
-        finally:
-            changes.stream.disconnect()
+            # A failed watch is no loss. The renewals show whether the lease still exists.
+            log.debug("the key %r of a lock is not watched, retrying: %s", key, error)
+            await asyncio.sleep(_WATCH_RETRY)
 
 
 def _leader(source: Json) -> Leader | None:

@@ -113,7 +113,7 @@ class Registration:
 
     @property
     def registered(self) -> bool:
-        """False from the loss of the lease until the key is written again. Sends no request."""
+        """False from the loss of the lease or the key until the key is written again. Sends no request."""
         return self._inner.registered
 
 

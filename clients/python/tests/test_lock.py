@@ -172,17 +172,40 @@ def test_each_thread_has_its_own_acquisition(db: metcd.Client, p: str) -> None:
         assert lock.acquire()
         assert db.put(p, "", fence=lock) > lock.token
         assert not other.submit(lock.acquire, blocking=False).result()
-        assert isinstance(other.submit(lock.release).exception(), metcd.LockLost)
+        assert isinstance(other.submit(lock.release).exception(), RuntimeError)
         db.delete_prefix(p)
         assert other.submit(lock.acquire, blocking_timeout=PATIENCE).result()
-        for action in (lambda: db.put(p, "", fence=lock), lock.release, lock.release):
+        for action in (lambda: db.put(p, "", fence=lock), lock.release):
             with pytest.raises(metcd.LockLost):
                 action()
+        with pytest.raises(RuntimeError, match="another thread"):
+            lock.release()
         other.submit(lock.release).result()
     for _ in range(2):
         with lock:
             assert lock.held
     assert not lock.held
+
+
+def test_another_thread_fences_and_releases(db: metcd.Client, p: str) -> None:
+    lock = db.lock(p + "job", ttl=PATIENCE)
+    with ThreadPoolExecutor(1) as first, ThreadPoolExecutor(1) as second:
+        for acquirer, helper in ((first, second), (second, first)):
+            assert acquirer.submit(lock.acquire).result()
+            assert helper.submit(db.put, p, "", fence=lock).result() > lock.token
+            assert not lock.held, "this thread must not skip its own acquisition"
+            helper.submit(lock.release).result()
+            assert db.leader(lock.name) is None
+
+
+async def test_rejected_watch_is_no_loss(proxy: Proxy, p: str) -> None:
+    async def without_watches(request: web.Request) -> web.StreamResponse:
+        return await (problem(403, "permission_denied") if request.path == "/v1/watch" else proxy.forward)(request)
+
+    proxy.fault = without_watches
+    async with proxy.client() as db, db.lock(p + "job", ttl=3600) as lock:
+        await eventually(lambda: sum(request.path == "/v1/watch" for request in proxy.requests) > 1)
+        assert lock.held
 
 
 async def test_acquisition_outlives_its_task(adb: metcd.AsyncClient, p: str) -> None:
@@ -233,9 +256,9 @@ async def test_failed_contender_does_not_get_the_lock_of_another_task(adb: metcd
     async def contend() -> None:
         assert not await mutex.acquire(blocking=False)
         assert not mutex.held
-        with pytest.raises(metcd.LockLost):
+        with pytest.raises(RuntimeError, match="another task"):
             await adb.put(p, "", fence=mutex)
-        with pytest.raises(metcd.LockLost):
+        with pytest.raises(RuntimeError, match="another task"):
             await mutex.release()
 
     assert await mutex.acquire()

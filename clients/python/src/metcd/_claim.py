@@ -8,13 +8,20 @@ from types import TracebackType
 from typing import Generic, TypeVar
 from weakref import WeakSet
 
-from ._errors import LockBusy, LockLost
+from ._errors import Error, LockBusy, LockLost
 from ._lease import AsyncHeld
 from ._lock import AsyncLock
 
 H = TypeVar("H", bound=AsyncHeld)
 
 RELEASED_BY_BLOCK = "the end of its block releases this lock: use either a block, or acquire() and release()"
+
+
+class NotOwner(Error, RuntimeError):
+    """The caller has no acquisition, and the object holds that of a competitor. This is a mistake, not a loss."""
+
+    def __init__(self, caller: str) -> None:
+        super().__init__(f"another {caller} has acquired the lock with this object: acquire it first, or use one object per acquisition")
 
 
 @dataclass(eq=False)
@@ -45,6 +52,9 @@ class AsyncClaim(AsyncContextDecorator, Generic[H]):
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None) -> None:
         holding = self._nearest()
         self._holdings.remove(holding)
+        # A task that has passed its acquisition on can later take over one.
+        if holding.task is not asyncio.current_task():
+            self._contenders.discard(holding.task)
         try:
             # The scope suppresses its own cancellation, so that the release raises the loss.
             if holding.scope and await holding.scope.__aexit__(kind, error, traceback):
@@ -56,7 +66,7 @@ class AsyncClaim(AsyncContextDecorator, Generic[H]):
         holding, task = self._nearest(), asyncio.current_task()
         # The acquisition of this task has failed or ended, so the holding is that of a competitor.
         if holding.task is not task and task in self._contenders:
-            raise LockLost("this task has not acquired the lock: call acquire(), or use `async with`")
+            raise NotOwner("task")
         return holding
 
     def _nearest(self) -> _Holding[H]:
@@ -96,7 +106,7 @@ class AsyncMutex(AsyncClaim[AsyncLock]):
         """True from the acquisition until the loss or the release. Sends no request."""
         try:
             return self._own().held.held
-        except LockLost:
+        except (LockLost, NotOwner):
             return False
 
     @property

@@ -10,7 +10,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager, supp
 from dataclasses import dataclass
 from typing import Any, Concatenate, Generic, NoReturn, ParamSpec, Self, TypeAlias, TypeVar
 
-from ._claim import RELEASED_BY_BLOCK, AsyncClaim, AsyncMutex
+from ._claim import RELEASED_BY_BLOCK, AsyncClaim, AsyncMutex, NotOwner
 from ._client import AsyncClient, BaseClient
 from ._errors import Closed, LockLost
 from ._lease import AsyncHeld, AsyncLease
@@ -182,14 +182,19 @@ class _Holding:
 
 
 class Mutex:
-    """The result of `Client.lock` and `Client.elect`. It can be acquired repeatedly. Each thread has its own acquisition."""
+    """The result of `Client.lock` and `Client.elect`. It can be acquired repeatedly.
+
+    Each thread has its own acquisition, which `held` describes. A thread that does not compete can release it, or use it as a fence.
+    """
 
     def __init__(self, client: "Client", create: Factory[AsyncMutex]) -> None:
         self._client = client
         self._create = create
         self._holdings: list[_Holding] = []
+        self._contenders: weakref.WeakSet[threading.Thread] = weakref.WeakSet()
 
     def __enter__(self) -> Lock:
+        self._contenders.add(threading.current_thread())
         portal = self._client._portal()
         return self._keep(Lock(portal, portal.call(self._create(portal.client)._obtain, _abandon)), is_block=True)
 
@@ -201,6 +206,7 @@ class Mutex:
 
     def acquire(self, blocking: bool = True, blocking_timeout: float | None = None) -> bool:
         """Returns whether the lock was acquired within `blocking_timeout`, by default `wait`. It is renewed until `release`."""
+        self._contenders.add(threading.current_thread())
         portal = self._client._portal()
         inner = portal.call(lambda: self._create(portal.client)._try(blocking, blocking_timeout), _abandon)
         if inner:
@@ -209,7 +215,7 @@ class Mutex:
 
     def release(self) -> None:
         """Releases the lock. Raises `LockLost` if it was not held until now."""
-        holding = self._own()
+        holding = self._usable()
         if holding.is_block:
             raise RuntimeError(RELEASED_BY_BLOCK)
         self._release(holding, None)
@@ -217,10 +223,9 @@ class Mutex:
     @property
     def held(self) -> bool:
         """True from the acquisition until the loss or the release. Sends no request."""
-        try:
-            return self._own().lock.held
-        except LockLost:
-            return False
+        # Threads skip their acquisition if this is true, so that of another thread must not count.
+        own = self._own()
+        return own is not None and own.lock.held
 
     @property
     def name(self) -> str:
@@ -230,13 +235,25 @@ class Mutex:
     @property
     def token(self) -> int:
         """The fencing token. Raises `LockLost` before the acquisition and after the release."""
-        return self._own().lock.token
+        return self._usable().lock.token
 
-    def _own(self) -> _Holding:
-        for holding in self._holdings[::-1]:
-            if holding.thread is threading.current_thread() and holding.lock._portal.pid == os.getpid():
-                return holding
-        raise LockLost("this thread has not acquired the lock: call acquire(), or use `with`")
+    def _of_process(self) -> list[_Holding]:
+        return [holding for holding in self._holdings.copy() if holding.lock._portal.pid == os.getpid()]
+
+    def _own(self) -> _Holding | None:
+        return next((holding for holding in reversed(self._of_process()) if holding.thread is threading.current_thread()), None)
+
+    def _usable(self) -> _Holding:
+        if own := self._own():
+            return own
+        holdings = self._of_process()
+        if not holdings:
+            raise LockLost("the lock is not acquired: call acquire(), or use `with`")
+        # The acquisition of this thread has failed or ended, so the holding is that of a competitor.
+        if threading.current_thread() in self._contenders:
+            raise NotOwner("thread")
+        # The oldest holding cannot be that of a successor.
+        return holdings[0]
 
     def _keep(self, lock: Lock, *, is_block: bool) -> Lock:
         holding = _Holding(lock, self._client, is_block, threading.current_thread())
@@ -246,6 +263,9 @@ class Mutex:
 
     def _release(self, holding: _Holding, cause: BaseException | None) -> None:
         self._holdings.remove(holding)
+        # In a pool, a thread that has passed its acquisition on can later take over one.
+        if holding.thread is not threading.current_thread():
+            self._contenders.discard(holding.thread)
         holding.lock._portal.pinned.discard(holding)
         holding.lock._release(cause)
 
@@ -305,7 +325,7 @@ def _blocking(method: Callable[Concatenate[AsyncClient, P], Awaitable[T]]) -> Ca
     def call(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> T:
         # The thread of the loop has no acquisition.
         if isinstance(fence := kwargs.get("fence"), Mutex):
-            kwargs["fence"] = fence._own().lock
+            kwargs["fence"] = fence._usable().lock
         portal = self._portal()
         return portal.call(lambda: method(portal.client, *args, **kwargs))
 

@@ -13,7 +13,7 @@ import metcd
 
 @pytest.fixture(scope="session")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    for name in ("METCD_ENDPOINTS", "METCD_CACERT", "METCD_CLIENT_CERT", "METCD_CLIENT_KEY"):
+    for name in ("METCD_ENDPOINTS", "METCD_TOKEN_FILE", "METCD_CACERT", "METCD_CLIENT_CERT", "METCD_CLIENT_KEY"):
         os.environ.pop(name, None)
     os.environ["no_proxy"] = "127.0.0.1"
     with Cluster(tmp_path_factory.mktemp("metcd") / "cluster") as started:

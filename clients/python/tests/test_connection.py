@@ -191,6 +191,20 @@ async def test_token_function_outlasts_its_failure_and_a_revocation(cluster: Clu
     assert not results
 
 
+def test_token_file_is_read_again_after_a_rejection(cluster: Cluster, p: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    file = tmp_path / "token"
+    with monkeypatch.context() as patch:
+        patch.setenv("METCD_TOKEN_FILE", str(file))
+        patch.delenv("METCD_TOKEN")
+        db = metcd.Client(cluster.urls(), cacert=cluster.cacert, timeout=PATIENCE)
+    with db:
+        for _ in range(2):
+            token = cluster.new_token("grace", "read", p)
+            file.write_text(f"{token}\n")
+            assert db.get(p) is None
+            cluster.call("DELETE", f"/v1/auth/tokens/{token.split('_')[1]}")
+
+
 async def test_host_name_is_resolved_while_the_thread_pool_is_full(plain: str) -> None:
     loop = asyncio.get_running_loop()
     loop.set_default_executor(ThreadPoolExecutor(1))

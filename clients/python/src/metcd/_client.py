@@ -37,7 +37,8 @@ class BaseClient(ABC):
 
         Args:
             endpoints: The client URLs of the members. Default: `METCD_ENDPOINTS`, or `http://127.0.0.1:3379`.
-            token: Default: `METCD_TOKEN`. An empty string sends no token. A function is called again if its token is rejected.
+            token: Default: `METCD_TOKEN`, or the file of `METCD_TOKEN_FILE`. An empty string sends no token.
+                If the token is rejected, a function is called again, and the file is read again.
             cacert: The file of the CA certificate. Default: `METCD_CACERT`, or the CAs of the system.
             cert: The file of a client certificate. Default: `METCD_CLIENT_CERT`.
             key: The file of its key. Default: `METCD_CLIENT_KEY`.

@@ -6,6 +6,8 @@ import ssl
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
 from typing import TypeAlias
 
 from yarl import URL
@@ -37,8 +39,10 @@ def read_settings(
 ) -> Settings:
     if not 0 < timeout <= _MAX_TIMEOUT:
         raise ValueError(f"timeout must be above 0 and at most {_MAX_TIMEOUT} seconds, not {timeout}")
+    if token is None:
+        token = _token_of_environment()
     if not callable(token):
-        token = checked(os.environ.get("METCD_TOKEN", "") if token is None else token)
+        token = checked(token)
     if isinstance(cacert, ssl.SSLContext):
         if cert or key:
             raise ValueError("cert and key cannot be combined with an SSLContext: call its load_cert_chain()")
@@ -54,6 +58,15 @@ def read_settings(
         raise ValueError("endpoints is empty: pass the client URL of each member")
     urls = dict.fromkeys(_url(address, has_tls=tls is not None, has_token=bool(token)) for address in addresses)
     return Settings(tuple(urls), token or None, tls, timeout)
+
+
+def _token_of_environment() -> str | TokenFunction:
+    token = os.environ.get("METCD_TOKEN", "").strip()
+    file = os.environ.get("METCD_TOKEN_FILE")
+    if token or not file:
+        return token
+    # A daemon can change its working directory before the file is read again.
+    return partial(Path(file).absolute().read_text, encoding="utf-8-sig")
 
 
 def _tls(cacert: File | None, cert: File | None, key: File | None) -> ssl.SSLContext | None:

@@ -64,4 +64,4 @@ async def _fetch(function: TokenFunction) -> str:
             token = await run_in_daemon(function)
             return checked(await token if inspect.isawaitable(token) else token)
     except Exception as error:
-        raise Unavailable(f"the token function failed: {error!r}") from error
+        raise Unavailable(f"the token function failed: {type(error).__name__}: {error}") from error

@@ -130,3 +130,34 @@ def test_default_client_uses_the_member(metcd_client, value):
     assert metcd.Client().get("key").text == value
 """
     assert "2 passed" in application.run(source, "pytest -q application.py").result()[-1]
+
+
+@pytest.mark.parametrize("has_program", [True, False])
+def test_global_clients_cannot_reach_the_real_cluster(application: Application, db: metcd.Client, p: str, has_program: bool) -> None:
+    conftest = """
+import metcd
+
+early, early_async = metcd.Client(timeout=TIMEOUT), metcd.AsyncClient(timeout=TIMEOUT)
+pytest_plugins = ["metcd.testing"]
+"""
+    source = """
+import asyncio, os, metcd, pytest
+from conftest import early, early_async
+
+late = metcd.Client(timeout=TIMEOUT)
+
+async def put(key):
+    async with early_async:
+        await early_async.put(key, "")
+
+@pytest.mark.parametrize("write", [lambda key: early.put(key, ""), lambda key: late.put(key, ""), lambda key: asyncio.run(put(key))])
+def test_write(write):
+    write(os.environ["PREFIX"])
+"""
+    timeout = "60" if has_program else "0.2"
+    (application.directory / "conftest.py").write_text(conftest.replace("TIMEOUT", timeout))
+    if not has_program:
+        application.variables += " METCD_BIN=missing"
+    summary = application.run(source.replace("TIMEOUT", timeout), "sh -c 'pytest -q application.py || true'").result()[-1]
+    assert ("3 passed" if has_program else "3 failed") in summary
+    assert [kv.text for kv in db.list(p).values()] == ["first"]

@@ -160,13 +160,17 @@ class Transport:
     """The connections and background tasks of one client."""
 
     def __init__(self, settings: Settings) -> None:
-        self.settings = settings
-        self._members = [Member(url) for url in settings.endpoints]
-        self._token = Token(settings.token, self.spawn)
+        self.configure(settings)
         self._loop: asyncio.AbstractEventLoop | None = None
         self._closed = False
         self._tasks: set[asyncio.Task[Any]] = set()
         self._in_flight = asyncio.Semaphore(_MAX_IN_FLIGHT)
+
+    def configure(self, settings: Settings) -> None:
+        """Selects the cluster of all later requests."""
+        self.settings = settings
+        self._members = [Member(url) for url in settings.endpoints]
+        self._token = Token(settings.token, self.spawn)
 
     def spawn(self, work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
         """Starts a task that `close` cancels."""

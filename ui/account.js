@@ -51,6 +51,12 @@ async function readableOf(permissions) {
 export const hasRole = role => me.roles.includes('root') || me.roles.includes(role);
 /** Whether to show the controls that change members, users and roles. */
 export const administers = () => !readOnly && hasRole('root');
+/** Whether to show the controls that write. A range, and the unknown permissions of `anonymous`, are left to the server. */
+const writes = covers => !readOnly && (hasRole('root') || me.isAnonymous ||
+  me.permissions.some(permission => permission.access !== 'read' && (pathIn(permission, 'start') !== undefined || covers(pathIn(permission, 'prefix'), pathIn(permission, 'key')))));
+export const mayWrite = path => writes((prefix, key) => key === path || (prefix !== undefined && path.startsWith(prefix)));
+export const mayWriteAll = path => writes(prefix => prefix !== undefined && path.startsWith(prefix));
+export const mayWriteIn = path => mayWriteAll(path) || writes((prefix, key) => (prefix ?? key ?? '').startsWith(path));
 export const mayList = prefix => (me.isAnonymous && prefix !== '') || me.prefixes.some(granted => prefix.startsWith(granted));
 /** Returns the readable parts of a prefix. */
 export const prefixesIn = prefix => (mayList(prefix) ? [prefix] : me.prefixes.filter(granted => granted.startsWith(prefix)));

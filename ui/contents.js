@@ -22,7 +22,7 @@ export function contents(prefix, counted) {
   const table = h('table', { class: 'contents', 'aria-label': 'Contents', hidden: true },
     h('thead', {}, h('tr', {}, ['Name', 'Value'].map(title => h('th', { scope: 'col' }, title)))), body);
   const more = button(`Show ${PAGE} more`, showMore, { hidden: true });
-  const footer = h('p');
+  const footer = h('p', {}, note('Loading…'));
   let rows = new Map();
   let limit = PAGE;
 

@@ -1,11 +1,11 @@
 // Folder view: contents, recent changes and recursive deletion.
 
-import { mayList, me, prefixesIn } from './account.js';
+import { mayList, mayWriteAll, mayWriteIn, me, prefixesIn } from './account.js';
 import { get, write } from './api.js';
 import { bytesOf, field, keyOf, number, plural, readable, valueOf } from './bytes.js';
 import { contents } from './contents.js';
 import { ask, button, fill, h, link, notify } from './dom.js';
-import { crumbs, compactionNote, readOnly, when } from './kv.js';
+import { crumbs, compactionNote, when } from './kv.js';
 import { serialized } from './live.js';
 import { writeButton } from './writable.js';
 
@@ -30,7 +30,7 @@ export function folder(path) {
   const list = contents(path, keys => fill(count, plural(keys, 'key'), keys > 0 && [' · ', link('Size', `#/usage/${path}`)], keys === 0 && !path && welcome()));
   const updates = h('div');
   const changes = h('ol', { class: 'changes' });
-  const more = h('div');
+  const more = h('div', {}, h('p', { class: 'quiet' }, 'Loading…'));
   /** Suspends live updates while older changes are displayed. */
   let isEarlier = false;
 
@@ -53,8 +53,8 @@ export function folder(path) {
   return {
     title: path ? readable(path) : 'Keys',
     node: [path ? crumbs(path) : h('h1', { tabindex: '-1' }, 'All keys'), count,
-      path && !readOnly && h('div', { class: 'actions' }, link('New key here', `#/new/${path}`, { class: 'button' }),
-        writeButton('Delete folder…', () => remove(path).then(loadAll), { class: 'danger' })),
+      path && mayWriteIn(path) && h('div', { class: 'actions' }, link('New key here', `#/new/${path}`, { class: 'button' }),
+        mayWriteAll(path) && writeButton('Delete folder…', () => remove(path).then(loadAll), { class: 'danger' })),
       list.node, h('h2', {}, 'Recent changes'), updates, changes, more],
     path,
     changed: keys => {

@@ -1,10 +1,11 @@
 // History view: lists and compares the retained versions of a key, including deletions. A restore opens the editor.
 
+import { mayWrite } from './account.js';
 import { get } from './api.js';
 import { readable } from './bytes.js';
 import { button, fill, h, link } from './dom.js';
 import { briefDiff, showDiff } from './diff.js';
-import { comparable, crumbs, compactionNote, pair, preview, readOnly, when } from './kv.js';
+import { comparable, crumbs, compactionNote, pair, preview, when } from './kv.js';
 import { serialized } from './live.js';
 
 const PAGE = 25;
@@ -61,7 +62,7 @@ export function history(path) {
     return h('li', {}, changes.length > 1 && [choose('before'), choose('after')],
       h('div', {}, h('div', { class: 'who' }, when(change), isNow && ' · current', ' · ', isDeleted ? 'deleted' : link('full value', `#/value/${path}${isNow ? '' : `?revision=${change.revision}`}`)),
         before !== undefined && !isDeleted ? briefDiff(...pair(before, value)) : h('div', { class: 'mono preview' }, isDeleted ? '' : preview(change.event.kv) || '(empty)')),
-      !isDeleted && value !== textAt(changes[0].revision) && !readOnly && link('Restore', `#/edit/${path}?from=${change.revision}`, { class: 'button' }));
+      !isDeleted && value !== textAt(changes[0].revision) && mayWrite(path) && link('Restore', `#/edit/${path}?from=${change.revision}`, { class: 'button' }));
   }
 
   const at = revision => changes.find(change => change.revision === revision);

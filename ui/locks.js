@@ -1,10 +1,10 @@
 // Locks and elections with their holders and queues. Both use the same keys, so one table shows them.
 
-import { prefixesIn } from './account.js';
+import { mayWriteAll, prefixesIn } from './account.js';
 import { get, pause, write } from './api.js';
 import { bytesOf, decode, keyOf, number, pathIn, plural, readable, typedPath, urlOf } from './bytes.js';
 import { ask, fill, h, link, notify, table } from './dom.js';
-import { preview, readOnly } from './kv.js';
+import { preview } from './kv.js';
 import { serialized } from './live.js';
 import { writeButton } from './writable.js';
 
@@ -48,7 +48,7 @@ export function locks(path) {
       h('th', { scope: 'row', class: 'key' }, at === 0 ? only(readable(name)) : h('span', { class: 'hidden' }, readable(name))),
       h('td', {}, at === 0 ? h('strong', {}, 'holder') : `waiter ${at}`), h('td', {}, link(describe(entry), `#/value/${keyOf(entry)}`, { class: 'key' })),
       h('td', {}, String(entry.fencing_token)), h('td', {}, entry.lease ? link(entry.lease, `#/leases/${entry.lease}`) : 'none'),
-      h('td', {}, !readOnly && writeButton(at === 0 ? 'Release…' : 'Remove…', () => evict(name, entry, at === 0),
+      h('td', {}, mayWriteAll(`${name}/`) && writeButton(at === 0 ? 'Release…' : 'Remove…', () => evict(name, entry, at === 0),
         { class: 'danger', 'aria-label': `${at === 0 ? 'Release…' : `Remove… waiter ${at} of`} ${readable(name)}` })));
     return [[lock.holder, ...waiters].map(row), rest > 0 && h('tr', { class: 'waiter' }, h('td'), h('td', { colspan: 5 }, only(`and ${number(rest)} more`)))];
   }

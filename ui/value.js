@@ -1,9 +1,10 @@
 // Value view: the current or a past version of a key.
 
+import { mayWrite } from './account.js';
 import { get, loggedIn, unchanged, write } from './api.js';
 import { hexdump, plural, readable, size, urlOf, valueOf } from './bytes.js';
 import { announce, ask, button, copy, download, fill, h, link, notify } from './dom.js';
-import { crumbs, readKey, readOnly, when } from './kv.js';
+import { crumbs, readKey, when } from './kv.js';
 import { serialized } from './live.js';
 import { coloured, kindOf, formatJson } from './syntax.js';
 import { writeButton } from './writable.js';
@@ -45,7 +46,7 @@ export function value(path, query) {
     const shown = text === undefined ? hexdump(bytes) : (isLaidOut ? formatJson(text) : text).slice(0, MAX_SHOWN);
     fill(body,
       revision && h('p', { class: 'notice' }, `Value at revision ${revision}. `, link('Current value', `#/value/${path}`),
-        !readOnly && [' · ', link('Restore', `#/edit/${path}?from=${revision}`)]),
+        mayWrite(path) && [' · ', link('Restore', `#/edit/${path}?from=${revision}`)]),
       actions(text, bytes),
       since(),
       h('p', { class: 'facts' }, `${kind} · ${size(bytes.length)} · ${plural(kv.version, 'version')} since revision ${kv.create_revision}`,
@@ -73,18 +74,18 @@ export function value(path, query) {
     const address = new URL(urlOf(path), document.baseURI).href;
     const sign = loggedIn() ? ' -H "Authorization: Bearer $METCD_TOKEN"' : '';
     return h('div', { class: 'actions' },
-      !readOnly && !revision && link('Edit', `#/edit/${path}`, { class: 'button primary' }),
+      mayWrite(path) && !revision && link('Edit', `#/edit/${path}`, { class: 'button primary' }),
       link('History', `#/history/${path}`, { class: 'button' }),
       text !== undefined && button('Copy', () => copy(text, 'the value')),
       button('Download', () => download(bytes, readable(path).split('/').pop() || 'value')),
       button('Copy as curl', () => copy(`curl${sign} '${address}${revision ? `?revision=${revision}` : ''}'`, 'the command')),
-      !readOnly && !revision && writeButton('Delete…', remove, { class: 'danger' }));
+      mayWrite(path) && !revision && writeButton('Delete…', remove, { class: 'danger' }));
   }
 
   const absent = () => [
     h('p', {}, 'The key does not exist', revision && ` at revision ${revision}`, '.'),
     h('div', { class: 'actions' }, link('History', `#/history/${path}`, { class: 'button' }),
-      !readOnly && link('Create', `#/edit/${path}`, { class: 'button' })),
+      mayWrite(path) && link('Create', `#/edit/${path}`, { class: 'button' })),
   ];
 
   async function remove() {

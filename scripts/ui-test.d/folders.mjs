@@ -88,5 +88,30 @@ export const folders = {
     await as(root, 'PUT', '/team/app/host', 'db');
     for (const name of ['port 80', 'host db']) await row(page, name).waitFor();
     assert.deepEqual(denied, []);
+    assert.equal(await page.getByText(/^(New key|Delete folder)/).filter({ visible: true }).count(), 0);
+
+    await auth('PUT', '/roles/app', { permissions: [{ access: 'read', prefix: 'team/' }, { access: 'write', prefix: 'team/app/' }] });
+    await page.reload();
+    await button(page, 'Delete folder…').waitFor();
+    await open(page, member, '#/folder/team/');
+    await row(page, 'secret 80').waitFor();
+    await page.getByRole('link', { name: 'New key here' }).waitFor();
+    assert.equal(await button(page, 'Delete folder…').count(), 0);
+  },
+
+  /** A folder whose list has not arrived does not look empty. */
+  async loadingFolder({ page, alone }) {
+    const member = await alone();
+    await put(member, 'slow/a', '1');
+    let release;
+    const released = new Promise(resolve => (release = resolve));
+    await page.route(/\/v1\/kv\?prefix=slow/, route => released.then(() => route.continue()));
+    await open(page, member, '#/folder/slow/');
+    await shows(page, /revision \d/);
+    const loading = page.getByRole('main').getByText('Loading…');
+    await loading.waitFor();
+    release();
+    await row(page, 'a 1').waitFor();
+    assert.equal(await loading.count(), 0);
   },
 };

@@ -127,7 +127,8 @@ export const states = {
     await tree(page).getByRole('link', { name: 'port' }).click();
     await page.locator('pre', { hasText: '80' }).waitFor();
     assert.equal(await tree(page).getByText('other').count(), 0);
-    await page.getByRole('link', { name: 'Edit' }).click();
+    assert.equal(await page.getByRole('link', { name: 'Edit' }).count(), 0);
+    await page.evaluate(() => (location.hash = '#/edit/app/port'));
     await until('the value', async () => (await area(page).inputValue()) === '80');
     await area(page).fill('81');
     await page.keyboard.press('Control+Enter');

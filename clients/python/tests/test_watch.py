@@ -1,6 +1,7 @@
 """Watches and mirrors."""
 
 import asyncio
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 
@@ -104,7 +105,7 @@ async def test_close_ends_waiting_readers(adb: metcd.AsyncClient, p: str) -> Non
         assert [type(result) for result in await readers] == [metcd.Closed, metcd.Closed]
 
 
-def is_readable(mirror: metcd.Mirror | metcd.AsyncMirror) -> bool:
+def is_readable(mirror: Mapping[str, metcd.KeyValue]) -> bool:
     with suppress(metcd.PermissionDenied):
         return len(mirror) > 0
     return False

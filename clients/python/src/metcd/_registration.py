@@ -67,11 +67,11 @@ class AsyncRegistration:
 
     async def _follow_key(self, keeper: Keeper) -> None:
         """Workers can share a key. It has the lease of the newest, whose exit deletes it."""
-        while True:
+        while not keeper.ended.is_set():
             try:
                 await self._restore_if_missing(keeper)
             except LeaseLost as error:
-                return keeper.end(str(error))
+                keeper.end(str(error))
             except Error as error:
                 log.warning("the key of the registration %r is not checked, retrying: %s", self._key, error)
             # The pause limits the writes if another program deletes the key each time.
@@ -81,7 +81,8 @@ class AsyncRegistration:
         try:
             await wait_while(self._transport, self._key, self._note_key)
         except PermissionDenied:
-            return await self._restore_if_detached(keeper)
+            await self._restore_if_detached(keeper)
+            return
         self._has_key = False
         # Only a missing key is written, so that workers do not replace each other continuously.
         with suppress(Conflict):

@@ -77,7 +77,7 @@ struct HoldArgs {
     /// Exit with code 3 if the lock or leadership is not acquired in time. 0s tries once.
     #[arg(long, value_parser = duration_or_none, value_name = "TIME")]
     wait: Option<Duration>,
-    /// Time that the command has to exit after a forwarded signal. The lock or leadership is held meanwhile.
+    /// Time that the command has to exit after a forwarded signal. The lock or leadership is held during this time.
     #[arg(long = "grace", value_parser = duration, default_value = "5s", value_name = "TIME")]
     shutdown_grace: Duration,
     /// Command to run while the lock or leadership is held.

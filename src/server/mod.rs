@@ -304,7 +304,10 @@ async fn start(
 
     // 4. The clients, after the check for another cluster with the same members has started.
     check.start(committed_index).await;
-    tracing::info!(id, client = %config.advertise.client_url, peer = %config.advertise.peer_url, "serving");
+    // The member list has `http://` for each peer URL, and the transport selects the scheme.
+    let scheme = if config.tls_peer.is_enabled() { "https://" } else { "http://" };
+    let peer_url = config.advertise.peer_url.replacen("http://", scheme, 1);
+    tracing::info!(id, client = %config.advertise.client_url, peer = %peer_url, "serving");
     let administration = administration(&config, data_dir.path(), first_token, &node);
     let api = Api::new(node.clone(), config.clone(), administration);
     serve_clients(config, api, &shared, clients, log);

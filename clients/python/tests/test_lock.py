@@ -172,7 +172,9 @@ def test_each_thread_has_its_own_acquisition(db: metcd.Client, p: str) -> None:
         assert lock.acquire()
         assert db.put(p, "", fence=lock) > lock.token
         assert not other.submit(lock.acquire, blocking=False).result()
-        assert isinstance(other.submit(lock.release).exception(), RuntimeError)
+        error = other.submit(lock.release).exception()
+        assert isinstance(error, RuntimeError)
+        assert isinstance(error, metcd.LockLost), "programs for 0.4.0 catch this class"
         db.delete_prefix(p)
         assert other.submit(lock.acquire, blocking_timeout=PATIENCE).result()
         for action in (lambda: db.put(p, "", fence=lock), lock.release):
@@ -190,12 +192,37 @@ def test_each_thread_has_its_own_acquisition(db: metcd.Client, p: str) -> None:
 def test_another_thread_fences_and_releases(db: metcd.Client, p: str) -> None:
     lock = db.lock(p + "job", ttl=PATIENCE)
     with ThreadPoolExecutor(1) as first, ThreadPoolExecutor(1) as second:
-        for acquirer, helper in ((first, second), (second, first)):
-            assert acquirer.submit(lock.acquire).result()
-            assert helper.submit(db.put, p, "", fence=lock).result() > lock.token
-            assert not lock.held, "this thread must not skip its own acquisition"
-            helper.submit(lock.release).result()
-            assert db.leader(lock.name) is None
+        assert first.submit(lock.acquire).result()
+        assert second.submit(db.put, p, "", fence=lock).result() > lock.token
+        assert not lock.held, "this thread must not skip its own acquisition"
+        second.submit(lock.release).result()
+
+        assert second.submit(lock.acquire).result()
+        with pytest.raises(RuntimeError, match="another thread"):
+            first.submit(db.put, p, "with the token of a successor", fence=lock).result()
+        first.submit(lock.release).result()
+        assert db.leader(lock.name) is None
+
+
+async def test_former_holder_does_not_get_the_lock_of_its_successor(adb: metcd.AsyncClient, p: str) -> None:
+    lock = adb.lock(p + "job", ttl=PATIENCE)
+    assert await lock.acquire()
+    await asyncio.create_task(lock.release())
+    assert await asyncio.create_task(lock.acquire())
+    assert not lock.held
+    with pytest.raises(metcd.LockLost):
+        await lock.release()
+    await asyncio.create_task(lock.release())
+
+
+def test_holder_without_its_permission_notices_its_eviction(cluster: Cluster, db: metcd.Client, p: str) -> None:
+    token = cluster.new_token("heidi", "readwrite", p)
+    with metcd.Client(cluster.urls(), token=token, cacert=cluster.cacert, timeout=PATIENCE) as holder:
+        with pytest.raises(metcd.LockLost), holder.lock(p + "job", ttl=3600) as lock:
+            cluster.new_token("heidi", "readwrite", "other/")
+            db.delete_prefix(p)
+            is_noticed = lock.wait_lost(PATIENCE)
+        assert is_noticed
 
 
 async def test_rejected_watch_is_no_loss(proxy: Proxy, p: str) -> None:

@@ -161,3 +161,32 @@ def test_write(write):
     summary = application.run(source.replace("TIMEOUT", timeout), "sh -c 'pytest -q application.py || true'").result()[-1]
     assert ("3 passed" if has_program else "3 failed") in summary
     assert [kv.text for kv in db.list(p).values()] == ["first"]
+
+
+def test_fixtures_follow_a_later_setup_and_keep_explicit_addresses(application: Application, db: metcd.Client, p: str) -> None:
+    conftest = """
+import os, metcd, pytest
+
+real, program = os.environ["METCD_ENDPOINTS"], os.environ["METCD_BIN"]
+os.environ["METCD_BIN"] = "not-built-yet"
+early, explicit = metcd.Client(timeout=60), metcd.Client(real.replace("localhost", "127.0.0.1"), timeout=60)
+pytest_plugins = ["metcd.testing"]
+
+@pytest.fixture(scope="session", autouse=True)
+def setup():
+    os.environ.update(METCD_ENDPOINTS=real, METCD_BIN=program)
+"""
+    source = """
+import os, metcd
+from conftest import early, explicit
+
+def test_write(metcd_client):
+    key = os.environ["PREFIX"]
+    early.put(key + "early", "")
+    metcd.Client(timeout=60).put(key + "late", "")
+    assert len(metcd_client.list(key)) == 2
+    assert explicit.get(key).text == "first"
+"""
+    (application.directory / "conftest.py").write_text(conftest)
+    assert "1 passed" in application.run(source, "pytest -q application.py").result()[-1]
+    assert len(db.list(p)) == 1

@@ -8,7 +8,7 @@ from types import TracebackType
 from typing import Generic, TypeVar
 from weakref import WeakSet
 
-from ._errors import Error, LockBusy, LockLost
+from ._errors import LockBusy, LockLost
 from ._lease import AsyncHeld
 from ._lock import AsyncLock
 
@@ -17,8 +17,11 @@ H = TypeVar("H", bound=AsyncHeld)
 RELEASED_BY_BLOCK = "the end of its block releases this lock: use either a block, or acquire() and release()"
 
 
-class NotOwner(Error, RuntimeError):
-    """The caller has no acquisition, and the object holds that of a competitor. This is a mistake, not a loss."""
+class NotOwner(LockLost, RuntimeError):
+    """The acquisition of the caller has failed or ended, and the object holds that of a competitor.
+
+    It is a `LockLost`, as without the competitor, so that timing does not decide which class a program must catch.
+    """
 
     def __init__(self, caller: str) -> None:
         super().__init__(f"another {caller} has acquired the lock with this object: acquire it first, or use one object per acquisition")
@@ -52,9 +55,6 @@ class AsyncClaim(AsyncContextDecorator, Generic[H]):
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None) -> None:
         holding = self._nearest()
         self._holdings.remove(holding)
-        # A task that has passed its acquisition on can later take over one.
-        if holding.task is not asyncio.current_task():
-            self._contenders.discard(holding.task)
         try:
             # The scope suppresses its own cancellation, so that the release raises the loss.
             if holding.scope and await holding.scope.__aexit__(kind, error, traceback):
@@ -106,7 +106,7 @@ class AsyncMutex(AsyncClaim[AsyncLock]):
         """True from the acquisition until the loss or the release. Sends no request."""
         try:
             return self._own().held.held
-        except (LockLost, NotOwner):
+        except LockLost:
             return False
 
     @property

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
-from ._errors import Closed, Error, LeaseLost
+from ._errors import Closed, Error, LeaseLost, PermissionDenied
 from ._transport import Request, Transport, duration, log
 
 # Fractions of the TTL, counted from the sending of the last successful renewal. The cluster counts from a later moment.
@@ -71,6 +71,14 @@ class Keeper:
     async def renew(self, timeout: float | None = None) -> None:
         response = await self._transport.send(Request("POST", f"/v1/leases/{self.id}/keepalive", urgent=True), timeout)
         self._renewed_at = response.sent_at
+
+    async def has_no_keys(self) -> bool:
+        """Needs no permission, because each user can see a lease without keys."""
+        try:
+            lease = (await self._transport.send(Request("GET", f"/v1/leases/{self.id}", urgent=True))).json()
+        except (LeaseLost, PermissionDenied):
+            return False
+        return not (lease.get("keys") or lease.get("keys_base64"))
 
     async def keep(self) -> None:
         try:

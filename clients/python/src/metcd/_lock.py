@@ -7,7 +7,7 @@ import os
 import socket
 import time
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Protocol
@@ -184,7 +184,11 @@ async def _end_after_eviction(transport: Transport, keeper: Keeper, key: bytes, 
         except Error as error:
             # A failed watch is no loss. The renewals show whether the lease still exists.
             log.debug("the key %r of a lock is not watched, retrying: %s", key, error)
-            await asyncio.sleep(_WATCH_RETRY)
+        # A renewal also succeeds after an administrator has removed both the permission and the key.
+        with suppress(Error):
+            if await keeper.has_no_keys():
+                return keeper.end("its key was deleted")
+        await asyncio.sleep(_WATCH_RETRY)
 
 
 def _leader(source: Json) -> Leader | None:

@@ -8,7 +8,7 @@ from typing import Protocol, Self
 from ._errors import Conflict, Error, LeaseLost, PermissionDenied
 from ._keys import wait_while
 from ._lease import Keeper, grant
-from ._transport import Request, Transport, log
+from ._transport import Transport, log
 
 _RETRY_PAUSE = 1
 
@@ -94,14 +94,8 @@ class AsyncRegistration:
         return True
 
     async def _restore_if_detached(self, keeper: Keeper) -> None:
-        """A user without the permission `read` can see its lease only while the lease has no key."""
+        """A user without the permission `read` cannot see the key."""
         await asyncio.sleep(self._ttl / 2)
-        try:
-            lease = (await self._transport.send(Request("GET", f"/v1/leases/{keeper.id}", urgent=True))).json()
-        except (LeaseLost, PermissionDenied):
-            return
-        # The permission can have arrived during the pause.
-        if lease.get("keys") or lease.get("keys_base64"):
-            return
-        await self._put(lease=keeper.id)
-        self._has_key = True
+        if await keeper.has_no_keys():
+            await self._put(lease=keeper.id)
+            self._has_key = True

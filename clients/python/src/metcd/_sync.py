@@ -192,9 +192,11 @@ class Mutex:
         self._create = create
         self._holdings: list[_Holding] = []
         self._contenders: weakref.WeakSet[threading.Thread] = weakref.WeakSet()
+        # The contenders whose last acquisition another thread has released.
+        self._relieved: weakref.WeakSet[threading.Thread] = weakref.WeakSet()
 
     def __enter__(self) -> Lock:
-        self._contenders.add(threading.current_thread())
+        self._compete()
         portal = self._client._portal()
         return self._keep(Lock(portal, portal.call(self._create(portal.client)._obtain, _abandon)), is_block=True)
 
@@ -206,7 +208,7 @@ class Mutex:
 
     def acquire(self, blocking: bool = True, blocking_timeout: float | None = None) -> bool:
         """Returns whether the lock was acquired within `blocking_timeout`, by default `wait`. It is renewed until `release`."""
-        self._contenders.add(threading.current_thread())
+        self._compete()
         portal = self._client._portal()
         inner = portal.call(lambda: self._create(portal.client)._try(blocking, blocking_timeout), _abandon)
         if inner:
@@ -215,7 +217,8 @@ class Mutex:
 
     def release(self) -> None:
         """Releases the lock. Raises `LockLost` if it was not held until now."""
-        holding = self._usable()
+        # In a pool, such threads take turns. They get no fencing token, because it can be that of their successor.
+        holding = self._usable(may_take_over=threading.current_thread() in self._relieved)
         if holding.is_block:
             raise RuntimeError(RELEASED_BY_BLOCK)
         self._release(holding, None)
@@ -237,20 +240,24 @@ class Mutex:
         """The fencing token. Raises `LockLost` before the acquisition and after the release."""
         return self._usable().lock.token
 
+    def _compete(self) -> None:
+        self._contenders.add(threading.current_thread())
+        self._relieved.discard(threading.current_thread())
+
     def _of_process(self) -> list[_Holding]:
         return [holding for holding in self._holdings.copy() if holding.lock._portal.pid == os.getpid()]
 
     def _own(self) -> _Holding | None:
         return next((holding for holding in reversed(self._of_process()) if holding.thread is threading.current_thread()), None)
 
-    def _usable(self) -> _Holding:
+    def _usable(self, *, may_take_over: bool = False) -> _Holding:
         if own := self._own():
             return own
         holdings = self._of_process()
         if not holdings:
             raise LockLost("the lock is not acquired: call acquire(), or use `with`")
         # The acquisition of this thread has failed or ended, so the holding is that of a competitor.
-        if threading.current_thread() in self._contenders:
+        if threading.current_thread() in self._contenders and not may_take_over:
             raise NotOwner("thread")
         # The oldest holding cannot be that of a successor.
         return holdings[0]
@@ -263,9 +270,8 @@ class Mutex:
 
     def _release(self, holding: _Holding, cause: BaseException | None) -> None:
         self._holdings.remove(holding)
-        # In a pool, a thread that has passed its acquisition on can later take over one.
         if holding.thread is not threading.current_thread():
-            self._contenders.discard(holding.thread)
+            self._relieved.add(holding.thread)
         holding.lock._portal.pinned.discard(holding)
         holding.lock._release(cause)
 

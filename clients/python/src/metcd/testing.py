@@ -8,18 +8,19 @@ import json
 import os
 import shutil
 import socket
+import ssl
 import subprocess
 import tempfile
 import time
 import uuid
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 
 import pytest
 
-from ._settings import read_settings
+from ._settings import Settings, read_settings
 from ._sync import Client
 from ._transport import Transport
 from ._txn import Delete
@@ -27,49 +28,30 @@ from ._txn import Delete
 _START_WITHIN = 60
 # Another process can take a free port before the member binds it.
 _START_ATTEMPTS = 3
-# The URL of the member, or the reason why it is not running.
-_MEMBER = pytest.StashKey[str | OSError]()
+_MEMBER_URL = pytest.StashKey[str]()
+# The endpoint while the member is not running, so that the tests cannot reach a real cluster instead.
+_NOWHERE = "unix:///dev/null/metcd-did-not-start"
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Starts the member, and makes it the default of all clients. A failure affects only the tests that use it."""
-    if _MEMBER in config.stash:
-        return
-    cleanup = ExitStack()
-    config.add_cleanup(cleanup.close)
-    directory = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="metcd-")))
+    """Makes the member the default of all clients. A failed start affects only the tests that use it."""
     try:
-        url = config.stash[_MEMBER] = cleanup.enter_context(_member(directory))
-    except OSError as error:
-        config.stash[_MEMBER] = error
-        # The tests must not reach a real cluster instead.
-        url = f"unix://{directory}/metcd-did-not-start"
-    patch = cleanup.enter_context(pytest.MonkeyPatch.context())
-    patch.setenv("METCD_ENDPOINTS", url)
-    for name in ("METCD_TOKEN", "METCD_TOKEN_FILE", "METCD_CACERT", "METCD_CLIENT_CERT", "METCD_CLIENT_KEY"):
-        patch.delenv(name, raising=False)
-    _redirect_existing_clients(url)
-
-
-def _redirect_existing_clients(url: str) -> None:
-    """The imports of conftest.py precede the plugin, and can create a client for a real cluster."""
-    for item in gc.get_objects():
-        # `isinstance` would evaluate the lazy objects of frameworks.
-        if issubclass(type(item), Client) and hasattr(item, "_settings"):
-            item._settings = read_settings(url, "", None, None, None, item._settings.timeout)
-        elif issubclass(type(item), Transport):
-            item.configure(read_settings(url, "", None, None, None, item.settings.timeout))
+        url = _member_url(config)
+    except OSError:
+        url = _NOWHERE
+    _make_default(config, url)
 
 
 @pytest.fixture(scope="session")
 def metcd_server(pytestconfig: pytest.Config) -> str:
     """Returns the URL of a member on a free port. All clients use it by default."""
-    # A conftest.py can import the fixtures without the plugin.
-    pytest_configure(pytestconfig)
-    member = pytestconfig.stash[_MEMBER]
-    if isinstance(member, OSError):
-        pytest.fail(str(member), pytrace=False)
-    return member
+    # Since the plugin was loaded, the suite can have built the program or changed the environment.
+    try:
+        url = _member_url(pytestconfig)
+    except OSError as error:
+        raise pytest.fail.Exception(str(error), pytrace=False) from None
+    _make_default(pytestconfig, url)
+    return url
 
 
 @pytest.fixture
@@ -78,6 +60,44 @@ def metcd_client(metcd_server: str) -> Iterator[Client]:
     with Client(metcd_server) as client:
         client.txn(then=[Delete("", prefix=True)])
         yield client
+
+
+def _member_url(config: pytest.Config) -> str:
+    """Starts the member, unless it is running."""
+    if _MEMBER_URL not in config.stash:
+        cleanup = ExitStack()
+        config.add_cleanup(cleanup.close)
+        directory = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="metcd-")))
+        config.stash[_MEMBER_URL] = cleanup.enter_context(_member(directory))
+    return config.stash[_MEMBER_URL]
+
+
+def _make_default(config: pytest.Config, url: str) -> None:
+    """Also redirects the clients of the previous default, because the imports of conftest.py precede the plugin."""
+    previous = {_without_scheme(_NOWHERE)}
+    # No client can have invalid settings.
+    with suppress(ValueError):
+        previous.update(map(_without_scheme, read_settings(None, "", ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), None, None, 1).endpoints))
+    patch = pytest.MonkeyPatch()
+    config.add_cleanup(patch.undo)
+    patch.setenv("METCD_ENDPOINTS", url)
+    for name in ("METCD_TOKEN", "METCD_TOKEN_FILE", "METCD_CACERT", "METCD_CLIENT_CERT", "METCD_CLIENT_KEY"):
+        patch.delenv(name, raising=False)
+
+    def must_redirect(settings: Settings) -> bool:
+        return settings.endpoints != (url,) and not previous.isdisjoint(map(_without_scheme, settings.endpoints))
+
+    for item in gc.get_objects():
+        # `isinstance` would evaluate the lazy objects of frameworks.
+        if issubclass(type(item), Client) and hasattr(item, "_settings") and must_redirect(item._settings):
+            item._settings = read_settings(url, "", None, None, None, item._settings.timeout)
+        elif issubclass(type(item), Transport) and must_redirect(item.settings):
+            item.configure(read_settings(url, "", None, None, None, item.settings.timeout))
+
+
+def _without_scheme(url: str) -> str:
+    """The default scheme depends on the other arguments of a client."""
+    return url.partition("://")[2]
 
 
 @contextmanager

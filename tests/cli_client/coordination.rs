@@ -70,6 +70,45 @@ fn a_watch_runs_a_command_for_each_change() {
     assert!(done.stderr.contains("the command failed for 1 of 2 changes"), "{}", done.stderr);
 }
 
+#[test]
+fn a_watch_starts_with_the_current_values_and_bridges_a_compaction() {
+    let dir = tempfile::tempdir().unwrap();
+    let data_dir = dir.path().join("data").to_str().unwrap().to_owned();
+    let (client, peer) = (crate::support::free_port(), crate::support::free_port());
+    let start = || {
+        let server = Server::with(client, peer, &["--data-dir", &data_dir]);
+        server.ready();
+        server
+    };
+    let mut server = start();
+    for key in ["c/kept", "c/deleted", "c/changed", "c/changed2"] {
+        server.ok(&["put", key, "1"]);
+    }
+    assert_eq!(
+        server.ok(&["watch", "c/changed", "--initial", "--count", "1"]),
+        "4\tput\tc/changed\t1\n"
+    );
+    let script = "echo $METCD_EVENT $METCD_KEY $(cat)";
+    let mut watch = server.command();
+    watch.args(["watch", "--prefix", "c/", "--initial", "--", "sh", "-c", script]);
+    let mut watch = Running(watch.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap());
+    let mut lines = BufReader::new(watch.0.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let mut expect = |expected: &[&str]| assert_eq!(Vec::from_iter(lines.by_ref().take(expected.len())), expected);
+    expect(&["put c/kept 1", "put c/deleted 1", "put c/changed 1", "put c/changed2 1"]);
+
+    watch.pause();
+    server.kill();
+    let server = start();
+    server.ok(&["del", "c/deleted"]);
+    server.ok(&["put", "c/changed", "2"]);
+    let revision = server.json(&["put", "other", ""])["revision"].to_string();
+    server.ok(&["compact", &revision]);
+    watch.signal("CONT");
+    expect(&["put c/changed 2", "delete c/deleted"]);
+    server.ok(&["put", "c/new", "3"]);
+    expect(&["put c/new 3"]);
+}
+
 /// The command is in its own process group, so the signal does not reach it directly.
 #[test]
 fn a_watch_that_is_interrupted_stops_its_command() {
@@ -113,6 +152,39 @@ fn watch_resumes_after_a_restart_and_fails_at_a_compacted_revision() {
     assert_eq!(line(), "3\tput\ta\t2", "no gap and no duplicate");
     server.ok(&["compact", "3"]);
     assert!(server.fails(1, &["watch", "a", "--from-revision", "1"]).contains("(compacted)"));
+}
+
+#[test]
+fn a_candidate_and_a_keepalive_survive_an_outage() {
+    let dir = tempfile::tempdir().unwrap();
+    let data_dir = dir.path().join("data").to_str().unwrap().to_owned();
+    let (client, peer) = (crate::support::free_port(), crate::support::free_port());
+    let mut server = Server::with(client, peer, &["--data-dir", &data_dir]);
+    server.ready();
+    let start = |args: &[&str]| {
+        let mut command = server.command();
+        Running(command.args(args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap())
+    };
+    let lease = server.ok(&["lease", "grant", "45s"]).trim().to_owned();
+    let mut keepalive = start(&["lease", "keepalive", &lease, "--forever", "--timeout", "5s"]);
+    let mut renewals = BufReader::new(keepalive.0.stdout.take().unwrap()).lines();
+    renewals.next().unwrap().unwrap();
+    let held = crate::program::request(client, "POST /v1/locks/elect/e?ttl=1h", "").unwrap();
+    assert!(held.starts_with("HTTP/1.1 200"), "{held}");
+    let holder = server.json(&["elect", "e"])["key"].as_str().unwrap().to_owned();
+    // The candidate reports the outage after 90 % of its TTL, when a renewal of the keepalive has failed too.
+    let mut candidate = start(&["elect", "e", "me", "--ttl", "20s", "--", "true"]);
+    let mut notices = BufReader::new(candidate.0.stderr.take().unwrap()).lines();
+    assert!(notices.next().unwrap().unwrap().contains("waiting"));
+    server.kill();
+    let notice = notices.next().unwrap().unwrap();
+    assert!(notice.contains("queue again"), "{notice}");
+
+    let server = Server::with(client, peer, &["--data-dir", &data_dir]);
+    server.ready();
+    assert!(renewals.next().is_some(), "the keepalive has exited");
+    server.ok(&["del", &holder]);
+    assert!(candidate.end().success());
 }
 
 #[test]
@@ -186,7 +258,6 @@ fn a_signal_is_passed_on_to_the_command_and_its_exit_code_back() {
         ("-TERM", "trap 'exit 0' TERM", 0),
         ("-TERM", "true", 128 + 15),
         ("-HUP", "trap 'exit 9' TERM", 128 + 1),
-        ("-HUP", "trap 'echo reload' HUP; trap 'exit 8' TERM", 8),
     ];
     for hold in [&["lock", "l"][..], &["elect", "l", "me"]] {
         for (signal, trap, code) in cases {
@@ -205,6 +276,31 @@ fn a_signal_is_passed_on_to_the_command_and_its_exit_code_back() {
             assert_eq!(server.ok(&["lease", "list"]), "", "the lease must be revoked");
             std::fs::remove_file(&began).unwrap();
         }
+    }
+}
+
+#[test]
+fn a_command_reloads_on_sighup_and_has_the_grace_time_to_exit() {
+    let server = Server::start();
+    // The shutdown outlasts the default of 5 s. The worker shows that SIGHUP reaches only the command.
+    let script = "sleep 600 & trap 'kill -0 $! && echo reload' HUP; trap 'echo stopping; sleep $0; exit 8' TERM; echo began; \
+                  while :; do sleep 0.05; done";
+    for (shutdown, code) in [("6", 8), ("600", 128 + 9)] {
+        let mut leader = server.command();
+        leader.args([
+            "elect", "e", "me", "--ttl", "1h", "--grace", "1h", "--", "sh", "-c", script, shutdown,
+        ]);
+        let mut leader = Running(leader.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap());
+        let mut lines = BufReader::new(leader.0.stdout.take().unwrap()).lines().map(Result::unwrap);
+        assert_eq!(lines.next().unwrap(), "began");
+        for (signal, line) in [("HUP", "reload"), ("HUP", "reload"), ("TERM", "stopping")] {
+            leader.signal(signal);
+            assert_eq!(lines.next().unwrap(), line);
+        }
+        if shutdown == "600" {
+            server.ok(&["lease", "revoke", server.ok(&["lease", "list"]).trim()]);
+        }
+        assert_eq!(leader.end().code(), Some(code));
     }
 }
 

@@ -224,3 +224,20 @@ fn ctrl_c_reaches_the_command_of_a_lock_once() {
     assert!(shown.contains("finished") && shown.contains("failed with exit code 4"), "{shown:?}");
     assert_eq!(server.ok(&["lease", "list"]), "");
 }
+
+#[test]
+fn a_closed_terminal_ends_a_lock_whose_command_survives_sighup() {
+    let (server, dir) = (Server::start(), tempfile::tempdir().unwrap());
+    let command = "sh -c 'trap \"\" HUP; echo began; sleep 600'";
+    let line = format!(
+        "exec {} {} lock l --ttl 1h -- {command}",
+        env!("CARGO_BIN_EXE_metcd"),
+        TIMEOUT.join(" ")
+    );
+    let Some(terminal) = Terminal::run(&server, &line, dir.path(), &[]) else {
+        return;
+    };
+    terminal.shows("began");
+    drop(terminal);
+    until("the lock is released", || server.ok(&["ls"]).is_empty());
+}

@@ -28,7 +28,12 @@ fn holds(status: &str, kind: SignalKind) -> bool {
 
 /// Returns whether the process has a controlling terminal and a standard stream that is a terminal.
 pub fn has_terminal() -> bool {
-    (stdin().is_terminal() || stdout().is_terminal() || stderr().is_terminal()) && std::fs::File::open("/dev/tty").is_ok()
+    (stdin().is_terminal() || stdout().is_terminal() || stderr().is_terminal()) && has_controlling_terminal()
+}
+
+/// Returns whether the process has a controlling terminal. It loses the terminal when that is closed.
+pub(crate) fn has_controlling_terminal() -> bool {
+    std::fs::File::open("/dev/tty").is_ok()
 }
 
 /// Returns whether this process is in the foreground process group of its terminal. Returns false if unknown.

@@ -18,6 +18,7 @@ use crate::cli::client::args::{bytes, duration, duration_or_none, key};
 use crate::cli::io::family::GRACE;
 use crate::cli::io::output::{self, Format};
 use crate::cli::io::process::{Ended, Running, adopt_orphans, interrupted, spawn};
+use crate::cli::io::signals::has_controlling_terminal;
 use crate::cli::io::watchdog::Watchdog;
 use crate::client::{ClientError, KeyValue, Lock, LockError};
 
@@ -34,7 +35,7 @@ const EXIT_WITHIN: Duration = Duration::from_secs(2);
 const ENVIRONMENT: &str = "The environment of the command contains METCD_FENCING_TOKEN (increases with each holder), METCD_LOCK_KEY and METCD_LEASE_ID. If \
  the lease is lost, the command gets SIGTERM, then SIGKILL within 5 s, before the lease can expire, and metcd exits with code 1. SIGTERM, SIGINT and \
  SIGQUIT are forwarded. If the command keeps running, it gets SIGTERM after half of --grace and SIGKILL at its end. SIGHUP is only \
- forwarded, so that the command can reload. metcd exits with \
+ forwarded, so that the command can reload. If the terminal is closed, SIGTERM follows. metcd exits with \
  the exit code of the command, or with 128 plus the number of the signal that killed it.";
 
 /// `metcd lock`
@@ -188,6 +189,7 @@ async fn hold(
 
 /// Runs the command, and ends it before the lease can expire.
 async fn run_command(lock: &Lock, args: &HoldArgs, stop: Pin<&mut impl Future<Output = u8>>) -> Result<(), CliError> {
+    let had_terminal = has_controlling_terminal();
     let renewed = lock.renewed();
     let kill_at = || *renewed.borrow() + args.kill_after();
     let is_overdue = || Instant::now() >= kill_at();
@@ -223,7 +225,11 @@ async fn run_command(lock: &Lock, args: &HoldArgs, stop: Pin<&mut impl Future<Ou
         while i32::from(number) == Signal::HUP.as_raw() {
             had_hangup.set(true);
             family.hang_up();
-            number = interrupted().await;
+            number = tokio::select! {
+                number = interrupted() => number,
+                // Otherwise, a command that survives SIGHUP would keep the lock without its user.
+                true = is_terminal_closed_after(GRACE / 2), if had_terminal => u8::try_from(Signal::TERM.as_raw()).unwrap_or(0),
+            };
         }
         number
     };
@@ -247,6 +253,12 @@ async fn run_command(lock: &Lock, args: &HoldArgs, stop: Pin<&mut impl Future<Ou
         never = report_renewals => never,
         result = supervise => result,
     }
+}
+
+/// Returns whether the terminal is closed after a delay. A shell sends SIGHUP before its exit, and the command needs time to handle it.
+async fn is_terminal_closed_after(delay: Duration) -> bool {
+    sleep(delay).await;
+    !has_controlling_terminal()
 }
 
 /// Forwards a signal and waits for the exit of the command.

@@ -157,7 +157,7 @@ fn command() -> clap::Command {
 fn run(cli: &Cli) -> Result<(), CliError> {
     if !matches!(cli.command, Command::Client(_) | Command::Cert(cert::CertCommand::Show { .. })) {
         cli.client
-            .check_elsewhere(matches!(cli.command, Command::Version), misleading_flags(&cli.command))?;
+            .check_elsewhere(matches!(cli.command, Command::Version), misleading_flags(cli))?;
     }
     if matches!(cli.command, Command::Client(_) | Command::Recover(_)) {
         crate::telemetry::print_progress_with(io::output::warn);
@@ -177,22 +177,17 @@ fn run(cli: &Cli) -> Result<(), CliError> {
 }
 
 /// Returns the client flags from which a user expects another result of this command: a format, TLS, a CA or a certain member.
-fn misleading_flags(command: &Command) -> &'static [&'static str] {
-    match command {
-        Command::Serve(_) | Command::Witness(_) | Command::Etcd { .. } => &[
-            "--output",
-            "--endpoints",
-            "--local",
-            "--cacert",
-            "--cert",
-            "--key",
-            "--timeout",
-            "--serializable",
-        ],
-        Command::Cert(_) => &["--output", "--cert", "--key"],
-        Command::Config(_) | Command::Recover(_) => &["--output", "--local"],
-        Command::Wal(_) => &["--output"],
-        Command::Client(_) | Command::Version | Command::Completions { .. } => &[],
+fn misleading_flags(cli: &Cli) -> &'static [&'static str] {
+    match &cli.command {
+        Command::Serve(_) | Command::Witness(_) | Command::Etcd { .. } => &["--endpoints", "--local", "--cacert", "--cert", "--key"],
+        // Together with `--endpoints`, these flags belong to the connection of a wrapper.
+        Command::Cert(cert::CertCommand::New(_)) if !cli.client.has_endpoints() => &["--cert", "--key"],
+        Command::Config(config::ConfigCommand::Show(_)) => &["--output", "--local"],
+        Command::Recover(_) => &["--local"],
+        Command::Wal(WalCommand::Dump { .. }) => &["--output"],
+        Command::Cert(_) | Command::Config(_) | Command::Wal(_) | Command::Client(_) | Command::Version | Command::Completions { .. } => {
+            &[]
+        }
     }
 }
 

@@ -379,5 +379,19 @@ fn the_flags_of_a_wrapper_cause_only_a_warning() {
         let found = done.stderr.matches("--endpoints has no effect").count();
         assert_eq!((done.code, found), (0, warnings), "{line}: {}", done.stderr);
     }
-    server.fails(2, &["config", "show", "--output", "json"]);
+    let flags = "--endpoints a --cacert ca.pem --cert cert.pem --key key.pem --timeout 1m --output json";
+    for (line, code) in [
+        ("cert new secure --member 1=127.0.0.1", 0),
+        ("cert secret", 0),
+        ("config check secure/member1/metcd.toml", 0),
+        ("recover --force-new-cluster --data-dir restored", 0),
+        // The log is missing, which is no usage error.
+        ("wal verify absent", 1),
+        ("wal dump absent", 2),
+        ("config show", 2),
+        ("serve", 2),
+    ] {
+        let done = run(metcd().args(flags.split(' ')).args(line.split(' ')).current_dir(&dir), b"");
+        assert_eq!(done.code, code, "{line}: {}", done.stderr);
+    }
 }

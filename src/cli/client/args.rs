@@ -105,7 +105,7 @@ impl ClientArgs {
     /// An option of `misleading` is set. The other options cause a warning.
     pub fn check_elsewhere(&self, has_formats: bool, misleading: &[&str]) -> Result<(), CliError> {
         let given = [
-            ("--endpoints", !self.endpoints.is_empty()),
+            ("--endpoints", self.has_endpoints()),
             ("--cacert", self.cacert.is_some()),
             ("--cert", self.client_cert.is_some()),
             ("--key", self.client_key.is_some()),
@@ -119,9 +119,14 @@ impl ClientArgs {
             return Err(CliError::Usage(format!("{name} applies only to client commands: see --help")));
         }
         for name in given {
-            warn(&format!("warning: {name} has no effect here: this command contacts no cluster"));
+            warn(&format!("warning: {name} has no effect on this command"));
         }
         Ok(())
+    }
+
+    /// Returns whether the command line has `--endpoints`.
+    pub(crate) fn has_endpoints(&self) -> bool {
+        !self.endpoints.is_empty()
     }
 
     /// Returns a copy with `--local` resolved to an endpoint, a certificate and a token.

@@ -43,7 +43,7 @@ pub struct LsArgs {
     #[arg(long)]
     desc: bool,
     /// Print only the number of keys.
-    #[arg(long, conflicts_with_all = ["limit", "desc"])]
+    #[arg(long, conflicts_with = "limit")]
     count: bool,
     /// Include the values. The plain format separates key and value with a tab.
     #[arg(long)]
@@ -68,7 +68,7 @@ pub(crate) async fn ls(session: &Session, args: &LsArgs) -> Result<(), CliError>
         revision: args.revision,
         keys_only: !args.values,
         count_only: args.count,
-        descending: args.desc,
+        descending: args.desc && !args.count,
     };
     let range = args.range()?;
     let count = list(session, &range, options).await?;

@@ -103,7 +103,7 @@ fn why_ignored(path: &[&str], flag: &str, matches: &ArgMatches) -> Option<&'stat
         (["elect"], "ttl" | "wait") if !has("value") => "without the value of a candidate",
         (["lock" | "elect"], "grace") if !has("command") => "without a command",
         (["import"], "once" | "etcd-user" | "etcd-cacert" | "etcd-cert" | "etcd-key") if !has("from_etcd") => "without --from-etcd",
-        (["ls"], "values") if has("count") => "with --count",
+        (["ls"], "values" | "desc") if has("count") => "with --count",
         (["watch"], "prev") if has("command") => "with a command",
         _ => return None,
     })
@@ -193,6 +193,7 @@ mod tests {
         let root = crate::cli::command();
         for (ignoring, using, flag) in [
             ("ls --count", "ls", "--values"),
+            ("ls --count", "ls", "--desc"),
             ("elect e", "elect e me", "--wait 1s"),
             ("elect e --observe", "elect e me", "--ttl 1s"),
             ("snapshot restore f", "snapshot save f", "--endpoints a"),

@@ -206,7 +206,7 @@ async fn majority_of_empty_members_yields_to_the_member_with_the_data() {
 
 #[tokio::test]
 async fn survivor_without_a_quorum_does_not_stop_a_cluster_with_writes_and_keeps_its_data() {
-    let mut cluster = Cluster::start(Setup::of(3)).await;
+    let mut cluster = Cluster::start(Setup::of(3).set("etcd.drop_in=true")).await;
     assert!(cluster.put(3, "k", "old").await.unwrap().is_success());
     all_registered(&mut cluster).await;
     // A graceful shutdown records the commit index.
@@ -227,9 +227,16 @@ async fn survivor_without_a_quorum_does_not_stop_a_cluster_with_writes_and_keeps
         logs(&mut cluster, id, "sends requests to this member").await;
     }
     logs(&mut cluster, 3, "found a different cluster").await;
+    logs(&mut cluster, 3, "cluster ID mismatch").await;
     for id in [1, 2] {
-        serves_with_a_warning(&mut cluster, id).await;
-        assert!(cluster.get(id, "metrics").await.1.contains("\nmetcd_cluster_conflict 1\n"));
+        logs(&mut cluster, id, "at the address of member 3").await;
+        assert!(cluster.put(id, "other", "v").await.unwrap().is_success());
+        // After this line, Bitnami's script deletes the data directory.
+        assert!(!cluster.node(id).log_text().contains("cluster ID mismatch"));
+        eventually("the conflict in the metrics", SOON, async || {
+            (cluster.get(id, "metrics").await.1.contains("\nmetcd_cluster_conflict 1\n")).then_some(())
+        })
+        .await;
         assert!(!cluster.node(id).log_text().contains("rejecting requests"));
     }
     eventually("the data of the survivor", SOON, async || {

@@ -129,11 +129,14 @@ impl Local<'_> {
         };
         // A member that joins, replays its log or has no leader can lack records.
         let is_complete = !table.members.is_empty() && table.is_current() && table.is_led == Some(true);
-        is_complete && !self.is_listed_in(table)
+        // Later voters do not count, so the growth of this cluster does not end the claim.
+        let voters = self.members.iter().filter(|member| claim.voters.contains(&member.id));
+        let unlisted = voters.filter(|voter| !lists(table, &voter.peer_url)).count();
+        is_complete && (!self.is_listed_in(table) || 2 * unlisted >= claim.voters.len())
     }
 
     fn is_listed_in(&self, table: &Remote) -> bool {
-        table.members.iter().any(|record| self.has_url(&record.peer_url))
+        lists(table, &self.config.advertise.peer_url)
     }
 
     fn has_url(&self, url: &str) -> bool {
@@ -190,6 +193,10 @@ impl Local<'_> {
         }
         None
     }
+}
+
+fn lists(table: &Remote, url: &str) -> bool {
+    table.members.iter().any(|record| is_same_url(&record.peer_url, url))
 }
 
 fn remedy(cluster_id: u64, member: u64) -> String {

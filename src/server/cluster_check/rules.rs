@@ -328,7 +328,7 @@ impl Local<'_> {
         })
     }
 
-    /// A majority of the listed members serves one other cluster, which expects a member at the address of this one.
+    /// A majority of the listed members serves one other cluster, which has a leader and expects a member at the address of this one.
     fn is_outnumbered(&self, seen: &Observations) -> bool {
         let has_peers = self.members.len() > 1;
         // The list is outdated if this member has a quorum with its registered peers.
@@ -341,6 +341,7 @@ impl Local<'_> {
             if let Some(remote) = seen.peers.get(&(listed.id, listed.peer_url.clone()))
                 && remote.cluster_id != self.cluster_id
                 && remote.report.state == CheckState::Serving
+                && remote.is_led != Some(false)
                 && let Some(record) = remote.members.iter().find(|member| is_same_url(&member.peer_url, own_url))
                 && (record.incarnation != 0 || !self.outranks(remote))
             {

@@ -44,6 +44,8 @@ struct Setup {
     config: Config,
     size: u64,
     is_unwritten: bool,
+    stored: Option<Listing>,
+    recovered_from: Option<u64>,
     latest: BTreeMap<String, Remote>,
 }
 
@@ -60,6 +62,8 @@ impl Setup {
             config,
             size,
             is_unwritten: false,
+            stored: None,
+            recovered_from: None,
             latest,
         }
     }
@@ -83,12 +87,13 @@ impl Setup {
         };
         let origin = Origin {
             founding: Some(founding),
+            recovered_from: self.recovered_from,
             ..Origin::default()
         };
         let local = Local {
             config: &self.config,
             origin: &origin,
-            listing: None,
+            listing: self.stored.as_ref(),
             id: 1,
             cluster_id: OWN,
             members: (1..=self.size).map(|id| record(id, url(id))).collect(),
@@ -178,5 +183,37 @@ fn the_reused_addresses_of_an_outdated_list_do_not_stop_a_member_with_a_leader()
         }
         setup.config.cluster.members.push(InitialMember { id, peer_url });
     }
+    assert_eq!(setup.action(), Action::Warn);
+}
+
+#[test]
+fn a_stored_claim_ends_when_the_other_cluster_lists_only_a_minority() {
+    let mut setup = Setup::of(3);
+    setup.stored = Listing::stored(Claim {
+        cluster_id: OTHER,
+        peer_urls: vec![url(2), url(3), SENDER.to_owned()],
+        voters: vec![1, 2, 3],
+        is_confirmed: true,
+    });
+    setup.at(SENDER).members.retain(|record| record.id != 3);
+    assert_eq!(setup.action(), Action::Block);
+    setup.at(SENDER).members.retain(|record| record.id != 2);
+    assert_eq!(setup.action(), Action::Warn);
+    setup.at(SENDER).is_led = Some(false);
+    assert_eq!(setup.action(), Action::Block, "the table can be incomplete");
+}
+
+#[test]
+fn two_of_five_old_members_do_not_stop_a_recovered_member_with_the_first_list() {
+    let mut setup = Setup::of(1);
+    setup.recovered_from = Some(OTHER);
+    setup.config.cluster.members = (1..=3).map(|id| InitialMember { id, peer_url: url(id) }).collect();
+    setup.latest.clear();
+    for id in [2, 3] {
+        let table = (1..=5).map(|id| record(id, url(id))).collect();
+        setup.latest.insert(url(id), serving(OTHER, id, table));
+    }
+    assert_eq!(setup.action(), Action::Block);
+    setup.latest.values_mut().for_each(|old| old.is_led = Some(false));
     assert_eq!(setup.action(), Action::Warn);
 }

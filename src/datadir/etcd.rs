@@ -80,6 +80,12 @@ impl Marker {
         }
         read_toml(&marker::settings_file(&member)).ok().flatten()
     }
+
+    /// Returns the marker that a revert has removed, even if a crash has interrupted that revert.
+    pub(crate) fn before_revert(data_dir: &Path) -> Option<Marker> {
+        let reverted: Reverted = read_toml(&data_dir.join(REVERTED_NAME)).ok()??;
+        Some(reverted.marker)
+    }
 }
 
 /// The content of `reverted.toml`. It identifies the files for etcd as they were written.
@@ -236,9 +242,14 @@ impl DataDir {
         if member.exists() && exchange_member(&self.path, &directory)? {
             return remove_marker(&directory);
         }
-        remove_marker(&member)?;
+        clear_scratch(&self.path)?;
+        // No sync separates the renames, because etcd would create an empty cluster after a crash between them.
+        if member.try_exists()? {
+            fs::rename(&member, self.path.join(SCRATCH_NAME))?;
+        }
         fs::rename(directory, member)?;
-        disk::sync_dir(&self.path)
+        disk::sync_dir(&self.path)?;
+        clear_scratch(&self.path)
     }
 
     /// Returns a new empty directory for the files of etcd.

@@ -72,7 +72,7 @@ pub fn revert(config: &Config, options: &RevertOptions) -> Result<Option<Reverte
     let data_dir = DataDir::open_offline(path)?;
     data_dir.check_marks()?;
     let earlier = data_dir.reverted()?;
-    let last_start = Marker::read(path).or(earlier.as_ref().map(|earlier| earlier.marker.clone()));
+    let last_start = Marker::read(path).or_else(|| Marker::before_revert(path));
     let wal_dir = wal_directory(path, options, last_start.as_ref())?;
     let wal_dir = wal_dir.as_deref();
     let found = match etcd::is_owned_by_etcd(path) {

@@ -512,6 +512,43 @@ fn a_kill_at_each_change_of_the_owner_loses_no_write() {
     }
 }
 
+/// Without an atomic exchange, `member` is missing between two renames.
+#[test]
+fn a_kill_between_the_two_renames_loses_no_write() {
+    if !has_etcd("a conversion that is killed") {
+        return;
+    }
+    if !is_installed("strace") {
+        let _ = writeln!(std::io::stderr(), "!!! NOT TESTED: a conversion that is killed. It needs strace");
+        return;
+    }
+    let root = tempfile::tempdir().unwrap();
+    let (mut a, killed) = (Member::new(root.path(), "a"), root.path().join("killed"));
+    a.start(Etcd).put("first");
+    a.kill();
+    // The source of the second rename, and the number of the renames of `member` and that source up to the kill.
+    for (arguments, source, number) in [
+        (&["etcd"][..], "member.scratch", 3),
+        (&["etcd", "revert"][..], "member.reverting", 2),
+    ] {
+        let mut strace = program("strace");
+        strace.args(["-f", "-o/dev/null", "-einject=renameat2:error=EINVAL"]);
+        strace.arg(format!("-einject=?rename,?renameat:signal=KILL:when={number}"));
+        strace.arg("-P").arg(a.dir.join("member")).arg("-P").arg(a.dir.join(source));
+        let flags = if arguments.len() == 1 { &a.flags[..] } else { &a.flags[1..2] };
+        assert_ne!(run(strace.arg(METCD).args(arguments).args(flags), b"").code, 0, "{source}");
+        assert!(!a.dir.join("member").exists(), "{source}");
+        // Each direction can be the next step.
+        copy(&a.dir, &killed);
+        assert_eq!(a.revert(&[]).start(Etcd).keys(), "first", "{source}");
+        a.kill();
+        copy(&killed, &a.dir);
+        assert_eq!(a.start(Metcd).keys(), "first", "{source}");
+        until("the conversion is complete", || !a.dir.join("member.converting").exists());
+        a.kill();
+    }
+}
+
 #[test]
 fn the_newest_log_can_have_each_position_among_the_ids() {
     if !has_etcd("the order of the IDs in a conversion") {

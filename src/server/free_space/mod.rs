@@ -51,9 +51,9 @@ pub(super) fn check_witness_disk(config: &Config, is_new: bool) -> Result<(), Se
 /// Monitors the free space of the file system that contains `path`.
 pub async fn watch(config: Arc<Config>, shared: Arc<NodeShared>) {
     let path = &config.node.data_dir;
-    // An explicit limit is the choice of the operator, and a store that survives crashes writes no snapshots.
-    let keeps_space_for_a_snapshot = config.limits.min_free_disk.is_none() && !shared.store.survives_crashes();
-    let mut volume = SmallVolume::default();
+    // An explicit limit is the choice of the operator, and the size of a store on disk does not predict that of a snapshot.
+    let keeps_space_for_a_snapshot = config.limits.min_free_disk.is_none() && !shared.store.keeps_records();
+    let mut volume = SmallVolume::new(config.as_etcd.is_some());
     let mut pause = Duration::ZERO;
     let mut failed = false;
     loop {

@@ -19,6 +19,7 @@ pub(super) struct Usage {
 /// Decides whether writes must leave the free space to the next snapshot.
 #[derive(Debug, Default)]
 pub(super) struct SmallVolume {
+    only_warns: bool,
     /// A third of the volume has been free since the start. A member that starts with less has little left to keep.
     had_space: bool,
     has_warned: bool,
@@ -27,6 +28,14 @@ pub(super) struct SmallVolume {
 }
 
 impl SmallVolume {
+    /// Under etcd's command line, the member only warns, because etcd accepts writes until its disk is full.
+    pub(super) fn new(is_etcd: bool) -> SmallVolume {
+        SmallVolume {
+            only_warns: is_etcd,
+            ..SmallVolume::default()
+        }
+    }
+
     /// Returns the error message if writes must be rejected.
     pub(super) fn rejection(&mut self, usage: Usage) -> Option<String> {
         let Space { free, total } = usage.space;
@@ -42,7 +51,7 @@ impl SmallVolume {
             self.rejects_at = None;
             return None;
         }
-        if !self.had_space {
+        if self.only_warns || !self.had_space {
             if !std::mem::replace(&mut self.has_warned, true) {
                 tracing::warn!(
                     live_bytes = usage.live_bytes,
@@ -87,6 +96,14 @@ mod tests {
         let volume = &mut SmallVolume::default();
         assert!(!rejects(volume, 500, 0, 0));
         assert!(!rejects(volume, 80, 300, 0));
+    }
+
+    #[test]
+    fn command_line_of_etcd_only_warns() {
+        let volume = &mut SmallVolume::new(true);
+        assert!(!rejects(volume, 500, 0, 0));
+        assert!(!rejects(volume, 190, 378, 0));
+        assert!(volume.has_warned);
     }
 
     #[test]

@@ -68,7 +68,7 @@ class Manual(Operator):
         self.cluster = [self.new_machine(self.plan.size == "witness" and number == 2) for number in range(count)]
         first, *others = self.cluster
         if self.has("previous-release") and self.options.previous:
-            # The first member keeps the cluster at the old feature level.
+            # The first member keeps the cluster at the feature level of its release, which can equal that of this build.
             for machine in [first, *(machine for machine in others if self.random.random() < 0.5)]:
                 machine.program = self.options.previous
         if self.plan.style == "join":

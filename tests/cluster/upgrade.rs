@@ -304,7 +304,7 @@ async fn cluster_with_a_witness_is_upgraded_and_rolled_back() {
         relay_through_the_witness(&mut cluster, &format!("relayed{number}")).await;
     }
 
-    // The witness alone keeps the old format. Its replacement completes the upgrade.
+    // The witness alone keeps the feature level of its release, which can equal that of this build. Its replacement completes the upgrade.
     let levels = async |cluster: &Cluster, id| {
         let status = cluster.status(id).await;
         (status["feature_level"].as_u64(), status["own_feature_level"].as_u64())

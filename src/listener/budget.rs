@@ -6,7 +6,7 @@
 //! Invariants:
 //! - An allocation of up to [`SMALL_BYTES`] never waits. If memory is scarce, lists continue in chunks below that size, one at a time.
 //! - A smaller allocation has a higher limit than a larger one, so larger responses cannot use up its room.
-//! - A response is aborted only if its client has stopped reading, and the budget is blocked or overdrawn.
+//! - A response is aborted only if its client has stopped reading, the budget is blocked or overdrawn, and responses like it are the cause.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -148,9 +148,9 @@ impl ResponseBudget {
         !totals.waiting.is_empty() || totals.used_bytes() > self.max_bytes / 4 * 3
     }
 
-    /// Returns whether responses can use extra memory to save work.
-    pub(crate) fn is_plentiful(&self) -> bool {
-        self.totals.lock().used_bytes() < self.max_bytes / 8
+    /// Returns the memory that responses can use to save work.
+    pub(crate) fn spare_bytes(&self) -> u64 {
+        (self.max_bytes / 2).saturating_sub(self.totals.lock().used_bytes())
     }
 
     /// Waits until there is room for `bytes`. The next request waits until the result is dropped, so that it sees the new charge.
@@ -196,13 +196,18 @@ impl ResponseBudget {
         false
     }
 
-    /// Returns whether the memory of stuck clients is needed.
-    fn is_exhausted(&self) -> bool {
+    /// Returns whether the memory of a stuck response is needed.
+    fn needs(&self, bytes: u64) -> bool {
         let totals = self.totals.lock();
+        // If the data of large responses has the memory, the end of a paused list would help nobody.
+        if bytes < LARGE_BYTES && totals.other_bytes + totals.kept_bytes <= self.max_bytes / 4 * 3 {
+            return false;
+        }
         // The time covers one check of each response, so that all stuck clients are aborted together.
         let is_blocked = totals.blocked_at.is_some_and(|at| at.elapsed() < 2 * CHECK_INTERVAL);
-        // Small allocations and the results of writes do not wait, so they can overdraw the budget without a waiting request.
-        is_blocked || totals.used_bytes() > self.max_bytes + RESERVE_BYTES
+        // Small allocations and the results of writes do not wait, so they can overdraw the budget without a waiting request. A single
+        // response can have any size.
+        is_blocked || totals.used_bytes().saturating_sub(bytes) > self.max_bytes + RESERVE_BYTES
     }
 
     /// Returns an empty charge for a new response.
@@ -286,6 +291,11 @@ impl Account {
 
     fn has_unsent_data(&self) -> bool {
         self.usage.lock().unsent > 0
+    }
+
+    fn must_abort(&self) -> bool {
+        let bytes = self.usage.lock().bytes();
+        self.is_stuck() && self.budget.needs(bytes)
     }
 
     fn is_stuck(&self) -> bool {
@@ -398,7 +408,7 @@ impl Charge {
         Box::pin(async move {
             loop {
                 sleep(CHECK_INTERVAL).await;
-                match account.upgrade().map(|account| account.is_stuck() && account.budget.is_exhausted()) {
+                match account.upgrade().map(|account| account.must_abort()) {
                     Some(true) => return,
                     Some(false) => {}
                     None => std::future::pending().await,
@@ -473,9 +483,26 @@ mod tests {
         let waiting = budget.enqueue(LARGE_BYTES, Arc::default());
         let arrived = Instant::now() - BLOCKED_AFTER;
         budget.totals.lock().admitted_at = Some(Instant::now() + Duration::from_secs(3600));
-        assert!(!budget.admits(waiting.rank, arrived) && !budget.is_exhausted());
+        assert!(!budget.admits(waiting.rank, arrived) && !budget.needs(MAX_BYTES));
         budget.totals.lock().admitted_at = None;
         assert!(!budget.admits(waiting.rank, arrived) && budget.totals.lock().blocked_at.is_some());
+    }
+
+    #[test]
+    fn a_huge_response_is_admitted_and_causes_no_abort() {
+        const HUGE_BYTES: u64 = 2000 << 20;
+        let budget = ResponseBudget::new(MAX_BYTES);
+        let list = charged(&budget, 1 << 20);
+        assert!(budget.has_room(HUGE_BYTES));
+        let huge = charged(&budget, HUGE_BYTES);
+        for charge in [&list, &huge] {
+            charge.0.client.lock().read_at -= 2 * PATIENCE;
+            assert!(!charge.0.must_abort());
+        }
+        budget.totals.lock().blocked_at = Some(Instant::now() + Duration::from_secs(3600));
+        assert!(huge.0.must_abort() && !list.0.must_abort());
+        let _lists: Vec<Charge> = (0..MAX_BYTES >> 20).map(|_| charged(&budget, 1 << 20)).collect();
+        assert!(list.0.must_abort());
     }
 
     #[test]

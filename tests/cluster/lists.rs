@@ -176,7 +176,7 @@ async fn aborted_responses(cluster: &Cluster) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_list_in_chunks_equals_a_list_that_is_encoded_at_once() {
     let cluster = start("memory").await;
-    fill(&cluster, "k", 300, 4000).await;
+    fill(&cluster, "k", 300, 8000).await;
     fill(&cluster, "large", 15, 1 << 20).await;
     for key in ["k/0100%00zero?ttl=1h", "k/0007"] {
         assert!(cluster.put(1, key, "").await.unwrap().is_success());
@@ -188,6 +188,7 @@ async fn a_list_in_chunks_equals_a_list_that_is_encoded_at_once() {
             json!({}),
             json!({"limit": 290, "sort_order": "DESCEND"}),
             json!({"limit": 290, "sort_order": "DESCEND", "sort_target": "MOD"}),
+            json!({"limit": 280, "min_mod_revision": 3, "max_create_revision": 4}),
             json!({"keys_only": true}),
             json!({"revision": 4}),
         ] {
@@ -210,6 +211,68 @@ async fn a_list_in_chunks_equals_a_list_that_is_encoded_at_once() {
     }
 }
 
+async fn delete_and_compact(cluster: &Cluster, folder: &str) {
+    let deleted = Call::post("/v3/kv/deleterange", &range(folder)).read(cluster).await;
+    let compaction = json!({"revision": parse(&deleted)["header"]["revision"], "physical": true});
+    Call::post("/v3/kv/compaction", &compaction).read(cluster).await;
+}
+
+/// The physical compaction takes longer than `limits.max_stream`, because it waits for the pin.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_slow_list_keeps_its_revision_until_the_store_would_be_full() {
+    let cluster = Cluster::start(Setup::of(1).set("limits.max_store_bytes=16MiB").set("limits.max_stream=1s")).await;
+    fill(&cluster, "large", 8, 1 << 20).await;
+    let (grpc, page) = (Call::grpc("Range", &range("large")), Call::get("/v1/kv?prefix=large/".to_owned()));
+    let slow = grpc.begin(&cluster, true).await;
+    let (late_grpc, late_page) = (grpc.begin(&cluster, true).await, page.begin(&cluster, true).await);
+    delete_and_compact(&cluster, "large").await;
+    assert!(grpc.finish(slow).await.len() > 8 << 20);
+
+    let value = "v".repeat(1 << 20);
+    for _ in 0..7 {
+        for _ in 0..12 {
+            assert!(cluster.put(1, "churn/key", &value).await.unwrap().is_success());
+        }
+        let deleted = parse(&Call::post("/v3/kv/deleterange", &range("churn")).read(&cluster).await);
+        let compaction = json!({"revision": deleted["header"]["revision"]});
+        Call::post("/v3/kv/compaction", &compaction).read(&cluster).await;
+    }
+    let revision = late_page.headers()["metcd-revision"].to_str().unwrap();
+    let probe = format!("v1/kv?prefix=none/&revision={revision}");
+    eventually("the end of the pin", SOON, async || {
+        (cluster.get(1, &probe).await.0 == 410).then_some(())
+    })
+    .await;
+    assert!(late_page.collect().await.is_err());
+    let aborted = late_grpc.collect().await.unwrap();
+    assert_eq!(aborted.trailers().unwrap()["grpc-status"], "11");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_list_continues_after_its_member_installs_a_snapshot() {
+    let cluster = Cluster::start(Setup::of(3).proxied().set("raft.snapshot_entries=5").set("raft.keep_entries=1")).await;
+    cluster.have_lead(2, 2).await;
+    fill(&cluster, "large", 8, 1 << 20).await;
+    let call = Call::grpc("Range", &range("large"));
+    let expected = message_of(&call.read(&cluster).await, "RangeResponse");
+    let slow = call.begin(&cluster, true).await;
+    let applied = cluster.status(2).await["applied_index"].as_u64().unwrap();
+    cluster.links.isolate(1, &[2, 3]);
+    eventually("log compaction", SOON, async || {
+        cluster.put(2, "large/0007", "new").await.ok()?;
+        (cluster.status(2).await["wal"]["first_index"].as_u64()? > applied + 20).then_some(())
+    })
+    .await;
+    cluster.links.heal();
+    eventually("the installation", SOON, async || {
+        let (_, metrics) = cluster.get(1, "metrics").await;
+        let count = "metcd_snapshot_duration_seconds_count{kind=\"install\"} ";
+        (metrics.split_once(count)?.1.chars().next()? != '0').then_some(())
+    })
+    .await;
+    assert!(message_of(&call.finish(slow).await, "RangeResponse") == expected);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stuck_lists_need_little_memory_and_continue_at_their_revision() {
     let mut cluster = start("sled").await;
@@ -227,9 +290,7 @@ async fn stuck_lists_need_little_memory_and_continue_at_their_revision() {
     let (_, peak, _) = cluster.node(1).figures();
     assert!(peak - before < 128 << 20, "48 lists of 15 MB need {} MiB", (peak - before) >> 20);
 
-    let deleted = Call::post("/v3/kv/deleterange", &range("large")).read(&cluster).await;
-    let compaction = json!({"revision": parse(&deleted)["header"]["revision"], "physical": true});
-    Call::post("/v3/kv/compaction", &compaction).read(&cluster).await;
+    delete_and_compact(&cluster, "large").await;
     for (response, call) in stuck.into_iter().take(lists("large").len()) {
         assert!(call.finish(response).await.len() > 15_000_000, "{}", call.path);
     }

@@ -15,6 +15,9 @@ use super::write::{delete, put};
 use super::{Handlers, error, range, txn};
 use crate::api::{Listed, RangePage, RangeQuery, RangeStream};
 
+/// The limit of the encoded key-values of a message. It leaves room for the other fields.
+const MAX_ENCODED_BYTES: u64 = u32::MAX as u64 - 1024;
+
 /// The result of a unary range call.
 enum Range {
     Whole(RangeResponse),
@@ -45,7 +48,8 @@ impl Handlers {
                 header: header(revision),
                 ..response?
             }),
-            Listed::Large(page) if page.summary.is_cut => return Err(too_large(max_bytes)),
+            // `max_bytes` counts neither the encoding nor a range without values, and the length of a message has 32 bits.
+            Listed::Large(page) if page.summary.is_cut || page.summary.encoded_len > MAX_ENCODED_BYTES => return Err(too_large(max_bytes)),
             Listed::Large(page) => Range::Large(Box::new(LargeRange::new(header(page.summary.revision), *page))),
         })
     }

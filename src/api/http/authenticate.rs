@@ -24,6 +24,7 @@ impl RequestState {
         if authenticated.as_ref().is_err_and(is_wrong) && is_one_word(&parts.headers) {
             return Err(Problem::NoScheme.into());
         }
+        self.deadline = context.extended_deadline();
         self.caller = authenticated?;
         Ok(())
     }

@@ -276,7 +276,7 @@ impl AuthorizedNode {
         match self.authorize(&context.caller, request) {
             Ok(known) => Ok(known),
             Err(_) => {
-                self.catch_up(context.deadline).await?;
+                self.catch_up(context.extended_deadline()).await?;
                 self.verify_ignored_password(context).await?;
                 self.authorize(&context.caller, request)
             }
@@ -339,7 +339,7 @@ impl AuthorizedNode {
         if caller.is_none() && facts::is_internal(&body) {
             // Without a caller, apply treats this command as internal. Authentication may already be enabled in an entry that this member
             // has not applied.
-            self.catch_up(context.deadline).await?;
+            self.catch_up(context.extended_deadline()).await?;
             caller = self.admit(context, Request::Command(&body)).await?;
             if caller.is_none() && self.node.reader().feature_level() >= NAMES_CALLERS {
                 // Authentication may also be enabled between the proposal and its apply.
@@ -452,7 +452,7 @@ impl AuthorizedNode {
         };
         let proposed = self
             .node
-            .propose_as(caller, reserve, body, idempotency, context.deadline, context.stages)
+            .propose_as(caller, reserve, body, idempotency, context.extended_deadline(), context.stages)
             .await;
         proposed.inspect_err(|error| {
             if matches!(error, ProposeError::Unavailable(Unavailable::NoLeader | Unavailable::Timeout(_))) {

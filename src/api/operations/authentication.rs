@@ -175,14 +175,14 @@ impl Api {
         let shared = shared.and_then(|password| self.0.logins.of(password, Instant::now()));
         if shared.is_some() || self.name_of(&context.caller).is_none() {
             // The local state may lack a new token, or the revocation of the cached token.
-            self.0.access.catch_up(context.deadline).await?;
+            self.0.access.catch_up(context.extended_deadline()).await?;
         }
         let Some(shared) = shared else {
             return self.new_login(&context, lasting).await;
         };
         // A concurrent login with a later deadline may hold the lock.
         let late = |_elapsed| RequestError::Unavailable(Unavailable::NoLeader);
-        let mut shared = timeout_at(context.deadline, shared.lock()).await.map_err(late)?;
+        let mut shared = timeout_at(context.extended_deadline(), shared.lock()).await.map_err(late)?;
         let is_valid = |token: &&NewToken| self.name_of(&Caller::with_token(&token.text)).is_some();
         if let Some(token) = shared.get(Instant::now()).filter(is_valid) {
             return Ok(token.clone());

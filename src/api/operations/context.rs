@@ -106,6 +106,23 @@ impl Context<'_> {
     pub(super) fn queue_deadline(&self) -> Option<Instant> {
         self.stages.times().has_client_deadline.then_some(self.deadline)
     }
+
+    /// Runs a wait for other requests that has further steps after it. The wait does not count toward the default timeout.
+    pub(super) async fn in_queue<T>(&self, wait: impl Future<Output = T>) -> T {
+        let begun = Instant::now();
+        let result = wait.await;
+        if self.queue_deadline().is_none() {
+            let deadline = self.extended_deadline() + begun.elapsed();
+            self.stages.note(|times| times.extended_deadline = Some(deadline.into_std()));
+        }
+        result
+    }
+
+    /// Returns the deadline of a step that can follow [`in_queue`](Self::in_queue).
+    pub(crate) fn extended_deadline(&self) -> Instant {
+        let extended = self.stages.times().extended_deadline;
+        extended.map_or(self.deadline, |extended| self.deadline.max(extended.into()))
+    }
 }
 
 /// Required consistency of a read.

@@ -141,7 +141,7 @@ impl Passwords {
             (given, known)
         };
         let verdict = self.begin_comparing(user, given, known, context.address)?;
-        let is_right = wait(verdict, context.deadline).await?;
+        let is_right = wait(verdict, context).await?;
         if let (true, Some(known)) = (is_right, known) {
             self.right.lock().insert(known, self.keyed(&[given]), context.address);
         }
@@ -182,7 +182,7 @@ impl Passwords {
                 result,
             },
         )?;
-        wait(hashed, context.deadline).await?.ok_or_else(|| RequestError::Internal.into())
+        wait(hashed, context).await?.ok_or_else(|| RequestError::Internal.into())
     }
 
     fn submit(&self, source: Source, job: Job) -> Result<(), FailedRequest> {
@@ -220,9 +220,12 @@ impl Passwords {
     }
 }
 
-/// Waits for a job. Reports overload if the deadline passes or the queue drops the job.
-async fn wait<T>(result: impl Future<Output = Result<T, oneshot::error::RecvError>>, deadline: Instant) -> Result<T, FailedRequest> {
-    let result = timeout_at(deadline, result).await.ok().and_then(Result::ok);
+/// Waits for a job. Reports overload if the client's deadline passes or the queue drops the job.
+async fn wait<T>(result: impl Future<Output = Result<T, oneshot::error::RecvError>>, context: &Context<'_>) -> Result<T, FailedRequest> {
+    let result = match context.queue_deadline() {
+        Some(deadline) => timeout_at(deadline, result).await.ok().and_then(Result::ok),
+        None => context.in_queue(result).await.ok(),
+    };
     result.ok_or_else(|| RequestError::TooManyLogins.into())
 }
 
@@ -293,12 +296,31 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn only_the_deadline_of_a_client_ends_the_wait_for_a_check() {
+        let stages = Stages::default();
+        let context = Context {
+            deadline: Instant::now(),
+            ..context(&stages)
+        };
+        let check = async {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            Ok(true)
+        };
+        assert!(wait(check, &context).await.unwrap());
+        assert!(context.extended_deadline() >= context.deadline + Duration::from_millis(20));
+        stages.note(|times| times.has_client_deadline = true);
+        let failed = wait::<bool>(std::future::pending(), &context).await.unwrap_err();
+        assert_eq!(failed.rejection, RequestError::TooManyLogins);
+    }
+
+    #[tokio::test]
     async fn a_full_queue_reports_overload_and_canceled_checks_free_it() {
         let passwords = Passwords::new();
         // Without a thread, all jobs stay queued.
         *passwords.thread.lock() = Some(sync_channel(1).0);
         let begin = |n: usize| passwords.begin_comparing("alice", &n.to_string(), None, None).unwrap();
-        let poll = |verdict| wait(verdict, Instant::now() + Duration::from_secs(60)).now_or_never();
+        let stages = Stages::default();
+        let poll = |verdict| wait(verdict, &context(&stages)).now_or_never();
         let pending: Vec<_> = (0..queue::CAPACITY).map(begin).collect();
         assert_eq!(poll(begin(1000)).unwrap().unwrap_err().rejection, RequestError::TooManyLogins);
         drop(pending);

@@ -3,19 +3,21 @@
 //! A large page is sent like a stream: in chunks that are read from a pinned revision when the client can take them.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::context::{Caller, Context, IdempotencyKey, Written};
 use super::error::{FailedRequest, RequestError};
 use super::request::Request;
 use super::scans::{Admit, Threads, memory_of};
 use super::{Api, Unavailable};
+use crate::config::LimitsConfig;
 use crate::listener::{Charge, ResponseBudget, SMALL_BYTES};
 use crate::state::command::{Body, DeleteRange};
 use crate::state::listing::{EncodedLen, KeptKeys, Listing, RangeSummary};
@@ -28,14 +30,29 @@ const CHUNK_KEYS: usize = 512;
 pub const CHUNK_BYTES: usize = 256 << 10;
 /// The size of a chunk while memory is scarce. It is so small that its read never waits.
 const SCARCE_CHUNK_BYTES: usize = 16 << 10;
-/// A page up to this memory is encoded at once, unless memory is scarce. While memory is plentiful, it is also the size of the chunks of a
-/// larger page, which saves handovers between threads.
-const WHOLE_PAGE_BYTES: u64 = 1 << 20;
-/// While memory is plentiful, a large page keeps this much of its keys, which saves a second walk of the index.
-const KEPT_KEY_BYTES: u64 = 4 << 20;
+/// The largest chunk of a page. Large chunks save handovers between threads.
+const MAX_CHUNK_BYTES: u64 = 2 << 20;
+/// The chunks of a page up to this memory do not wait for those of larger pages.
+const SMALL_PAGE_BYTES: u64 = 1 << 20;
+/// The history that a large page can keep beyond `limits.max_store_bytes`.
+const EXTRA_HISTORY_BYTES: u64 = 64 << 20;
+/// The history that a large page can keep in a store without a limit.
+const UNLIMITED_HISTORY_BYTES: u64 = 4 << 30;
+/// A large page keeps its revision during a pause of this time, even if `limits.max_stream` is shorter.
+const MIN_PAUSE: Duration = Duration::from_secs(60);
+/// The interval at which a large page checks its pin, or the end of a snapshot installation.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 fn chunk_bytes(budget: &ResponseBudget) -> usize {
     if budget.is_scarce() { SCARCE_CHUNK_BYTES } else { CHUNK_BYTES }
+}
+
+/// Returns the memory of a chunk of a page.
+fn page_chunk_bytes(budget: &ResponseBudget) -> u64 {
+    if budget.is_scarce() {
+        return SCARCE_CHUNK_BYTES as u64;
+    }
+    (budget.spare_bytes() / 8).clamp(CHUNK_BYTES as u64, MAX_CHUNK_BYTES)
 }
 
 /// The result of [`Api::list`].
@@ -99,13 +116,18 @@ impl Api {
         let (to_read, to_encode, budget) = (query.clone(), query.clone(), access.scans.budget.clone());
         let read = move |reader: &StateReader, admit: Admit<'_>| {
             let kept = KeptKeys {
-                page_bytes: if budget.is_scarce() { SMALL_BYTES } else { WHOLE_PAGE_BYTES },
-                key_bytes: if budget.is_plentiful() { KEPT_KEY_BYTES } else { 0 },
+                page_bytes: page_chunk_bytes(&budget).max(SMALL_BYTES),
+                // Kept keys save a second walk of the index.
+                key_bytes: budget.spare_bytes() / 2,
             };
             let pin = reader.pin(to_read.revision)?;
-            let listing = reader.list(&to_read, &pin, kept, encoded_len)?;
+            let mut listing = reader.list(&to_read, &pin, kept, encoded_len)?;
             if listing.summary.memory <= kept.page_bytes {
                 return Ok(Found::Whole(listing.into_page(reader, &pin, admit)?));
+            }
+            // Other lists may have taken the spare memory during the walk.
+            if listing.key_bytes() > budget.spare_bytes() {
+                listing.forget_keys();
             }
             admit(listing.key_bytes());
             Ok(Found::Large(Box::new(listing), pin))
@@ -121,13 +143,14 @@ impl Api {
         let charge = access.scans.budget.charge();
         charge.keep_keys(listing.key_bytes());
         charge.clone().attach();
+        let reader = access.read_on(&context.caller, Request::Range(&query.span))?;
         Ok(Listed::Large(Box::new(LargePage {
             api: self.clone(),
-            reader: access.read_on(&context.caller, Request::Range(&query.span))?.clone(),
+            reader: reader.clone(),
             summary: listing.summary.clone(),
             listing: Arc::new(Mutex::new(*listing)),
             charge,
-            _pinned: hold(pin, Instant::now() + self.0.config.limits.max_stream),
+            progress: hold_while_read(pin, reader.clone(), &self.0.config.limits),
         })))
     }
 
@@ -236,15 +259,15 @@ async fn in_own_task<T: Send + 'static>(read: impl Future<Output = Result<T, Fai
     }
 }
 
-/// A page whose key-values are still in the store. Its revision is protected like that of a [`RangeStream`].
+/// A page whose key-values are still in the store. See [`hold_while_read`] for the protection of its revision.
 pub(crate) struct LargePage {
     api: Api,
     reader: StateReader,
     pub(crate) summary: RangeSummary,
     listing: Arc<Mutex<Listing>>,
     charge: Charge,
-    /// Unpins the revision on drop.
-    _pinned: oneshot::Sender<()>,
+    /// Reports each chunk. Unpins the revision on drop.
+    progress: watch::Sender<()>,
 }
 
 /// At least one key-value of a [`LargePage`].
@@ -263,9 +286,17 @@ impl LargePage {
             if page.listing.lock().is_over() {
                 return Ok::<_, FailedRequest>(None);
             }
-            let to_encode = encode.clone();
-            let chunk = in_own_task(page.clone().read_chunk(move |chunk| to_encode(chunk))).await?;
-            Ok(Some((chunk, (page, encode))))
+            loop {
+                page.progress.send_replace(());
+                let to_encode = encode.clone();
+                match in_own_task(page.clone().read_chunk(move |chunk| to_encode(chunk))).await {
+                    // Clients do not retry a response that has begun, and the snapshot usually contains its revision.
+                    Err(failed) if matches!(failed.rejection, RequestError::Unavailable(Unavailable::NotReady(_))) => {
+                        sleep(CHECK_INTERVAL).await;
+                    }
+                    chunk => return Ok(Some((chunk?, (page, encode)))),
+                }
+            }
         });
         chunks.boxed()
     }
@@ -275,17 +306,15 @@ impl LargePage {
         let (listing, charge, budget) = (self.listing.clone(), self.charge.clone(), scans.budget.clone());
         let read = move |reader: &StateReader, admit: Admit<'_>| {
             let mut listing = listing.lock();
-            let bytes = if budget.is_plentiful() {
-                WHOLE_PAGE_BYTES
-            } else {
-                chunk_bytes(&budget) as u64
-            };
-            let kvs = listing.load_chunk(reader, bytes, admit)?;
+            if budget.is_scarce() {
+                listing.forget_keys();
+            }
+            let kvs = listing.load_chunk(reader, page_chunk_bytes(&budget), admit)?;
             charge.keep_keys(listing.key_bytes());
             let is_last = listing.is_over();
             Ok(Chunk { kvs, is_last })
         };
-        let threads = if self.summary.memory <= WHOLE_PAGE_BYTES {
+        let threads = if self.summary.memory <= SMALL_PAGE_BYTES {
             Threads::Short
         } else {
             Threads::Chunks
@@ -377,6 +406,36 @@ impl RangeStream {
             None => self.is_over = true,
         }
     }
+}
+
+/// Pins the revision of a page while its client reads, however slowly. The pin keeps compacted history in the store, where no limit counts
+/// it. It therefore ends if the store would be full without the compactions since now. The page then fails if its revision is compacted.
+fn hold_while_read(mut pin: Pin, reader: StateReader, limits: &LimitsConfig) -> watch::Sender<()> {
+    let free_bytes = match limits.max_store_bytes {
+        0 => UNLIMITED_HISTORY_BYTES,
+        max => max.saturating_sub(reader.logical_bytes()),
+    };
+    let max_written = reader
+        .written_bytes()
+        .saturating_add(free_bytes)
+        .saturating_add(EXTRA_HISTORY_BYTES);
+    let max_pause = limits.max_stream.max(MIN_PAUSE);
+    let (progress, mut chunks) = watch::channel(());
+    tokio::spawn(async move {
+        let mut read_at = Instant::now();
+        while read_at.elapsed() < max_pause && reader.written_bytes() <= max_written {
+            match timeout(CHECK_INTERVAL, chunks.changed()).await {
+                Ok(Ok(())) => read_at = Instant::now(),
+                Ok(Err(_dropped)) => return,
+                Err(_elapsed) => {}
+            }
+            // The installation of a snapshot removes all pins.
+            if let Ok(renewed) = reader.pin(Some(pin.revision)) {
+                pin = renewed;
+            }
+        }
+    });
+    progress
 }
 
 /// Pins a revision until the stream is dropped or the deadline passes, so that a stalled client cannot block compaction.

@@ -22,6 +22,8 @@ const MIN_BUDGET_BYTES: u64 = 64 << 20;
 const MAX_BUDGET_BYTES: u64 = 256 << 20;
 /// A scan of this many keys is short.
 const FEW_KEYS: u64 = 256;
+/// A scan of this many keys costs about as much as a chunk.
+const SOME_KEYS: u64 = 10_000;
 
 /// Runs a potentially large read on the blocking thread pool.
 pub(super) async fn blocking<T: Send + 'static>(
@@ -94,7 +96,7 @@ pub(super) struct Scans {
     threads: Arc<Semaphore>,
     /// For ranges with [`FEW_KEYS`], while `threads` are in use.
     short_threads: Arc<Semaphore>,
-    /// A response has many chunks, so it would wait many times for the long scans on `threads`.
+    /// A response has many chunks, so it would wait many times for the long scans on `threads`. Also for ranges with [`SOME_KEYS`].
     chunk_threads: Arc<Semaphore>,
     /// For scans that visit any number of keys for a small result. They can take minutes.
     survey_threads: Arc<Semaphore>,
@@ -146,8 +148,18 @@ impl Scans {
             return Ok(short);
         }
         let (reader, query) = (reader.clone(), query.clone());
-        match blocking(move || Ok(reader.has_at_most(&query.span, FEW_KEYS)?.then_some(short))).await? {
+        let (short, has_some_keys) = blocking(move || {
+            if reader.has_at_most(&query.span, FEW_KEYS)? {
+                return Ok((Some(short), true));
+            }
+            let is_limited = stops_at_limit && query.limit as u64 <= SOME_KEYS;
+            let reads_values = query.sort_by == SortBy::Value;
+            Ok((None, is_limited || (!reads_values && reader.has_at_most(&query.span, SOME_KEYS)?)))
+        })
+        .await?;
+        match short {
             Some(short) => Ok(short),
+            None if has_some_keys => Turn::of(&self.chunk_threads, deadline).await,
             None => Turn::of(&self.threads, deadline).await,
         }
     }
@@ -218,6 +230,92 @@ impl Scans {
                     admission = Some(self.wait_for_room(bytes, deadline).await?);
                 }
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use prost::Message as _;
+    use raft::eraftpb::Entry;
+
+    use super::*;
+    use crate::state::State;
+    use crate::state::command::{Body, Command, EntryPayload, KeySpan, MemberRecord, Put, Stamp};
+    use crate::state::listing::KeptKeys;
+    use crate::storage::store::MemoryStore;
+
+    fn state_with(keys: u64) -> State {
+        let mut state = State::open(Arc::new(MemoryStore::new())).unwrap();
+        let member = MemberRecord {
+            id: 1,
+            ..MemberRecord::default()
+        };
+        state.bootstrap(1, &[member]).unwrap();
+        let put = |seq| Command {
+            seq,
+            body: Some(Body::Put(Put {
+                key: format!("key/{seq:04}").into(),
+                ..Put::default()
+            })),
+            ..Command::default()
+        };
+        let payload = EntryPayload {
+            member: 1,
+            boot: 1,
+            low_water: 1,
+            commands: (1..=keys).map(put).collect(),
+            feature_level: 1,
+        };
+        let mut entry = Entry::default();
+        (entry.index, entry.term) = (2, 1);
+        (entry.data, entry.context) = (payload.encode_to_vec().into(), Stamp(1).encode());
+        state.apply(&[entry]).unwrap();
+        assert_eq!(state.reader().range(&all()).unwrap().count, keys);
+        state
+    }
+
+    fn all() -> RangeQuery {
+        RangeQuery::of(KeySpan::prefix(b""))
+    }
+
+    #[tokio::test]
+    async fn a_list_of_some_keys_does_not_wait_for_long_scans() {
+        let (scans, reader) = (Scans::new(0), state_with(4 * FEW_KEYS).reader());
+        scans.threads.forget_permits(usize::MAX);
+        let deadline = Some(Instant::now() + Duration::from_secs(30));
+        assert!(scans.turn(&reader, Threads::OfRange(&Arc::new(all())), deadline).await.is_ok());
+    }
+
+    #[test]
+    fn a_listing_continues_after_a_snapshot_installation_and_without_its_keys() {
+        let mut state = state_with(10);
+        let reader = state.reader();
+        let kept = KeptKeys {
+            page_bytes: 0,
+            key_bytes: 500,
+        };
+        for descending in [false, true] {
+            let query = RangeQuery {
+                descending,
+                limit: 9,
+                ..all()
+            };
+            let mut listing = reader.list(&query, &reader.pin(None).unwrap(), kept, |_| 0).unwrap();
+            let mut kvs = Vec::new();
+            while !listing.is_over() {
+                let mut install = |_| {
+                    state.begin_replacement();
+                    true
+                };
+                assert!(listing.load_chunk(&reader, 600, &mut install).is_err());
+                state.reload().unwrap();
+                kvs.extend(listing.load_chunk(&reader, 600, &mut |_| true).unwrap());
+                listing.forget_keys();
+            }
+            assert_eq!(kvs, reader.range(&query).unwrap().kvs);
         }
     }
 }

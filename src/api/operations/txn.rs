@@ -3,11 +3,9 @@
 //! The operations of a branch run in order, and a get sees earlier writes. A key that is written twice has two events in one revision. An
 //! API layer can forbid that with [`changes_each_key_once`].
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::time::Instant;
 
 use super::Api;
 use super::context::{Context, IdempotencyKey, WriteResult, Written};
@@ -39,17 +37,11 @@ impl Api {
         if idempotency.is_none() && only_reads(&txn) {
             return self.read_txn(context, txn).await;
         }
-        let mut context = Cow::Borrowed(context);
         let ranges = large_gets(&txn);
         if !ranges.is_empty() {
-            let begun = Instant::now();
-            Box::pin(self.reserve_for_gets(&context, &txn, ranges)).await?;
-            // The wait does not count toward the default timeout.
-            if context.queue_deadline().is_none() {
-                context.to_mut().deadline += begun.elapsed();
-            }
+            Box::pin(context.in_queue(self.reserve_for_gets(context, &txn, ranges))).await?;
         }
-        let applied = self.write(&context, Body::Txn(txn), idempotency, Success::into_txn).await?;
+        let applied = self.write(context, Body::Txn(txn), idempotency, Success::into_txn).await?;
         self.0.access.scans.count(memory_of_txn(&applied.result.responses));
         Ok(applied)
     }

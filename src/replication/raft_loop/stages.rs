@@ -43,6 +43,8 @@ pub struct StageTimes {
     pub waited: bool,
     /// The client has chosen the deadline of the request, which is otherwise a default.
     pub has_client_deadline: bool,
+    /// Replaces the default deadline after a wait for other requests.
+    pub extended_deadline: Option<Instant>,
     /// The age of the local state at a serializable read, if it is known.
     pub data_age: Option<Duration>,
 }

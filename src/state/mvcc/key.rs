@@ -56,9 +56,13 @@ pub(in crate::state) fn unescape(escaped: &[u8]) -> Option<Vec<u8>> {
 
 /// Returns the length of the result of [`unescape`].
 pub(in crate::state) fn unescaped_len(escaped: &[u8]) -> usize {
-    // Each zero byte, including that of the terminator, is followed by one extra byte.
-    let zeros = escaped.iter().filter(|byte| **byte == ZERO).count();
-    escaped.len().saturating_sub(zeros + 1)
+    let body = escaped.strip_suffix(&[ZERO, END]).unwrap_or(escaped);
+    // Most keys contain no zero byte.
+    if !body.contains(&ZERO) {
+        return body.len();
+    }
+    // Each zero byte is followed by one extra byte.
+    body.len() - body.iter().filter(|byte| **byte == ZERO).count()
 }
 
 /// The revision part of an index key.

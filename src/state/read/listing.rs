@@ -145,15 +145,19 @@ impl StateReader {
         };
         let listed = if query.count_only {
             self.count(&query.span, pin.revision).map(|count| listing.summary.count = count)
-        } else if query.sort_by != SortBy::Key || query.filter.is_some() {
-            listing.choose(self, encoded_len)
-        } else {
+        } else if is_in_index_order(query) {
             listing.walk(self, kept, encoded_len)
+        } else {
+            listing.choose(self, encoded_len)
         };
         pin.check()?;
         listed?;
         Ok(listing)
     }
+}
+
+fn is_in_index_order(query: &RangeQuery) -> bool {
+    query.sort_by == SortBy::Key && query.filter.is_none()
 }
 
 fn memory_of_hit(key: &[u8]) -> u64 {
@@ -230,6 +234,17 @@ impl Listing {
         self.key_bytes
     }
 
+    /// Releases the kept keys, if the index can provide them again in the same order.
+    pub(crate) fn forget_keys(&mut self) {
+        let Some(first) = self.hits.front().filter(|_| is_in_index_order(&self.query)).cloned() else {
+            return;
+        };
+        self.unlisted += self.hits.len() - 1;
+        self.key_bytes = memory_of_hit(&first.key);
+        self.query.after = Some(first.key.clone());
+        self.hits = [first].into();
+    }
+
     pub(crate) fn is_over(&self) -> bool {
         self.hits.is_empty() && self.unlisted == 0
     }
@@ -249,7 +264,7 @@ impl Listing {
     }
 
     /// Loads the next keys that fit into `bytes`, at least one. If `admit` returns `false`, it loads none. Fails if the revision is neither
-    /// retained nor pinned.
+    /// retained nor pinned. A failure changes nothing, so the listing can continue after the installation of a snapshot.
     pub(crate) fn load_chunk(
         &mut self,
         reader: &StateReader,
@@ -257,14 +272,13 @@ impl Listing {
         admit: &mut dyn FnMut(u64) -> bool,
     ) -> Result<Vec<KeyValue>, ReadError> {
         let pin = reader.pin(Some(self.summary.revision))?;
-        let kvs = self.take_chunk(reader, bytes, admit);
-        pin.check()?;
-        kvs
-    }
-
-    fn take_chunk(&mut self, reader: &StateReader, bytes: u64, admit: &mut dyn FnMut(u64) -> bool) -> Result<Vec<KeyValue>, ReadError> {
         if self.hits.is_empty() && self.unlisted > 0 {
-            self.refill(reader, bytes)?;
+            let hits = self.next_hits(reader, bytes);
+            pin.check()?;
+            self.hits = hits?;
+            self.unlisted -= self.hits.len();
+            self.key_bytes = self.hits.iter().map(|hit| memory_of_hit(&hit.key)).sum();
+            self.query.after = self.hits.back().map(|hit| hit.key.clone());
         }
         let (mut keys, mut memory) = (0, 0);
         for hit in &self.hits {
@@ -278,18 +292,34 @@ impl Listing {
         if !admit(memory) {
             return Ok(Vec::new());
         }
-        let hits = self.hits.drain(..keys).collect();
+        let kvs = self.load_first(reader, keys);
+        pin.check()?;
+        let kvs = kvs?;
+        self.hits.drain(..keys);
         if self.hits.is_empty() {
             self.hits = VecDeque::new();
             self.key_bytes = 0;
         }
-        reader.load(hits, self.query.keys_only)
+        Ok(kvs)
+    }
+
+    fn load_first(&self, reader: &StateReader, keys: usize) -> Result<Vec<KeyValue>, ReadError> {
+        let mut kvs = Vec::with_capacity(keys);
+        for hit in self.hits.range(..keys) {
+            kvs.push(if self.query.keys_only {
+                hit.version.without_value(hit.key.clone().into())
+            } else {
+                reader.load_version(&hit.version)?
+            });
+        }
+        Ok(kvs)
     }
 
     /// Reads the keys of one chunk from the index.
-    fn refill(&mut self, reader: &StateReader, bytes: u64) -> Result<(), StateError> {
+    fn next_hits(&self, reader: &StateReader, bytes: u64) -> Result<VecDeque<Hit>, StateError> {
         let query = &self.query;
         let span = IndexSpan::new(&query.span, query.after.as_deref(), query.descending);
+        let mut hits = VecDeque::new();
         let mut memory = 0;
         let mut is_corrupted = false;
         kv::walk(reader.index(self.summary.revision), span, query.descending, &mut |user, version| {
@@ -298,19 +328,16 @@ impl Listing {
                 return ControlFlow::Break(());
             };
             memory += KeyShape::of(query, key.len(), &version).memory();
-            if !self.hits.is_empty() && memory > bytes {
+            if !hits.is_empty() && memory > bytes {
                 return ControlFlow::Break(());
             }
-            self.key_bytes += memory_of_hit(&key);
-            self.hits.push_back(Hit { key, version });
-            self.unlisted -= 1;
-            break_if(self.unlisted == 0)
+            hits.push_back(Hit { key, version });
+            break_if(hits.len() == self.unlisted)
         })?;
         // The first walk has seen more keys at the same revision.
-        if is_corrupted || self.hits.is_empty() {
+        if is_corrupted || hits.is_empty() {
             return Err(corrupt_index());
         }
-        self.query.after = self.hits.back().map(|hit| hit.key.clone());
-        Ok(())
+        Ok(hits)
     }
 }

@@ -129,7 +129,7 @@ impl StateReader {
         Ok(kvs)
     }
 
-    fn load_version(&self, version: &Version) -> Result<KeyValue, ReadError> {
+    pub(super) fn load_version(&self, version: &Version) -> Result<KeyValue, ReadError> {
         let row = kv::row_of(&*self.shared.store, version)?.ok_or_else(|| missing_row(version))?;
         Ok(key_value(version.revision, &share(row))?)
     }

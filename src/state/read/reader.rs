@@ -308,6 +308,11 @@ impl StateReader {
         self.shared.with(|published| published.meta.logical_bytes())
     }
 
+    /// The logical size of all versions that were ever written.
+    pub(crate) fn written_bytes(&self) -> u64 {
+        self.shared.with(|published| published.meta.written_bytes)
+    }
+
     /// Returns the latest sample: cluster time in milliseconds and the revision at that time.
     pub fn last_sample(&self) -> Option<(u64, u64)> {
         self.shared.with(|published| published.samples.last())

@@ -32,7 +32,9 @@ impl Api {
 
     /// Stores the missing bcrypt hash of the caller's verified password. A failure does not affect the login, and the next login retries.
     pub(in crate::api::operations) async fn add_bcrypt_hash(&self, context: &Context<'_>, user: &str, password: &str) {
-        if let Ok(Err(failed)) = timeout_at(context.deadline, self.try_add_bcrypt_hash(context, user, password)).await {
+        let added = timeout_at(context.extended_deadline(), self.try_add_bcrypt_hash(context, user, password));
+        // The login that follows keeps its time.
+        if let Ok(Err(failed)) = context.in_queue(added).await {
             tracing::debug!(
                 user, cause = ?failed.rejection,
                 "cannot store a bcrypt hash; the next login retries"

@@ -37,7 +37,7 @@ use crate::api::{self, Caller, CommandError, FailedRequest, KeySpan, RequestErro
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 /// Watch ID of a message that concerns no watch or all watches.
 const NO_WATCH: i64 = -1;
-/// Requests behind a waiting watch. If the queue is full, the stream is not read.
+/// Requests behind a waiting watch. If the queue is full and no permit is free, the stream ends.
 const MAX_DEFERRED: usize = 64;
 
 impl Handlers {
@@ -262,7 +262,9 @@ impl Session {
             }
             Err(failed) if matches!(failed.rejection, RequestError::TooManyWatchers { .. }) => {
                 let waiting = Waiting::new(request, since);
-                if waiting.ends_stream(&self.handlers, self.open.len(), self.began) {
+                // A stream that is not read cannot cancel a watch, so it could wait forever for its own permits.
+                let is_blocked = self.deferred.len() >= MAX_DEFERRED && waiting.is_overdue(self.open.len());
+                if is_blocked || waiting.ends_stream(&self.handlers, self.open.len(), self.began) {
                     self.interrupt(error::temporary(failed.rejection));
                 } else {
                     self.waiting = Some(waiting);

@@ -182,7 +182,8 @@ func TestWatchesMoveFromAMemberAtItsLimit(t *testing.T) {
 
 func TestWatchAboveTheLimitCausesNoStarvationAndNoBusyLoop(t *testing.T) {
 	t.Setenv("METCD__LIMITS__MAX_WATCHERS", "2")
-	ctx, c := startWith(t, 1)
+	// Each member is too small for the stream.
+	ctx, c := startWith(t, 2)
 	client, streams := c.connectAs("")
 	began := time.Now()
 	watches := []clientv3.WatchChan{client.Watch(ctx, "x"), client.Watch(ctx, "x"), client.Watch(ctx, "x")}

@@ -1,7 +1,8 @@
 //! A create request that waits for a permit (`limits.max_watchers`), while the open watches of its stream continue.
 //!
-//! Only the end of the stream moves a client to another member, and it interrupts all its watches. etcd's Go client reconnects within
-//! 100 ms, so the wait also prevents a busy loop. That client resumes the waiting watches first, so each watch gets its turn.
+//! Only the end of the stream moves a client to another member, and all its watches then lose their permits. A stream therefore ends only
+//! while the client creates its first watches, as after a failover. etcd's Go client reconnects within 100 ms, so the wait also prevents
+//! a busy loop.
 
 use std::time::Duration;
 
@@ -13,8 +14,8 @@ use crate::api::etcd::proto::etcdserverpb::WatchCreateRequest;
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// The wait before the stream ends.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Extends the wait, because the client has to create each open watch again.
-const PATIENCE_PER_WATCH: Duration = Duration::from_millis(10);
+/// Extends both periods, because a client creates its watches one after another.
+const TIME_PER_WATCH: Duration = Duration::from_millis(10);
 /// Age of a stream from which a create request is a new watch, and not part of a resumption.
 const ESTABLISHED_AFTER: Duration = Duration::from_secs(10);
 
@@ -34,16 +35,22 @@ impl Waiting {
         }
     }
 
+    pub(super) fn is_overdue(&self, open_watches: usize) -> bool {
+        self.since.elapsed() >= PATIENCE + time_to_create(open_watches)
+    }
+
     /// Returns whether the client should now try another member.
     pub(super) fn ends_stream(&self, handlers: &Handlers, open_watches: usize, stream_began: Instant) -> bool {
-        let patience = PATIENCE + PATIENCE_PER_WATCH * u32::try_from(open_watches).unwrap_or(u32::MAX);
-        if self.since.elapsed() < patience {
+        if !self.is_overdue(open_watches) {
             return false;
         }
-        // The client could only return to this member, where other clients may have taken its permits.
-        let is_established = open_watches > 0 && self.since - stream_began >= ESTABLISHED_AFTER;
-        !(is_established && is_only_member(handlers))
+        let is_established = self.since - stream_began >= ESTABLISHED_AFTER + time_to_create(open_watches);
+        open_watches == 0 || (!is_established && !is_only_member(handlers))
     }
+}
+
+fn time_to_create(watches: usize) -> Duration {
+    TIME_PER_WATCH * u32::try_from(watches).unwrap_or(u32::MAX)
 }
 
 fn is_only_member(handlers: &Handlers) -> bool {

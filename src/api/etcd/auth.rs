@@ -1,7 +1,5 @@
 //! The `Auth` service. It manages the same users, roles and permissions as `/v1/auth`.
 
-mod role_names;
-
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,7 +21,7 @@ use super::status::{Code, Status};
 use super::{Handlers, error, range};
 use crate::api::{
     ANONYMOUS, AuthError, Authenticated, BuiltIn, Caller, Conditions, Context, Credentials, DeleteNamed, FailedRequest, KeyAccess, KeySpan,
-    LoginLifetime, NewPassword, Permission, PutRole, PutUser, RequestError,
+    LoginLifetime, NewPassword, Permission, PutRole, PutUser, RequestError, etcd_role_names as role_names,
 };
 
 /// Name of the user and the role that etcd requires while authentication is enabled.
@@ -184,7 +182,7 @@ impl Handlers {
 
     async fn user_get(&self, call: &RpcCall, request: AuthUserGetRequest) -> Result<AuthUserGetResponse, Status> {
         let user = self.api.user(&call.context(), &request.name).await.map_err(error::refused)?;
-        let (header, roles) = (self.header_now(), role_names::shown(user.roles));
+        let (header, roles) = (self.header_now(), role_names::shown(&user.roles));
         Ok(AuthUserGetResponse { header, roles })
     }
 
@@ -223,7 +221,7 @@ impl Handlers {
             must_exist: true,
             ..PutUser::default()
         };
-        self.changed(self.api.put_user(&call.context(), put, NewPassword::Text(&request.password)).await)
+        self.changed(self.api.set_password(&call.context(), put, &request.password).await)
     }
 
     async fn user_grant_role(&self, call: &RpcCall, request: AuthUserGrantRoleRequest) -> Result<Done, Status> {
@@ -316,7 +314,7 @@ impl Handlers {
         if self.api.is_role_defined(&call.context(), ROOT).await.map_err(error::refused)? {
             names.push(ROOT.to_owned());
         }
-        let roles = role_names::shown(names);
+        let roles = role_names::shown(&names);
         let header = self.header_now();
         Ok(AuthRoleListResponse { header, roles })
     }

@@ -209,6 +209,15 @@ impl Api {
         Ok(self.put_user_once(context, put, password, None).await?.result)
     }
 
+    /// Like [`put_user`](Self::put_user), but an unchanged password keeps the user's logins. Setup scripts for etcd set it on each run.
+    pub(crate) async fn set_password(&self, context: &Context<'_>, mut put: PutUser, password: &str) -> Result<AuthDone, FailedRequest> {
+        check_name("user", &put.name)?;
+        self.0.access.admit(context, Request::Accounts).await?;
+        put.password = Some(self.hash_for(context, &put.name, password).await?);
+        put.bcrypt = self.bcrypt_hash(context, password).await?;
+        self.change(context, AuthChange::PutUser(put)).await
+    }
+
     /// Like [`put_user`](Self::put_user). The fingerprint must not cover the password, which is added here.
     pub(crate) async fn put_user_once(
         &self,
@@ -224,7 +233,7 @@ impl Api {
             NewPassword::Text(text) => {
                 // Hashing is expensive, so check permissions first.
                 self.0.access.admit(context, Request::Accounts).await?;
-                let hash = self.hash_for(context, &put.name, text).await?;
+                let hash = self.hash_password(context, text).await?;
                 put.bcrypt = self.bcrypt_hash(context, text).await?;
                 if let Some(idempotency) = &mut idempotency {
                     idempotency.fingerprint = self.fingerprint_with(context, idempotency, text).await?;

@@ -215,8 +215,8 @@ impl Api {
 
     // ---- passwords
 
-    /// Returns the hash to store for a user. An unchanged password keeps its hash, because a new hash revokes the user's logins, and setup
-    /// scripts set the password on each run. If the local state is outdated, the result is still a hash of `password`.
+    /// Returns the hash to store for a user. An unchanged password keeps its hash, because a new hash revokes the user's logins.
+    /// If the local state is outdated, the result is still a hash of `password`.
     pub(super) async fn hash_for(&self, context: &Context<'_>, user: &str, password: &str) -> Result<String, FailedRequest> {
         self.validate_password(password)?;
         let access = &self.0.access;
@@ -236,7 +236,7 @@ impl Api {
     }
 
     /// Validates and hashes a new password.
-    async fn hash_password(&self, context: &Context<'_>, password: &str) -> Result<String, FailedRequest> {
+    pub(super) async fn hash_password(&self, context: &Context<'_>, password: &str) -> Result<String, FailedRequest> {
         self.validate_password(password)?;
         self.0.access.hash_password(context, password, Algorithm::Argon2id).await
     }

@@ -84,6 +84,16 @@ fn unchanged_password_keeps_logins_and_a_new_password_allows_a_retry() {
 }
 
 #[test]
+fn unchanged_password_revokes_logins_in_the_http_api() {
+    let guarded = Guarded::start();
+    guarded.user("app", &json!([]));
+    let login = guarded.set_password("correct horse");
+    assert_eq!(guarded.send(&login, "GET /v1/auth/me", "").status, 200);
+    guarded.root("PATCH /v1/auth/users/app", r#"{"password":"correct horse"}"#);
+    assert_eq!(guarded.send(&login, "GET /v1/auth/me", "").status, 401);
+}
+
+#[test]
 fn candidates_and_observers_continue_at_the_limit_of_watches() {
     let guarded = Guarded::on(Server::start_with(&["limits.max_watchers=1"]));
     let app = guarded.user("app", &json!([{"access": "readwrite", "prefix": ""}]));

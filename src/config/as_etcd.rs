@@ -9,13 +9,14 @@ use super::kind::Kind;
 use super::{MAX_VALUE_BYTES, texts};
 use crate::member_url::without_password;
 
-/// The keys of limits that etcd lacks, with their defaults under the name `etcd`. No load reaches them before it exhausts the machine.
+/// The keys of limits that etcd lacks, with their defaults under the name `etcd`.
 pub(crate) const LIFTED_LIMITS: [(&str, u64); 5] = [
     ("limits.max_connections", MAX_CONNECTIONS as u64),
     ("limits.max_leases_per_user", 1_000_000_000),
     ("limits.max_range_delete", MAX_COUNT),
     ("limits.max_watchers", MAX_COUNT),
-    ("raft.proposal_queue", 1_000_000),
+    // Writes stay queued after their timeout, so retries would fill the memory during a stall. etcd allows 5,000 unapplied writes.
+    ("raft.proposal_queue", 65_536),
 ];
 const MAX_CONNECTIONS: usize = 1_000_000;
 const MAX_COUNT: u64 = 1_000_000_000;

@@ -324,4 +324,11 @@ fn responses_and_connections_have_no_limit_that_etcd_lacks() {
     // The results exceed 16 MiB.
     let gets = json!({"success": vec![json!({"request_range": {"key": "YQ=="}}); 17]}).to_string();
     assert_eq!(curl(&["-o", "/dev/null", "-d", &gets, &format!("{url}/v3/kv/txn")]).0, 200);
+
+    // Each member would build these results, which exceed 128 MiB.
+    assert_eq!(curl(&["-T", file.to_str().unwrap(), &format!("{url}/b")]).0, 201);
+    let mut ops = vec![json!({"request_range": {"key": "YQ==", "range_end": "Yw=="}}); 65];
+    ops.push(json!({"request_put": {"key": "Yw=="}}));
+    let write = json!({"success": ops}).to_string();
+    assert_eq!(curl(&["-o", "/dev/null", "-d", &write, &format!("{url}/v3/kv/txn")]).0, 429);
 }

@@ -112,9 +112,14 @@ pub(super) fn outdated_credentials(rejection: &RequestError, began_without_auth:
     }
     // A client gets no token while authentication is disabled, so the permissions of `anonymous` or its certificate prove nothing.
     if *error == AuthError::NoCredentials || began_without_auth {
-        return Some(known(Code::Unavailable, NO_USER));
+        return Some(needs_login());
     }
     None
+}
+
+/// Ends a call that has no token because it began while authentication was disabled.
+pub(super) fn needs_login() -> Status {
+    known(Code::Unavailable, NO_USER)
 }
 
 const NO_USER: &str = "user name is empty";

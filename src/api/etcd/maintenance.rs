@@ -8,13 +8,13 @@ use super::header::signed;
 use super::message::Stream;
 use super::proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse, DowngradeRequest, HashKvRequest,
-    HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest,
-    StatusResponse, alarm_request::AlarmAction, downgrade_request::DowngradeAction,
+    HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest, MoveLeaderResponse, RangeRequest, SnapshotRequest, SnapshotResponse,
+    StatusRequest, StatusResponse, alarm_request::AlarmAction, downgrade_request::DowngradeAction,
 };
 use super::status::{Code, Status};
 use super::{CLUSTER_VERSION, Handlers, VERSION, error, range};
 use crate::api::{Alarms, CommandError, EtcdBackup, EtcdBackupError, RequestError, Role};
-use crate::listener::WriteTimeout;
+use crate::listener::{WriteTimeout, begin_health_check, end_health_check};
 
 /// Maximum size of the blob in a snapshot message, as in etcd.
 const BLOB_BYTES: usize = 32 << 10;
@@ -22,6 +22,7 @@ const BLOB_BYTES: usize = 32 << 10;
 impl Handlers {
     pub(super) async fn alarm(&self, call: &RpcCall, request: AlarmRequest) -> Result<AlarmResponse, Status> {
         let alarms = match AlarmAction::try_from(request.action) {
+            Ok(AlarmAction::Get) if end_health_check() => active(self.api.id(), self.api.own_alarms(&call.caller).map_err(error::refused)?),
             Ok(AlarmAction::Get) => {
                 let members = self.api.alarms(&call.context()).await.map_err(error::refused)?;
                 members.into_iter().flat_map(|(id, alarms)| active(id, alarms)).collect()
@@ -127,6 +128,16 @@ impl Handlers {
             error::refused(refused)
         })?;
         Ok(MoveLeaderResponse { header: None })
+    }
+}
+
+/// Recognizes `etcdctl endpoint health`, which reads the key `health` and then fails if `Alarm` lists anything.
+///
+/// It gets only the alarms of this member. Unlike in etcd, the others do not affect its service, and probes would take all members out of
+/// service because of one. Only the read distinguishes that command from `etcdctl alarm list`.
+pub(super) fn note_health_check(request: &RangeRequest) {
+    if request.key == "health" && request.range_end.is_empty() {
+        begin_health_check();
     }
 }
 

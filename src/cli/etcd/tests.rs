@@ -69,7 +69,7 @@ fn limits_that_etcd_lacks_apply_only_if_they_are_set() {
         .concat()
     };
     let lifted = limits_of(config("--name=a"));
-    assert!(lifted.iter().all(|limit| *limit >= 1_000_000), "{lifted:?}");
+    assert!(lifted.iter().all(|limit| *limit >= 65_536), "{lifted:?}");
     let variables = [
         ("METCD__LIMITS__MAX_CONNECTIONS", "700"),
         ("METCD__LIMITS__MAX_WATCHERS", "700"),

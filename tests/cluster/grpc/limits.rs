@@ -1,5 +1,7 @@
 //! A client without permissions cannot use up the streams and connections of a member.
 
+use std::time::Duration;
+
 use reqwest::Method;
 use serde_json::json;
 
@@ -146,7 +148,7 @@ async fn rule_31_an_open_stream_creates_no_watch_while_an_authentication_change_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn alarm_list_has_the_alarms_of_each_member_that_responds() {
-    let mut cluster = Cluster::prepare(Setup::default()).await;
+    let mut cluster = Cluster::prepare(Setup::default().secured(false)).await;
     cluster.node(2).add_args(&["--set", "limits.max_store_bytes=1000"]);
     for id in cluster.ids() {
         cluster.node(id).start();
@@ -159,4 +161,79 @@ async fn alarm_list_has_the_alarms_of_each_member_that_responds() {
         (listed["alarms"] == json!([{"memberID": "2", "alarm": "NOSPACE"}])).then_some(())
     })
     .await;
+
+    // `etcdctl endpoint health` fails only for the member that has the alarm.
+    cluster.node(3).resume();
+    for id in [1, 2] {
+        let mut probe = Client::connect(cluster.node(id).client_port);
+        let mut has_alarm = |is_health_check: bool| {
+            if is_health_check {
+                probe.call(RANGE, &field(1, b"health"));
+            }
+            let response = probe.call("/etcdserverpb.Maintenance/Alarm", b"");
+            response.messages[0].ends_with(b"\x12\x04\x08\x02\x10\x01")
+        };
+        assert_eq!(has_alarm(true), id == 2);
+        crate::harness::eventually("the next list to be complete", crate::harness::SOON, async || {
+            has_alarm(false).then_some(())
+        })
+        .await;
+    }
+}
+
+/// Opens a stream with one watch, sends one more after `age`, and checks that the first continues.
+async fn expect_watch_above_the_limit_to_wait(setup: Setup, age: Duration) {
+    const CANCEL_FIRST: &[u8] = b"\x12\0";
+    let (_cluster, mut client) = start(setup.set("limits.max_watchers=1")).await;
+    let stream = client.open(WATCH);
+    client.send(stream, WATCH_A);
+    client.expect_messages(stream, 1);
+    tokio::time::sleep(age).await;
+    client.send(stream, WATCH_A);
+    client.ping();
+    // A stream that moves to another member ends after 2 s.
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    assert_eq!(client.call(PUT, KEY_A).status, OK);
+    client.expect_messages(stream, 2);
+    client.send(stream, CANCEL_FIRST);
+    client.expect_messages(stream, 4);
+
+    // The member stops reading these requests, so the client could not free its permit.
+    for _ in 0..100 {
+        client.send(stream, WATCH_A);
+    }
+    assert_eq!(client.wait(stream, |_| false).status, UNAVAILABLE);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn watch_above_the_limit_does_not_interrupt_an_established_stream() {
+    expect_watch_above_the_limit_to_wait(Setup::of(2), Duration::from_secs(11)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn watch_above_the_limit_does_not_interrupt_a_stream_of_the_only_member() {
+    expect_watch_above_the_limit_to_wait(Setup::of(1), Duration::ZERO).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lease_is_not_reported_as_expired_on_a_stream_from_before_authentication() {
+    let (mut cluster, mut client) = start(Setup::of(1)).await;
+    assert_eq!(client.call(GRANT, GRANT_7).status, OK);
+    assert_eq!(client.call(PUT, &[KEY_A, b"\x18\x07"].concat()).status, OK);
+    let stream = client.open(KEEP_ALIVE);
+    client.send(stream, RENEW_7);
+    client.expect_messages(stream, 1);
+    cluster.call(Method::PUT, 1, "/v1/auth/users/anonymous", Some(json!({}))).await;
+    let [root, _] = enable_authentication(&cluster).await;
+    client.send(stream, RENEW_7);
+    let response = client.wait(stream, |response| response.messages.len() > 1);
+    assert_eq!((response.status, response.messages.len()), (UNAVAILABLE, 1));
+
+    // Only a client with credentials gets the TTL, and a client without them does not retry forever.
+    for token in [Some(root.as_str()), None] {
+        let mut client = connect(&mut cluster, token);
+        let response = client.call(KEEP_ALIVE, RENEW_7);
+        let has_ttl = !response.messages[0].ends_with(b"\x10\x07");
+        assert_eq!((response.status, has_ttl), (OK, token.is_some()));
+    }
 }

@@ -53,6 +53,8 @@ pub(super) struct Activity {
     pub(super) half_closed: Flag,
     /// The running handler has called [`cancel_at_half_close`](super::cancel_at_half_close).
     pub(super) needs_client: Flag,
+    /// A handler has called [`begin_health_check`](super::begin_health_check).
+    pub(super) checks_health: Flag,
     /// The current response is a [`Background`](super::Background) response.
     pub(super) background: Flag,
     /// The current response is close-delimited and incomplete.
@@ -98,6 +100,7 @@ impl Activity {
             write_stalled: Flag::default(),
             half_closed: Flag::default(),
             needs_client: Flag::default(),
+            checks_health: Flag::default(),
             background: Flag::default(),
             open_ended: Flag::default(),
             is_evictable: Flag::default(),

@@ -77,7 +77,7 @@ use limits::background_turns;
 pub use limits::{OpenFiles, ServeLimits};
 pub use listening::{Listening, LocalListener, SocketFile, bind_dual_stack};
 pub use remote::Remote;
-pub(crate) use remote::{cancel_at_half_close, client_address};
+pub(crate) use remote::{begin_health_check, cancel_at_half_close, client_address, end_health_check};
 use shared::ListenerShared;
 pub use slots::Slot;
 use slots::Slots;

@@ -32,6 +32,21 @@ pub(crate) fn cancel_at_half_close() {
     let _ = CONNECTION.try_with(|(_, activity)| activity.needs_client.set(true));
 }
 
+/// Notes on the connection of the running handler that its client has sent the first request of a health check.
+pub(crate) fn begin_health_check() {
+    let _ = CONNECTION.try_with(|(_, activity)| activity.checks_health.set(true));
+}
+
+/// Removes the note of [`begin_health_check`], and returns whether it existed.
+pub(crate) fn end_health_check() -> bool {
+    let end = |(_, activity): &(IpAddr, Arc<Activity>)| {
+        let has_begun = activity.checks_health.is_set();
+        activity.checks_health.set(false);
+        has_begun
+    };
+    CONNECTION.try_with(end).unwrap_or(false)
+}
+
 /// Request extension that describes the client of the connection.
 #[derive(Debug, Clone)]
 pub struct Remote {

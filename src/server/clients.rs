@@ -79,16 +79,18 @@ impl Clients {
             ..serve_limits(config, member.clone())
         };
         let mut max_metrics_connections = MAX_METRICS_CONNECTIONS;
+        let mut metrics_files = descriptors.peers;
         // etcd lacks both limits.
         if config.as_etcd.is_some() {
             limits.max_streams = i32::MAX.cast_unsigned();
             max_metrics_connections = max_metrics_connections.max(config.limits.max_connections);
+            metrics_files = descriptors.for_metrics();
         }
         if !metrics_listeners.is_empty() {
             // Separate limits keep the probes working while clients use all their connections.
             let limits = ServeLimits {
                 max_connections: max_metrics_connections,
-                open_files: descriptors.peers,
+                open_files: metrics_files,
                 ..limits.clone()
             };
             let (service, stats) = (router::Monitoring(api.clone()), Arc::default());

@@ -68,6 +68,15 @@ impl Descriptors {
         Descriptors::within(open_files_limit().current.unwrap_or(u64::MAX), engine_files(config))
     }
 
+    /// Returns the limits for any number of connections to the metrics listeners. They exceed those of clients, so that probes keep
+    /// working, and leave half of the reserve to the peers.
+    pub(super) fn for_metrics(self) -> OpenFiles {
+        OpenFiles {
+            serving: self.clients.answering,
+            answering: self.clients.answering,
+        }
+    }
+
     /// With a low limit, clients get half of the descriptors, and clients and peers together three quarters.
     fn within(limit: u64, engine_files: u64) -> Descriptors {
         let peers = limit.saturating_sub(OWN_FILES + engine_files).max(limit / 4 * 3);
@@ -135,6 +144,7 @@ mod tests {
     fn the_log_and_the_peers_have_descriptors_that_clients_never_get() {
         let found = Descriptors::within(1024, 8);
         assert_eq!((found.clients.serving, found.peers.serving), (848, 976));
+        assert_eq!(found.for_metrics().answering, 912);
         for limit in [0, 64, 256, 512, 1024, 65_536, u64::MAX] {
             for engine_files in [8, 352] {
                 let Descriptors { clients, peers } = Descriptors::within(limit, engine_files);

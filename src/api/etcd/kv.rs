@@ -12,7 +12,7 @@ use super::proto::etcdserverpb::{
 };
 use super::status::Status;
 use super::write::{delete, put};
-use super::{Handlers, error, range, txn};
+use super::{Handlers, error, maintenance, range, txn};
 use crate::api::{RangePage, RangeQuery, RangeStream};
 
 /// Maximum size of a streamed message that contains more than one key. It is below the default receive limit of clients.
@@ -22,6 +22,7 @@ const PIECE_BYTES: usize = 128 << 10;
 
 impl Handlers {
     pub(super) async fn range(&self, call: &RpcCall, request: RangeRequest) -> Result<RangeResponse, Status> {
+        maintenance::note_health_check(&request);
         let serializable = request.serializable;
         let mut query = range::query(request)?;
         if self.config.as_etcd.is_some() {

@@ -2,11 +2,14 @@
 
 mod keep_alive;
 
+use futures_util::StreamExt as _;
+
 use super::call::RpcCall;
 use super::header::signed;
+use super::message::Stream;
 use super::proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
-    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseLeasesResponse,
+    LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use super::status::{Code, Status};
 use super::{Handlers, error};
@@ -38,6 +41,21 @@ impl Handlers {
         Ok(LeaseRevokeResponse {
             header: self.header(applied.revision),
         })
+    }
+
+    /// Serves `LeaseKeepAlive`. Clients take a TTL of 0 as final, but a stream from before `auth enable` has no token, so its lease may
+    /// only be hidden from `anonymous`. That stream ends instead, and the client logs in for the next one.
+    pub(super) fn renew_leases(&self, requests: Stream<LeaseKeepAliveRequest>) -> Stream<LeaseKeepAliveResponse> {
+        let api = self.api.clone();
+        let began_without_auth = !api.is_auth_enabled();
+        let check = move |response: Result<LeaseKeepAliveResponse, Status>| {
+            let response = response?;
+            if response.ttl == 0 && began_without_auth && api.is_auth_enabled() {
+                return Err(error::needs_login());
+            }
+            Ok(response)
+        };
+        self.lease_keep_alive(requests).map(check).boxed()
     }
 
     pub(super) async fn lease_time_to_live(

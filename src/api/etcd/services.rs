@@ -181,7 +181,7 @@ impl Handlers {
             "etcdserverpb.Watch/Watch" => Ok(ResponseFrames::Many(self.watch(decode_all(messages.into_stream())))),
             "etcdserverpb.Lease/LeaseGrant" => one(messages, |request| self.lease_grant(call, request)).await,
             "etcdserverpb.Lease/LeaseRevoke" => one(messages, |request| self.lease_revoke(call, request)).await,
-            "etcdserverpb.Lease/LeaseKeepAlive" => Ok(encode_all(self.lease_keep_alive(decode_all(messages.into_stream())))),
+            "etcdserverpb.Lease/LeaseKeepAlive" => Ok(encode_all(self.renew_leases(decode_all(messages.into_stream())))),
             "etcdserverpb.Lease/LeaseTimeToLive" => one(messages, |request| self.lease_time_to_live(call, request)).await,
             "etcdserverpb.Lease/LeaseLeases" => one(messages, |request| self.lease_leases(call, request)).await,
             "etcdserverpb.Cluster/MemberAdd" => one(messages, |request| self.member_add(call, request)).await,

@@ -86,6 +86,7 @@ pub use crate::replication::replica::NewMember;
 pub use crate::replication::transport::{PeerMetrics, StreamMetrics};
 pub(crate) use crate::state::auth::command::AuthChange;
 pub use crate::state::auth::command::{DeleteNamed, Permission, PermissionType as KeyAccess, PutRole, PutUser, RoleNames};
+pub(crate) use crate::state::auth::etcd_role_names;
 pub use crate::state::auth::needs::BuiltIn;
 pub use crate::state::auth::reader::{RoleInfo, TokenInfo, UserInfo};
 use crate::state::auth::share::{Consumer, Tier};

@@ -22,6 +22,9 @@ use crate::state::reader::StateReader;
 
 /// Size limit of all get results in a transaction, equal to that of a list page. Larger request or value limits raise it.
 const MAX_ANSWER_BYTES: u64 = 16 << 20;
+/// Highest such limit for a transaction that writes. Each member builds its response, again after a restart, so repeated gets of a large
+/// range could exhaust the memory of the whole cluster.
+const MAX_APPLIED_ANSWER_BYTES: u64 = 128 << 20;
 /// Limit on the keys that the gets and deletes of a transaction visit. This many keys block apply for about 200 ms. A larger
 /// `limits.max_range_delete` raises it.
 const MAX_KEYS: u64 = 1_000_000;
@@ -36,6 +39,9 @@ impl Api {
     pub async fn txn(&self, context: &Context<'_>, mut txn: Txn, idempotency: Option<IdempotencyKey>) -> Written<TxnResult> {
         check_txn(&mut txn, &self.0.config.limits)?;
         txn.max_response_bytes = self.response_limit(idempotency.as_ref());
+        if self.0.config.as_etcd.is_some() && !only_reads(&txn) {
+            txn.max_response_bytes = txn.max_response_bytes.min(MAX_APPLIED_ANSWER_BYTES);
+        }
         if idempotency.is_none() && only_reads(&txn) {
             return self.read_txn(context, txn).await;
         }

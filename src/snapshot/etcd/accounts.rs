@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::schema::{PermissionRecord, RoleRecord, UserOptions, UserRecord};
 use crate::state::auth::command::{Permission, PermissionType};
 use crate::state::auth::needs::BuiltIn;
-use crate::state::auth::{ANONYMOUS, Account, Accounts, Password, is_bcrypt};
+use crate::state::auth::{ANONYMOUS, Account, Accounts, Password, etcd_role_names, is_bcrypt};
 use crate::state::command::KeySpan;
 
 /// The smallest key, and etcd's notation for a range without an upper bound.
@@ -31,7 +31,7 @@ pub(super) struct EtcdAccounts {
 
 /// Converts the accounts of metcd.
 pub(super) fn to_etcd(accounts: Accounts) -> Result<EtcdAccounts, NoAdministrator> {
-    let (mut users, mut roles, mut warnings) = (accounts.users, accounts.roles, Vec::new());
+    let (mut users, roles, mut warnings) = (accounts.users, accounts.roles, Vec::new());
     if let Some(at) = users.iter().position(|user| user.name == ANONYMOUS) {
         users.remove(at);
         warnings.push(format!(
@@ -55,6 +55,17 @@ pub(super) fn to_etcd(accounts: Accounts) -> Result<EtcdAccounts, NoAdministrato
             "these users need new passwords in the restored etcd, because they have no bcrypt hash (auth.store_bcrypt): {names}"
         ));
     }
+    let is_replaced = |role: &String| {
+        let own_role = etcd_role_names::stored(role);
+        BuiltIn::named(role).is_some() && own_role != *role && roles.contains_key(&own_role)
+    };
+    for user in &mut users {
+        // A built-in role has no permissions in etcd, and must not get those of the role with its name.
+        user.roles.retain(|role| !is_replaced(role));
+        user.roles = etcd_role_names::shown(&user.roles);
+    }
+    let rename = |(name, permissions): (String, Vec<Permission>)| (etcd_role_names::in_etcd(&name).to_owned(), permissions);
+    let mut roles: BTreeMap<_, _> = roles.into_iter().map(rename).collect();
     // Built-in roles have no record in metcd.
     for role in users.iter().flat_map(|user| &user.roles) {
         roles.entry(role.clone()).or_default();
@@ -110,13 +121,10 @@ pub(super) fn from_etcd(etcd: EtcdAccounts) -> (Accounts, Vec<String>) {
     let mut names = BTreeMap::from([(root.to_owned(), root.to_owned())]);
     let mut roles = BTreeMap::new();
     for role in &etcd.roles {
-        let mut name = role.name.clone();
-        if name != root && BuiltIn::named(&name).is_some() {
-            while etcd.roles.iter().any(|other| other.name == name) {
-                name.insert_str(0, "etcd-");
-            }
+        let name = etcd_role_names::stored(&role.name);
+        if name != role.name {
             warnings.push(format!(
-                "the role `{}` is renamed to `{name}`, because metcd has a built-in role with that name",
+                "the role `{}` is renamed to `{name}`, because metcd reserves that name. It keeps its name in the etcd API",
                 role.name
             ));
         }

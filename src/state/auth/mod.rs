@@ -15,6 +15,7 @@ mod audit;
 mod authorize;
 mod change;
 mod credentials;
+pub(crate) mod etcd_role_names;
 mod permissions;
 pub mod reader;
 pub mod share;

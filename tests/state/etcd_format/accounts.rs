@@ -128,6 +128,27 @@ fn names_of_etcd_get_no_built_in_meaning() {
         "{reported}"
     );
     let users: Vec<_> = node.reader().users().into_iter().map(|user| (user.name, user.roles)).collect();
-    assert_eq!(users, [("bob".to_owned(), vec!["etcd-etcd-backup".to_owned()])]);
+    assert_eq!(users, [("bob".to_owned(), vec!["etcd-backup".to_owned()])]);
+    assert!(node.reader().role("etcd-etcd-backup").is_some());
     assert!(node.reader().authorize(None, |_| Ok(())).is_err());
+}
+
+#[test]
+fn own_role_with_a_built_in_name_survives_and_gets_no_other_users() {
+    let permissions = vec![read("x", None)];
+    let role = AuthChange::PutRole(PutRole {
+        name: "etcd-monitor".to_owned(),
+        permissions: permissions.clone(),
+        conditions: None,
+    });
+    let node = enabled_with(vec![
+        role,
+        user("root", &["root"], "argon", HASH, false),
+        user("own", &["etcd-monitor"], "", "", true),
+        user("prometheus", &["monitor"], "", "", true),
+    ]);
+    let (_, copy) = import(export(&node)).unwrap();
+    let roles: Vec<_> = copy.reader().users().iter().map(|user| user.roles.join(" ")).collect();
+    assert_eq!(roles, ["etcd-monitor", "", "root"]);
+    assert_eq!(copy.reader().role("etcd-monitor").unwrap().permissions, permissions);
 }

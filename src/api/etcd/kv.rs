@@ -12,7 +12,7 @@ use super::proto::etcdserverpb::{
 };
 use super::status::Status;
 use super::write::{delete, put};
-use super::{Handlers, error, range, txn};
+use super::{Handlers, error, maintenance, range, txn};
 use crate::api::{Listed, RangePage, RangeQuery, RangeStream};
 
 /// The limit of the encoded key-values of a message. It leaves room for the other fields.
@@ -26,6 +26,7 @@ enum Range {
 
 impl Handlers {
     pub(super) async fn range(&self, call: &RpcCall, request: RangeRequest) -> Result<ResponseFrames, Status> {
+        maintenance::note_health_check(&request);
         Ok(match self.read_range(call, request).await? {
             Range::Whole(response) => ResponseFrames::One(frame(&response)),
             Range::Large(large) => ResponseFrames::Large(large),

@@ -47,6 +47,10 @@ pub struct Member {
     pub holds_applies: bool,
     /// Applies committed entries before their sync.
     pub applies_unsynced: bool,
+    /// The index of an entry that needs the sync anyway, like an authentication change.
+    pub needs_sync: Option<u64>,
+    /// Blocks the reads from the log.
+    pub holds_fetches: bool,
     /// The input of the health check, which adds the pending sync.
     pub vitals: Vitals,
     /// The gates that the callers of pending commands hold.
@@ -204,6 +208,8 @@ impl Cluster {
             holds_syncs: false,
             holds_applies: false,
             applies_unsynced: false,
+            needs_sync: None,
+            holds_fetches: false,
             vitals: Vitals::default(),
             callers: BTreeMap::new(),
         };
@@ -371,14 +377,14 @@ impl Cluster {
             ..
         } = member.core.drain();
         if member.applies_unsynced {
-            apply.extend(member.core.take_unsynced(|_| false));
+            apply.extend(member.core.take_unsynced(|entry| member.needs_sync == Some(entry.index)));
         }
         let mut has_worked = !messages.is_empty() || !persist.is_empty() || !apply.is_empty() || !fetch.is_empty();
         self.sent.extend(messages.iter().cloned());
         self.wire.extend(messages);
         member.unsynced.extend(persist);
         member.unapplied.extend(apply);
-        for wish in fetch {
+        for wish in fetch.into_iter().filter(|_| !member.holds_fetches) {
             let entries = member
                 .disk
                 .entries

@@ -1,9 +1,9 @@
 //! A leader resigns for a disk only if requests wait for it, and the nearest peer succeeds it.
 
-use metcd::replication::consensus::{Input, Resource};
-use raft::eraftpb::ConfChangeType;
+use metcd::replication::consensus::{Input, Options, Resource};
+use raft::eraftpb::{ConfChangeType, ConfState};
 
-use crate::harness::{Cluster, ELECTION_TICKS, change_of};
+use crate::harness::{Cluster, ELECTION_TICKS, bootstrap_disk, bootstrapped, change_of, options, start};
 
 fn with_hung_disks(mut cluster: Cluster, hung: &[u64]) -> Cluster {
     for (id, member) in &mut cluster.members {
@@ -70,6 +70,50 @@ fn hung_leader_resigns_when_unsynced_entries_reach_the_memory_limit() {
     assert_eq!(cluster.member(2).core.proposals_pending(), 0);
 }
 
+/// Raft counts an entry as uncommitted until its local sync. With the server's options, its limit comes before that of the cache.
+#[test]
+fn hung_leader_resigns_when_raft_drops_proposals() {
+    for proposer in [1, 2] {
+        let mut cluster = Cluster::of(&[1, 2, 3]);
+        let options = Options {
+            max_unapplied_bytes: 128 << 20,
+            ..options(1, 1)
+        };
+        let applied = bootstrapped(ConfState::from((vec![1, 2, 3], Vec::new())));
+        cluster.member(1).core = start(options, &bootstrap_disk(), applied).unwrap();
+        cluster.campaign(1);
+        let mut cluster = with_hung_disks(cluster, &[1]);
+        for _ in 0..15 {
+            cluster.propose_bytes(proposer, 8 << 20);
+            cluster.tick_with_health(1);
+        }
+        assert!(!changes_leader(&mut cluster, proposer, 5));
+        cluster.propose_bytes(proposer, 8 << 20);
+        assert!(changes_leader(&mut cluster, 3, 2), "proposer {proposer}");
+    }
+}
+
+#[test]
+fn hung_leader_resigns_when_an_authentication_change_waits_for_its_disk() {
+    let mut cluster = hung_leader_of_three();
+    assert!(!changes_leader(&mut cluster, 2, 10));
+    cluster.member(1).needs_sync = Some(cluster.view(1).last_index + 1);
+    assert!(changes_leader(&mut cluster, 2, 1));
+}
+
+#[test]
+fn hung_leader_resigns_when_the_quorum_waits_for_a_read_from_its_log() {
+    let mut cluster = Cluster::led_by(1, &[1, 2, 3]);
+    cluster.isolate(3);
+    for _ in 0..3 {
+        cluster.propose_bytes(1, 8 << 20);
+        cluster.tick(1);
+    }
+    cluster.heal();
+    cluster.member(1).holds_fetches = true;
+    assert!(changes_leader(&mut with_hung_disks(cluster, &[1]), 2, 5));
+}
+
 #[test]
 fn leader_resigns_if_its_disk_hangs_before_the_first_entry_of_its_term() {
     let mut cluster = Cluster::of(&[1, 2, 3]);
@@ -97,4 +141,19 @@ fn slow_leader_stays_while_a_new_term_would_stop_a_member_with_a_hung_disk() {
     assert!(!changes_leader(&mut cluster, 3, 5));
     cluster.member(3).holds_syncs = false;
     assert!(changes_leader(&mut cluster, 3, 5));
+}
+
+/// The member with the hung disk serves no client in any term.
+#[test]
+fn leader_with_a_store_on_a_slow_disk_resigns_although_another_disk_hangs() {
+    let mut cluster = Cluster::led_by(1, &[1, 2, 3, 4, 5]);
+    cluster.member(3).holds_syncs = true;
+    assert!(!changes_leader(&mut cluster, 2, 4));
+    for _ in 0..10 {
+        cluster.member(1).holds_syncs = true;
+        changes_leader(&mut cluster, 2, 1);
+        cluster.member(1).holds_syncs = false;
+        cluster.settle();
+    }
+    assert_ne!(cluster.view(2).leader, Some(1));
 }

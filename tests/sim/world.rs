@@ -120,7 +120,7 @@ impl World {
         let plan = Plan::new(&settings, &mut rng);
         let mut network = Network::new(&plan);
         network.heal();
-        // A follower reports a gap only after its sync. The real transport causes none without a fault of the network.
+        // A follower reports a gap only after its sync. The real transport keeps the order, and drops only on a broken or full link.
         if matches!(plan.schedule, Some(Schedule::Impairment(Fault::HungDisk, _))) {
             network.last_appends = Some(BTreeMap::new());
         }

@@ -41,6 +41,8 @@ pub(super) struct Batching {
     finished_ms: u64,
     /// Time at which the waiting commands are proposed.
     deadline_ms: Option<u64>,
+    /// The last synced index when Raft last dropped a proposal for its limit of uncommitted bytes. An entry counts until its local sync.
+    pub(super) full_at_index: Option<u64>,
 }
 
 impl Batching {
@@ -136,7 +138,10 @@ impl Consensus {
                     last = self.node.raft.raft_log.last_index();
                     self.announcements.forwarded(from, last);
                 }
-                Err(error) => tracing::debug!(%error, from, "dropped a forwarded proposal"),
+                Err(error) => {
+                    tracing::debug!(%error, from, "dropped a forwarded proposal");
+                    self.note_dropped_proposal();
+                }
             }
             self.follow_witness(from, MessageType::MsgPropose);
         }
@@ -155,10 +160,18 @@ impl Consensus {
             let context = self.context().to_vec();
             if self.node.propose(context, data).is_err() {
                 self.proposals.dropped(&seqs);
+                self.note_dropped_proposal();
                 break;
             }
             last = seqs.last().copied().unwrap_or(last);
         }
         last
+    }
+
+    fn note_dropped_proposal(&mut self) {
+        // A transfer drops proposals too.
+        if self.node.raft.lead_transferee.is_none() {
+            self.batching.full_at_index = Some(self.node.raft.raft_log.persisted);
+        }
     }
 }

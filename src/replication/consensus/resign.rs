@@ -79,8 +79,10 @@ impl Consensus {
         if let Some(entry) = self.gated.first() {
             return Some(entry.index);
         }
-        // A new leader serves after the sync of its first entry. Unsynced entries stay in memory, and new ones are dropped at its limit.
-        if log.persisted < log.committed && (!raft.apply_to_current_term() || self.is_apply_behind()) {
+        // Unsynced entries stay in memory. New ones are dropped at the limit of the cache or at that of Raft.
+        let is_full = self.is_apply_behind() || self.batching.full_at_index == Some(log.persisted);
+        // A new leader serves after the sync of its first entry.
+        if log.persisted < log.committed && (is_full || !raft.apply_to_current_term()) {
             return Some(log.persisted + 1);
         }
         let taken_index = self.handed_index.max(self.applied_index);
@@ -119,12 +121,12 @@ impl Consensus {
             .is_some_and(|earlier| earlier.term == term && earlier.tick >= oldest_tick);
         let Some(reason) = self.health.reason_to_resign() else { return };
         // A member whose disk hangs serves its clients only until the next term, which it cannot store (rule 3). That is worse than a
-        // slow leader.
+        // slow leader. But if the requests wait for a slow disk, they already wait for the hung one.
         let hangs = |found: &Impairment| {
             let is_running = found.member == self.options.id || self.is_recent(self.answered.get(&found.member));
-            is_running && found.stalled && found.resource == Resource::Disk
+            is_running && found.stalled && found.resource == Resource::Disk && !self.is_witness(found.member)
         };
-        if !reason.stalled && self.health().impairments.iter().any(hangs) {
+        if !reason.stalled && reason.resource != Resource::Disk && self.health().impairments.iter().any(hangs) {
             return;
         }
         let Some(to) = self.fitter_successor(reason, may_lead) else {

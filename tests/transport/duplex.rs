@@ -124,6 +124,22 @@ async fn proxy_that_delays_frames_gets_single_requests() {
     check_arrival(&node, &transport, sent).await;
 }
 
+/// A member that has restarted fills its link as soon as it responds.
+#[tokio::test]
+async fn link_that_fills_up_during_the_handshake_gets_a_duplex_request() {
+    let node = Node::start(2).await;
+    let proxy = Proxy::start(&node).await;
+    let (transport, _) = transport(1, long_timeouts(), vec![proxy.peer.clone()]);
+    proxy.faults.lock().duplex_delay = Duration::from_millis(400);
+    proxy.faults.lock().delays_all = true;
+    eventually("a batch in a duplex request", || {
+        transport.send(vec![message(MessageType::MsgHeartbeat, 1, 2, 0)]);
+        assert_eq!(proxy.faults.lock().closed_duplex_requests, 0);
+        transport.metrics()[0].control.duplex > 0
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn rule_9_boot_is_checked_again_for_each_batch() {
     let node = Node::start(2).await;

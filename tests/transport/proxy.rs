@@ -18,6 +18,8 @@ pub struct Faults {
     pub duplex_requests: usize,
     /// Delay for each chunk of a duplex request.
     pub duplex_delay: Duration,
+    /// From the first duplex request on, all requests have that delay, as on a link that has filled up.
+    pub delays_all: bool,
     /// Duplex requests that their sender has closed.
     pub closed_duplex_requests: usize,
     /// The next occurrence of this text loses a bit of its last byte.
@@ -117,7 +119,9 @@ async fn carry(mut client: TcpStream, mut node: TcpStream, number: usize, faults
             }
         }
         let delay = faults.lock().duplex_delay;
-        if is_duplex && !delay.is_zero() {
+        let is_link_full = faults.lock().delays_all;
+        let has_seen_duplex = faults.lock().duplex_requests > 0;
+        if (is_duplex || (is_link_full && has_seen_duplex)) && !delay.is_zero() {
             tokio::time::sleep(delay).await;
         }
         if has_appends {

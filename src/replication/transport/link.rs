@@ -46,6 +46,8 @@ pub(super) struct Link {
     /// Durations of successful requests on the control stream, which do not wait for a disk.
     pub(super) round_trips: Histogram,
     pub(super) shortest_round_trip: Shortest,
+    /// The last of the `round_trips`.
+    pub(super) last_round_trip: Mutex<Duration>,
 }
 
 impl Link {
@@ -71,7 +73,15 @@ impl Link {
             received_bytes: AtomicU64::new(0),
             round_trips: Histogram::default(),
             shortest_round_trip: Shortest::default(),
+            last_round_trip: Mutex::default(),
         })
+    }
+
+    /// Estimates the time that a small request takes now, including the queues of a full link.
+    pub(super) fn current_round_trip(&self) -> Duration {
+        let last = *self.last_round_trip.lock();
+        let pending = self.control.fails_for().unwrap_or_default();
+        last.max(pending).max(self.shortest_round_trip.get().unwrap_or_default())
     }
 
     pub(super) fn queue(&self, kind: StreamKind) -> &Arc<Queue> {

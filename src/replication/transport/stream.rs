@@ -194,18 +194,14 @@ impl PeerStream {
     }
 
     fn open_duplex(&mut self) {
-        // A path that has passed the handshake has no proxy that delays frames. It can be slow now because the link is full.
-        let round_trip = if self.supports_duplex {
-            None
-        } else {
-            self.link.shortest_round_trip.get()
-        };
+        // A path that has passed the handshake has no proxy that delays frames. Lost packets could make it look like one.
+        let untested = if self.supports_duplex { None } else { Some(self.link.clone()) };
         self.duplex = Some(Duplex::new(
             self.client.clone(),
             self.request(),
             self.route(),
             &self.limits,
-            round_trip,
+            untested,
         ));
     }
 
@@ -398,6 +394,7 @@ impl PeerStream {
             self.link.shortest_round_trip.note(took);
             if self.queue.kind == StreamKind::Control {
                 self.link.round_trips.observe(took);
+                *self.link.last_round_trip.lock() = took;
             }
         }
         if batch.bytes >= SMALL_BATCH_BYTES && matches!(result, SendResult::Queued { .. }) {

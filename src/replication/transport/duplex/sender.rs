@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout};
 use super::super::addresses::Turn;
 use super::super::error::with_sources;
 use super::super::http::{Client, IDLE_TIMEOUT};
+use super::super::link::Link;
 use super::super::response::SendResult;
 use super::super::wire::Addressing;
 use super::super::{TransportLimits, checksum};
@@ -63,14 +64,14 @@ pub(in super::super) enum DuplexEvent {
 }
 
 impl Duplex {
-    /// Prepares a request with the address and the headers of `request`. [`next`](Self::next) drives it. With the `round_trip` of
-    /// a single request, the handshake fails if frames are much slower.
+    /// Prepares a request with the address and the headers of `request`. [`next`](Self::next) drives it. On an `untested` link,
+    /// the handshake fails if frames are much slower than the single requests at the same time.
     pub(in super::super) fn new(
         client: Client,
         mut request: Request,
         route: Route,
         limits: &TransportLimits,
-        round_trip: Option<Duration>,
+        untested: Option<Arc<Link>>,
     ) -> Duplex {
         let url = request.url_mut();
         url.set_path(&format!("{}/stream", url.path()));
@@ -82,7 +83,7 @@ impl Duplex {
         *request.body_mut() = Some(Body::wrap_stream(chunks));
         let results = timeout(
             limits.append_timeout,
-            handshake(client, request, body.clone(), limits.max_body_bytes, round_trip),
+            handshake(client, request, body.clone(), limits.max_body_bytes, untested),
         );
         Duplex {
             body,
@@ -135,7 +136,7 @@ async fn handshake(
     request: Request,
     body: UnboundedSender<Bytes>,
     max_body_bytes: usize,
-    round_trip: Option<Duration>,
+    untested: Option<Arc<Link>>,
 ) -> Result<Results, String> {
     let response = client.send(request).await.map_err(|error| with_sources(&error))?;
     if response.status() != StatusCode::OK {
@@ -152,6 +153,7 @@ async fn handshake(
         // A proxy can end the request body when the response starts, so the first frame follows the response headers.
         let _ = body.send(Frame::default().encode());
         results.next().await?;
+        let round_trip = untested.as_ref().map(|link| link.current_round_trip());
         if round_trip.is_none_or(|round_trip| sent_at.elapsed() < round_trip + MAX_FRAME_DELAY) {
             return Ok(results);
         }

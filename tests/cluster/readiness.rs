@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use reqwest::Method;
 use serde_json::json;
@@ -71,9 +71,10 @@ async fn permanent_learner_is_ready_while_it_has_a_leader() {
 /// Each read barrier takes more than half an election timeout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn distant_member_is_ready() {
+    const ROUND_TRIP: Duration = Duration::from_millis(600);
     let cluster = Cluster::start(Setup::of(3).proxied()).await;
     cluster.have_lead(1, 1).await;
-    cluster.links.set_remote_site(&[3], Duration::from_millis(600));
+    cluster.links.set_remote_site(&[3], ROUND_TRIP);
     eventually("three successful probes in a row", SOON, async || {
         for _ in 0..3 {
             if cluster.get(3, "readyz").await.0 != 200 {
@@ -82,6 +83,16 @@ async fn distant_member_is_ready() {
         }
         Some(())
     })
+    .await;
+    eventually(
+        "a scrape that is faster than the barrier and reports the previous one",
+        SOON,
+        async || {
+            let begun = Instant::now();
+            let is_ready = cluster.get(3, "metrics").await.1.contains("\nmetcd_ready 1\n");
+            (is_ready && begun.elapsed() < ROUND_TRIP).then_some(())
+        },
+    )
     .await;
 }
 

@@ -3,6 +3,7 @@
 //! Readiness has one definition, which all probes and metrics use.
 
 use std::pin::pin;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until, timeout};
@@ -18,6 +19,8 @@ use crate::state::outcome::Success;
 
 /// Interval at which [`Api::ready`] looks for a fault while it waits for its read barrier. A leadership transfer takes less time.
 const FAULT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Time for which a scrape waits for the readiness check.
+const SCRAPE_WAIT: Duration = Duration::from_millis(500);
 
 /// The status of a member.
 #[derive(Debug, Clone)]
@@ -113,6 +116,17 @@ impl Api {
         }
     }
 
+    /// Like [`is_ready`](Self::is_ready), for a scrape. A slow read barrier continues in the background, and the previous one counts.
+    pub(crate) async fn is_ready_at_once(&self) -> bool {
+        let api = self.clone();
+        let check = tokio::spawn(async move { api.is_ready().await });
+        if let Ok(Ok(is_ready)) = timeout(SCRAPE_WAIT, check).await {
+            return is_ready;
+        }
+        let Ok(status) = self.status(&Caller::Local) else { return false };
+        self.0.was_caught_up.load(Relaxed) && status.node.check_faults().is_ok() && status.node.check_promotion().is_ok()
+    }
+
     /// Checks that this member completes reads and writes. `status` cannot show that the leader is unreachable or ahead, so the check
     /// includes a read barrier.
     pub async fn works(&self, status: &NodeStatus) -> Result<(), RequestError> {
@@ -132,6 +146,7 @@ impl Api {
                 .node
                 .check_faults()?;
             if let Ok(caught_up) = waited {
+                self.0.was_caught_up.store(caught_up.is_ok(), Relaxed);
                 return caught_up.map_err(|_| RequestError::not_ready("not caught up with the commit index of the leader yet"));
             }
         }

@@ -70,7 +70,7 @@ class Fault:
 
 FAULTS = {
     "hung-disk": Fault(lambda hosts: hosts[0].delay_syncs(50), replaced_within=5, resource="disk", has_store_on_disk=True),
-    "slow-disk": Fault(lambda hosts: hosts[0].delay_syncs(0.5), replaced_within=20, resource="disk"),
+    "slow-disk": Fault(lambda hosts: hosts[0].delay_syncs(0.5), max_changes=0, resource="disk"),
     "throttled": Fault(lambda hosts: hosts[0].throttle(), replaced_within=20, resource="cpu"),
     "large-packets": Fault(lambda hosts: lose(hosts, "meta length > 1400"), serves_after=1, replaced_within=5, resource="network"),
     "large-packets-in": Fault(lambda hosts: lose(hosts, "meta length > 1400", both_ways=False), serves_after=5, replaced_within=10),

@@ -52,12 +52,6 @@ fn the_same_seed_has_the_same_history() {
     }
 }
 
-/// In this seed, a removed member of an older release restarts while the only other voter has not learned of the removal.
-#[test]
-fn removed_member_restarts_after_the_feature_level_has_risen() {
-    assert_eq!(run(Settings::new(4_006_384)).violation, None);
-}
-
 #[test]
 fn invariants_hold_under_all_faults() {
     let stats = report::explore(0, CI_SEEDS, &report::RunOptions::default());

@@ -129,6 +129,8 @@ struct Inner {
     /// Open backups. They share the limit of watches, but a user's own watches do not reduce its share of backups.
     backups: Permits,
     samples: Samples,
+    /// The result of the last read barrier of a readiness check.
+    was_caught_up: AtomicBool,
     started: Instant,
 }
 
@@ -145,6 +147,7 @@ impl Api {
             watches: Permits::default(),
             backups: Permits::default(),
             samples: Samples::default(),
+            was_caught_up: AtomicBool::new(false),
             started: Instant::now(),
         }))
     }

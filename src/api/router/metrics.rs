@@ -64,7 +64,7 @@ pub(super) async fn get(Extension(layers): Extension<Arc<ApiLayers>>, caller: Re
     let api = &layers.api;
     let caller = caller.identity();
     let mut status = api.status(caller)?;
-    status.node.ready = api.ready(&status.node).await.is_ok();
+    status.node.ready = api.is_ready_at_once().await;
     match scrape(&layers, status, api.metrics(caller)?, api.count_keys(caller).await.ok()) {
         Ok(page) if wants_openmetrics(&headers) => Ok(respond::with_body(StatusCode::OK, OPENMETRICS, page)),
         Ok(page) => Ok(respond::with_body(StatusCode::OK, PROMETHEUS, plain(&page))),

@@ -381,14 +381,15 @@ impl<F> Replica<F> {
 mod tests {
     use std::sync::Arc;
 
-    use raft::eraftpb::{ConfState, Entry, HardState};
+    use raft::eraftpb::{ConfState, Entry, EntryType, HardState};
 
     use super::*;
     use crate::datadir::advertised::{Advertised, AdvertisedInfo};
     use crate::replication::consensus::{self, Consensus, LogImage};
+    use crate::replication::replica::reconcile::conf_change;
     use crate::replication::replica::{ApplyProgress, Event};
     use crate::state::auth::command::AuthCommand;
-    use crate::state::command::{Body, Command, EntryPayload};
+    use crate::state::command::{Body, Command, EntryPayload, MemberRecord, MembershipChange};
     use crate::state::{self, State};
     use crate::storage::store::MemoryStore;
     use crate::storage::wal::Recovered;
@@ -626,6 +627,45 @@ mod tests {
         assert!(!drain(&mut replica).iter().any(is_checkpoint));
         finish_syncs(&mut replica, &jobs);
         assert!(drain(&mut replica).iter().any(is_checkpoint));
+    }
+
+    /// The member could not restart from the checkpoint, and its peer may not have learned of the removal.
+    #[test]
+    fn member_writes_no_checkpoint_after_its_removal_has_raised_the_feature_level() {
+        let record = |id: u64| MemberRecord {
+            id,
+            peer_url: format!("http://10.0.0.{id}:3380"),
+            feature_level: id as u32,
+            ..MemberRecord::default()
+        };
+        let mut state = State::open(Arc::new(MemoryStore::new())).unwrap();
+        state.bootstrap(1, &[record(1), record(2)]).unwrap();
+        let mut replica = synced_follower();
+        replica.reader = state.reader();
+        let mut writes_checkpoint = |state: &State| {
+            replica.queue_checkpoint(Box::new(state.snapshot_view()));
+            replica.write_synced_checkpoint();
+            replica
+                .jobs
+                .drain(..)
+                .any(|job| matches!(job, Job::Checkpoint(CheckpointJob::Make(_))))
+        };
+        assert!(writes_checkpoint(&state));
+
+        let removal = conf_change(&MembershipChange {
+            remove: vec![1],
+            ..MembershipChange::default()
+        });
+        let entry = Entry {
+            entry_type: EntryType::EntryConfChangeV2,
+            index: 2,
+            term: 2,
+            data: protobuf::Message::write_to_bytes(&removal).unwrap().into(),
+            ..Entry::default()
+        };
+        state.finish_conf(&entry, ConfState::from((vec![2], vec![]))).unwrap();
+        assert_eq!(state.reader().feature_level(), 2);
+        assert!(!writes_checkpoint(&state));
     }
 
     #[test]

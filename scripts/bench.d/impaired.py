@@ -63,7 +63,7 @@ class Fault:
 FAULTS = {
     "hung-disk": Fault(impairments.hung_disk, resource="disk", has_store_on_disk=True),
     "hung-disk-memory-store": Fault(impairments.hung_disk, resource="disk", leader_serves=True),
-    "slow-disk": Fault(impairments.slow_disk, resource="disk", leader_serves=True),
+    "slow-disk": Fault(impairments.slow_disk, max_changes=0, resource="disk", leader_serves=True),
     "throttled": Fault(impairments.throttled, replaced_within=20, resource="cpu"),
     "large-packets": Fault(impairments.large_packets, serves_after=1, replaced_within=5, resource="network"),
     "large-packets-in": Fault(impairments.large_packets_in, serves_after=5, replaced_within=10),

@@ -136,6 +136,8 @@ struct Inner {
     /// Waiters and observers of the etcd API that got no watch.
     polling: Permits,
     samples: Samples,
+    /// The result of the last read barrier of a readiness check.
+    was_caught_up: AtomicBool,
     started: Instant,
 }
 
@@ -153,6 +155,7 @@ impl Api {
             backups: Permits::default(),
             polling: Permits::default(),
             samples: Samples::default(),
+            was_caught_up: AtomicBool::new(false),
             started: Instant::now(),
         }))
     }

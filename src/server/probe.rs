@@ -27,7 +27,6 @@ pub struct Contact {
 
 /// The result of a probe.
 #[derive(Debug, Clone, Default)]
-#[expect(clippy::large_enum_variant, reason = "a member keeps one response for each peer")]
 pub enum Response {
     /// The first probe is in flight.
     #[default]

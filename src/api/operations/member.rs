@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::context::{Caller, Context};
 use super::error::{FailedRequest, RequestError};
-use super::node::Node;
+use super::node::{Alarms, Node};
 use super::request::Request;
 use super::{Api, TimeoutCause, Unavailable};
 use crate::config::PlainHttp;
@@ -21,14 +20,6 @@ use crate::state::{LogPosition, level};
 
 /// Time for which a request for the versions or the alarms waits for a peer.
 const PEER_WITHIN: Duration = Duration::from_secs(1);
-
-/// The conditions under which a member rejects requests. Peers exchange them as JSON.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(crate) struct Alarms {
-    /// The store or the disk is full.
-    pub(crate) is_full: bool,
-    pub(crate) is_quarantined: bool,
-}
 
 /// The member list according to this member.
 #[derive(Debug, Clone, PartialEq, Eq)]

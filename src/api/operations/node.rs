@@ -10,7 +10,6 @@ use prost::Message as _;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::member::Alarms;
 use crate::replication::consensus::proposals::{Gate, Proposal};
 use crate::replication::consensus::{CAUGHT_UP_ENTRIES, Impairment, PeerProgress, Role, Stall};
 use crate::replication::raft_loop::{
@@ -27,6 +26,14 @@ use crate::state::{SnapshotView, StateReader, facts, level};
 pub(super) const AWAITS_PROMOTION: &str = "this member is to become a voter, and its promotion is not complete yet";
 /// The reason why a member is not ready before the first write of its first start.
 pub(super) const UNPUBLISHED: &str = "this member's client URL has not been published to the cluster yet";
+
+/// The conditions under which a member rejects requests. Peers exchange them as JSON.
+#[derive(Debug, Clone, Copy, serde::Serialize, serde::Deserialize)]
+pub(crate) struct Alarms {
+    /// The store or the disk is full.
+    pub(crate) is_full: bool,
+    pub(crate) is_quarantined: bool,
+}
 
 /// Member status for `/status`, `/readyz`, `/members` and metrics. Cheap to read because the replica task publishes it.
 #[derive(Debug, Clone, serde::Serialize)]

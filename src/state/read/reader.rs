@@ -223,7 +223,7 @@ impl StateReader {
         leases.keys(id).take(max).count()
     }
 
-    /// Returns the recorded expiry of a lease in cluster time. A lease that is being renewed has none.
+    /// Returns the recorded expiry of a lease in cluster time. The leader withdraws it for a lease that is being renewed.
     pub fn lease_expiry(&self, id: u64) -> Option<u64> {
         self.shared.with(|published| published.leases.get(id)?.ends_ms)
     }

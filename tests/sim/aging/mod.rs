@@ -207,13 +207,18 @@ impl Run {
     fn holder_period(&mut self) {
         let ttl_ms = *self.rng.pick(&TTLS).unwrap();
         let lease = self.grant(ttl_ms);
+        let mut was_late = false;
         for _ in 0..4 {
             let pause_ms = self.rng.range(1, ttl_ms * 9 / 10);
+            was_late |= pause_ms > ttl_ms / 2;
             self.idle(pause_ms);
             if self.rng.chance(600) {
                 self.fail_over();
             }
             self.renew(lease, ttl_ms);
+            if was_late {
+                self.oracle.note_late_holder();
+            }
         }
         self.fail_over_repeatedly(ttl_ms);
     }

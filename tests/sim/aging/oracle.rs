@@ -48,6 +48,7 @@ struct Lifetime {
     latest_ms: u64,
     /// The time until which the first failover restarts the TTL of a lease.
     restarts_until_ms: Option<u64>,
+    is_extended: bool,
 }
 
 #[derive(Default)]
@@ -88,8 +89,19 @@ impl Oracle {
                 earliest_ms,
                 latest_ms,
                 restarts_until_ms: Some(now_ms + ttl_ms * 2 / 3 + SECOND),
+                is_extended: false,
             },
         );
+    }
+
+    /// After a late renewal, failovers can give each lease one more TTL, once.
+    pub fn note_late_holder(&mut self) {
+        for (item, lifetime) in &mut self.alive {
+            if matches!(item, Item::Lease(_)) && !lifetime.is_extended {
+                lifetime.is_extended = true;
+                lifetime.latest_ms += lifetime.ttl_ms + SECOND;
+            }
+        }
     }
 
     /// Cluster time stops without a leader, and a crash loses the time since the last entry.

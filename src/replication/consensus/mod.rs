@@ -22,11 +22,13 @@ mod leader_crash;
 mod leaving;
 pub mod log;
 mod log_size;
+mod progress;
 pub mod proposals;
 mod reads;
 mod ready;
 mod repeats;
 mod resign;
+mod sent;
 mod status;
 mod successor;
 mod unsynced;
@@ -38,7 +40,8 @@ pub(crate) use health::stall_limit;
 pub use health::{HealthVerdict, Impairment, Resource, Stall, Vitals, Wait};
 pub use io::{ConfChangeError, Effects, Input, LogImage, Options, Persist, StartError};
 pub use log_size::LogSize;
-pub use status::{CAUGHT_UP_ENTRIES, PeerProgress, Role, View};
+pub use progress::PeerProgress;
+pub use status::{CAUGHT_UP_ENTRIES, Role, View};
 pub(crate) use successor::select_successor;
 pub use witness::WITNESS_MARK;
 
@@ -138,7 +141,7 @@ pub struct Consensus {
     leader_clock: Option<(u64, u64, u64)>,
     batching: batching::Batching,
     announcements: announce::Announcements,
-    sent: repeats::Sent,
+    sent: sent::Sent,
     leaving: leaving::Leaving,
     suspicion: Option<leader_crash::Suspicion>,
     growth: lag::Growth,
@@ -227,7 +230,7 @@ impl Consensus {
             leader_clock: None,
             batching: batching::Batching::default(),
             announcements: announce::Announcements::default(),
-            sent: repeats::Sent::default(),
+            sent: sent::Sent::default(),
             leaving: leaving::Leaving::default(),
             suspicion: None,
             growth: lag::Growth::default(),

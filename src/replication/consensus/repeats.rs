@@ -6,64 +6,10 @@
 //!
 //! Each resulting append is one that Raft could have sent itself, so safety does not depend on this module.
 
-use std::collections::BTreeMap;
-
 use raft::ProgressState;
-use raft::eraftpb::{Message, MessageType};
+use raft::eraftpb::MessageType;
 
 use super::Consensus;
-
-/// Consecutive entries that were sent to a peer, without a sign of their loss.
-#[derive(Debug)]
-struct Run {
-    term: u64,
-    since_tick: u64,
-    /// The index before the first entry.
-    after: u64,
-    last: u64,
-    /// The lowest index that a shortened append has followed.
-    checked_from: Option<u64>,
-}
-
-/// The current run of each peer.
-#[derive(Debug, Default)]
-pub(super) struct Sent(BTreeMap<u64, Run>);
-
-impl Sent {
-    /// Permits the repetition of all entries.
-    pub(super) fn note_loss(&mut self, peer: u64) {
-        self.0.remove(&peer);
-    }
-
-    /// Removes the entries that the receiver was already sent, and records the others.
-    fn shorten(&mut self, append: &mut Message, tick: u64) {
-        if append.entries.is_empty() {
-            return;
-        }
-        let last = append.index + append.entries.len() as u64;
-        let continues = |run: &&mut Run| run.term == append.term && (run.after..=run.last).contains(&append.index);
-        let Some(run) = self.0.get_mut(&append.to).filter(continues) else {
-            let run = Run {
-                term: append.term,
-                since_tick: tick,
-                after: append.index,
-                last,
-                checked_from: None,
-            };
-            self.0.insert(append.to, run);
-            return;
-        };
-        let repeated = (run.last.min(last) - append.index) as usize;
-        run.last = run.last.max(last);
-        if repeated == 0 {
-            return;
-        }
-        let mut entries = append.take_entries().into_vec();
-        (append.index, append.log_term) = (entries[repeated - 1].index, entries[repeated - 1].term);
-        append.set_entries(entries.split_off(repeated).into());
-        run.checked_from = Some(append.index.min(run.checked_from.unwrap_or(u64::MAX)));
-    }
-}
 
 impl Consensus {
     /// Corrects and shortens the outgoing appends.
@@ -101,12 +47,11 @@ impl Consensus {
             return self.sent.note_loss(peer);
         }
         // Raft does not know the shortened appends, so it has ignored their rejection.
-        let Some(run) = self.sent.0.get(&peer) else { return };
-        if !run.checked_from.is_some_and(|from| (from..=run.last).contains(&index)) {
+        let Some(since_tick) = self.sent.shortened_since(peer, index) else {
             return;
-        }
+        };
         // One gap causes a burst of rejections, of which the first has started this run.
-        if self.tick < run.since_tick + self.options.heartbeat_ticks as u64 {
+        if self.tick < since_tick + self.options.heartbeat_ticks as u64 {
             return;
         }
         // The peer would drop the entries again.

@@ -69,8 +69,8 @@ fn wrong_usage_is_exit_code_2_and_nothing_is_sent() {
         &["ls", "--limit", "0"],
         &["watch"],
         &["txn", "--frobnicate"],
-        &["serve", "--timeout", "3s"],
-        &["config", "show", "--endpoints", "http://127.0.0.1:1"],
+        &["serve", "--endpoints", "http://127.0.0.1:1"],
+        &["config", "show", "--output", "json"],
         &["elect", "e", "--", "true"],
     ] {
         server.fails(2, args);

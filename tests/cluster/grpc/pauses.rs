@@ -110,9 +110,5 @@ async fn repeated_keep_alives_during_an_election_each_get_a_response() {
     assert_eq!(responses.pop(), Some((7, false)));
     // The responses for one lease can overtake a slow renewal of the other.
     responses.sort_unstable();
-    assert!(
-        responses
-            .into_iter()
-            .eq([(7, true); 10_000].into_iter().chain([(9, false); 10_000]))
-    );
+    assert!(responses == [vec![(7, true); 10_000], vec![(9, false); 10_000]].concat());
 }

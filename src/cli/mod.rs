@@ -156,7 +156,8 @@ fn command() -> clap::Command {
 
 fn run(cli: &Cli) -> Result<(), CliError> {
     if !matches!(cli.command, Command::Client(_) | Command::Cert(cert::CertCommand::Show { .. })) {
-        cli.client.reject_elsewhere(matches!(cli.command, Command::Version))?;
+        cli.client
+            .check_elsewhere(matches!(cli.command, Command::Version), misleading_flags(cli))?;
     }
     if matches!(cli.command, Command::Client(_) | Command::Recover(_)) {
         crate::telemetry::print_progress_with(io::output::warn);
@@ -172,6 +173,21 @@ fn run(cli: &Cli) -> Result<(), CliError> {
         Command::Wal(command) => inspect_wal(command),
         Command::Version => version(cli.client.format()),
         Command::Completions { shell } => completions(*shell),
+    }
+}
+
+/// Returns the client flags from which a user expects another result of this command: a format, TLS, a CA or a certain member.
+fn misleading_flags(cli: &Cli) -> &'static [&'static str] {
+    match &cli.command {
+        Command::Serve(_) | Command::Witness(_) | Command::Etcd { .. } => &["--endpoints", "--local", "--cacert", "--cert", "--key"],
+        // Together with `--endpoints`, these flags belong to the connection of a wrapper.
+        Command::Cert(cert::CertCommand::New(_)) if !cli.client.has_endpoints() => &["--cert", "--key"],
+        Command::Config(config::ConfigCommand::Show(_)) => &["--output", "--local"],
+        Command::Recover(_) => &["--local"],
+        Command::Wal(WalCommand::Dump { .. }) => &["--output"],
+        Command::Cert(_) | Command::Config(_) | Command::Wal(_) | Command::Client(_) | Command::Version | Command::Completions { .. } => {
+            &[]
+        }
     }
 }
 

@@ -90,8 +90,10 @@ mod switch {
         TrustLeaps,
         /// A new leader halves the TTL of leases.
         ShortLeases,
-        /// A renewal is acknowledged although the lease keeps its recorded expiry.
+        /// Recorded expiries are never withdrawn, and renewals do not wait for that.
         KeepRecordedExpiry,
+        /// Each renewal of a recorded lease waits for its own commit, as in 0.4.0.
+        WithdrawEachRecord,
         /// A lease is renewed after its expiry was proposed.
         RenewExpiring,
         /// A renewal is acknowledged but has no effect.
@@ -144,6 +146,8 @@ mod switch {
         StalledLeaderStays,
         /// Regression: a slow leader keeps its role.
         SlowLeaderStays,
+        /// Regression: a leader resigns for a disk that delays no request.
+        ResignWithoutEffect,
         /// An impaired leader repeats a failed transfer.
         NeverStepDown,
         /// A member that has resigned takes part in the next election as usual.

@@ -1,8 +1,11 @@
 //! Members and clients that are impaired but not dead. `scripts/chaos --impair` adds disks, packets and the time limits.
 
-use http_body_util::{BodyExt as _, Empty};
-use hyper_util::{client::legacy::Client, rt::TokioExecutor};
+use std::time::Duration;
+
+use reqwest::Method;
 use serde_json::json;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 
 use crate::harness::{Cluster, SOON, Setup, eventually};
 
@@ -71,44 +74,41 @@ async fn a_leader_that_receives_no_writes_resigns() {
     assert_ne!(cluster.leader_of(&[2, 3]).await, 1);
 }
 
-/// Four responses of 15 MiB fill the budget.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stuck_lists_yield_their_memory_and_delay_no_small_read() {
-    let cluster = Cluster::start(Setup::of(1).set("limits.max_store_bytes=64MiB")).await;
-    for key in 0..15 {
-        assert!(
-            cluster
-                .put(1, &format!("large/{key}"), &"v".repeat(1 << 20))
-                .await
-                .unwrap()
-                .is_success()
-        );
+async fn a_stopping_leader_selects_the_successor_at_its_site() {
+    let mut cluster = Cluster::prepare(Setup::of(3).proxied()).await;
+    cluster.links.set_remote_site(&[2], Duration::from_millis(100));
+    cluster.nodes.iter_mut().for_each(|node| node.start());
+    cluster.all_ready().await;
+    cluster.have_lead(1, 1).await;
+    for id in [2, 3, 2, 3] {
+        assert!(cluster.put(id, "k", "v").await.unwrap().is_success());
     }
-    assert!(cluster.put(1, "small/1", "v").await.unwrap().is_success());
-    for is_http2 in [false, true] {
-        let list = async |timeout: &str| {
-            let url = format!("{}/v1/kv?prefix=large/&timeout={timeout}", cluster.url(1));
-            let client = Client::builder(TokioExecutor::new())
-                .http2_only(is_http2)
-                .build_http::<Empty<bytes::Bytes>>();
-            client.get(url.parse().unwrap()).await.unwrap()
-        };
-        let mut stuck = Vec::new();
-        eventually("a rejected list", SOON, async || {
-            let response = list("100ms").await;
-            let is_rejected = response.status() == 429;
-            stuck.push(response);
-            is_rejected.then_some(())
-        })
-        .await;
-        assert_eq!(cluster.status(1).await["exhausted_limits"][0]["limit"], "scans");
-        assert_eq!(cluster.get(1, "v1/kv?prefix=small/").await.0, 200);
-        assert_eq!(cluster.get(1, "large/0").await.0, 200);
-        assert!(list("50s").await.collect().await.unwrap().to_bytes().len() > 15 << 20);
-        let mut aborted = 0;
-        for response in stuck {
-            aborted += usize::from(response.collect().await.is_err());
+    cluster.node(1).terminate();
+    cluster.node(1).ended(SOON).await;
+    assert_eq!(cluster.leader_of(&[2, 3]).await, 3);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_aborted_handshake_and_a_removal_are_not_reported_as_configuration_errors() {
+    let mut cluster = Cluster::start(Setup::of(3).secured(true)).await;
+    cluster.have_lead(1, 1).await;
+    // The start of a TLS record, as from a peer that gives up during a pause of this member.
+    let mut socket = TcpStream::connect(("127.0.0.1", cluster.node(1).peer_port)).await.unwrap();
+    socket.write_all(&[0x16, 3, 1]).await.unwrap();
+    socket.shutdown().await.unwrap();
+    let _ = socket.read_to_end(&mut Vec::new()).await;
+    assert_eq!(cluster.call(Method::DELETE, 1, "/members/3", None).await.0, 200);
+    cluster.node(3).ended(SOON).await;
+    for node in &mut cluster.nodes {
+        if node.is_running() {
+            node.terminate();
+            node.ended(SOON).await;
         }
-        assert!(aborted > 0);
+        let log = node.log_text();
+        assert!(
+            !log.contains("between peers was rejected") && !log.contains("tls.peer.secret_file, or"),
+            "{log}"
+        );
     }
 }

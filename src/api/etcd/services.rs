@@ -9,7 +9,6 @@ use prost::Message;
 
 use super::call::{Bounds, Head};
 use super::call_metrics::Call;
-use super::kv::frame_range;
 use super::message::{ResponseFrames, Stream, decode, decode_all, encode_all, frame};
 use super::status::{Code, Status};
 use super::{Etcd, Handlers, error, health, maintenance};
@@ -138,9 +137,9 @@ impl Handlers {
         ResponseFrames::Many(frames.boxed())
     }
 
-    /// Audits permission errors of locks and elections. Their code is `UNKNOWN`, so the HTTP layer cannot recognize them.
+    /// Audits permission errors of locks and elections. The HTTP layer cannot recognize them by their code.
     pub(super) fn note_failure(&self, name: &str, status: &Status) {
-        if status.code == Code::Unknown && error::is_permission_error(status) {
+        if matches!(status.code, Code::Unknown | Code::Unavailable) && error::is_permission_error(status) {
             self.audit_rejection(name);
         }
     }
@@ -172,7 +171,7 @@ impl Handlers {
             counted,
         };
         match name {
-            "etcdserverpb.KV/Range" => Ok(frame_range(self.range(call, first(messages).await?).await?)),
+            "etcdserverpb.KV/Range" => self.range(call, first(messages).await?).await,
             "etcdserverpb.KV/RangeStream" => Ok(encode_all(self.range_stream(call, first(messages).await?).await?)),
             "etcdserverpb.KV/Put" => one(messages, |request| self.put(call, request)).await,
             "etcdserverpb.KV/DeleteRange" => one(messages, |request| self.delete_range(call, request)).await,
@@ -181,7 +180,7 @@ impl Handlers {
             "etcdserverpb.Watch/Watch" => Ok(ResponseFrames::Many(self.watch(decode_all(messages.into_stream())))),
             "etcdserverpb.Lease/LeaseGrant" => one(messages, |request| self.lease_grant(call, request)).await,
             "etcdserverpb.Lease/LeaseRevoke" => one(messages, |request| self.lease_revoke(call, request)).await,
-            "etcdserverpb.Lease/LeaseKeepAlive" => Ok(encode_all(self.lease_keep_alive(decode_all(messages.into_stream())))),
+            "etcdserverpb.Lease/LeaseKeepAlive" => Ok(encode_all(self.renew_leases(decode_all(messages.into_stream())))),
             "etcdserverpb.Lease/LeaseTimeToLive" => one(messages, |request| self.lease_time_to_live(call, request)).await,
             "etcdserverpb.Lease/LeaseLeases" => one(messages, |request| self.lease_leases(call, request)).await,
             "etcdserverpb.Cluster/MemberAdd" => one(messages, |request| self.member_add(call, request)).await,

@@ -64,10 +64,12 @@ pub use self::lock::{Acquired, Claim, Dialect, EntryId, Fence, Lock, LockError, 
 use self::logins::Logins;
 pub use self::member::{Changed, Health, Leader, Member, Members, Progress};
 pub use self::metrics::MemberMetrics;
+pub(crate) use self::node::Alarms;
 use self::node::Node;
 pub use self::node::NodeStatus;
 use self::permits::{Permit, Permits};
 pub use self::range::{CHUNK_BYTES, RangeStream};
+pub(crate) use self::range::{Chunk, LargePage, Listed};
 pub use self::request::Request;
 pub use self::samples::Sample;
 use self::samples::Samples;
@@ -83,7 +85,9 @@ pub use crate::replication::consensus::{Impairment, PeerProgress, Role};
 pub use crate::replication::raft_loop::{BackupStatus, Histogram, HistogramView, StageTimes, Stages, TimeoutCause, Unavailable, WalShare};
 pub use crate::replication::replica::NewMember;
 pub use crate::replication::transport::{PeerMetrics, StreamMetrics};
+pub(crate) use crate::state::auth::command::AuthChange;
 pub use crate::state::auth::command::{DeleteNamed, Permission, PermissionType as KeyAccess, PutRole, PutUser, RoleNames};
+pub(crate) use crate::state::auth::etcd_role_names;
 pub use crate::state::auth::needs::BuiltIn;
 pub use crate::state::auth::reader::{RoleInfo, TokenInfo, UserInfo};
 use crate::state::auth::share::{Consumer, Tier};
@@ -95,6 +99,7 @@ pub use crate::state::command::{
 };
 pub use crate::state::folders::{FolderPage, FolderQuery};
 pub use crate::state::history::{HistoryPage, HistoryQuery, PastChange};
+pub(crate) use crate::state::listing::KeyShape;
 use crate::state::outcome::Success;
 pub use crate::state::outcome::{
     CommandError, ConflictCode, DeleteRangeResult, DeleteResult, KeyValue, LeaseGrantResult, PutResult, TxnResponse, TxnResult,
@@ -128,7 +133,11 @@ struct Inner {
     watches: Permits,
     /// Open backups. They share the limit of watches, but a user's own watches do not reduce its share of backups.
     backups: Permits,
+    /// Waiters and observers of the etcd API that got no watch.
+    polling: Permits,
     samples: Samples,
+    /// The result of the last read barrier of a readiness check.
+    was_caught_up: AtomicBool,
     started: Instant,
 }
 
@@ -144,7 +153,9 @@ impl Api {
             logins: Logins::default(),
             watches: Permits::default(),
             backups: Permits::default(),
+            polling: Permits::default(),
             samples: Samples::default(),
+            was_caught_up: AtomicBool::new(false),
             started: Instant::now(),
         }))
     }

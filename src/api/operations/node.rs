@@ -27,6 +27,14 @@ pub(super) const AWAITS_PROMOTION: &str = "this member is to become a voter, and
 /// The reason why a member is not ready before the first write of its first start.
 pub(super) const UNPUBLISHED: &str = "this member's client URL has not been published to the cluster yet";
 
+/// The conditions under which a member rejects requests. Peers exchange them as JSON.
+#[derive(Debug, Clone, Copy, serde::Serialize, serde::Deserialize)]
+pub(crate) struct Alarms {
+    /// The store or the disk is full.
+    pub(crate) is_full: bool,
+    pub(crate) is_quarantined: bool,
+}
+
 /// Member status for `/status`, `/readyz`, `/members` and metrics. Cheap to read because the replica task publishes it.
 #[derive(Debug, Clone, serde::Serialize)]
 pub struct NodeStatus {
@@ -112,6 +120,20 @@ impl Node {
     pub async fn version_of(&self, peer_url: &str, timeout: Duration) -> Option<String> {
         let table = self.transport.fetch_members(peer_url, timeout).await.ok()?;
         Some(table["version"].as_str().unwrap_or("<0.3.0").to_owned())
+    }
+
+    /// Returns the alarms of this member.
+    pub(crate) fn alarms(&self) -> Alarms {
+        Alarms {
+            is_full: self.shared.quota.error_for(self.shared.reader.logical_bytes()).is_some(),
+            is_quarantined: self.shared.quarantine().is_some(),
+        }
+    }
+
+    /// Asks a peer for its alarms. Returns `None` if it does not respond in time, or has an older release.
+    pub(super) async fn alarms_of(&self, peer_url: &str, timeout: Duration) -> Option<Alarms> {
+        let mut table = self.transport.fetch_members(peer_url, timeout).await.ok()?;
+        serde_json::from_value(table.get_mut("alarms")?.take()).ok()
     }
 
     /// Returns the number of pending proposals and its limit, `raft.proposal_queue`.

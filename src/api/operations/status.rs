@@ -2,20 +2,25 @@
 //!
 //! Readiness has one definition, which all probes and metrics use.
 
+use std::pin::pin;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::context::{Caller, Context, IdempotencyKey, Written};
 use super::error::{FailedRequest, RequestError};
 use super::node::{AWAITS_PROMOTION, NodeStatus, UNPUBLISHED};
 use super::request::Request;
 use super::{Api, BackupStatus, TimeoutCause, Unavailable, blocking};
+use crate::replication::consensus::stall_limit;
 use crate::state::command::{Body, Compact, FEATURE_LEVEL, RevisionJump};
 use crate::state::outcome::Success;
 
-/// Timeout of the read barrier in [`Api::ready`]: several heartbeats.
-const READY_WITHIN: Duration = Duration::from_millis(500);
+/// Interval at which [`Api::ready`] looks for a fault while it waits for its read barrier. A leadership transfer takes less time.
+const FAULT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Time for which a scrape waits for the readiness check.
+const SCRAPE_WAIT: Duration = Duration::from_millis(500);
 
 /// The status of a member.
 #[derive(Debug, Clone)]
@@ -111,6 +116,17 @@ impl Api {
         }
     }
 
+    /// Like [`is_ready`](Self::is_ready), for a scrape. A slow read barrier continues in the background, and the previous one counts.
+    pub(crate) async fn is_ready_at_once(&self) -> bool {
+        let api = self.clone();
+        let check = tokio::spawn(async move { api.is_ready().await });
+        if let Ok(Ok(is_ready)) = timeout(SCRAPE_WAIT, check).await {
+            return is_ready;
+        }
+        let Ok(status) = self.status(&Caller::Local) else { return false };
+        self.0.was_caught_up.load(Relaxed) && status.node.check_faults().is_ok() && status.node.check_promotion().is_ok()
+    }
+
     /// Checks that this member completes reads and writes. `status` cannot show that the leader is unreachable or ahead, so the check
     /// includes a read barrier.
     pub async fn works(&self, status: &NodeStatus) -> Result<(), RequestError> {
@@ -118,10 +134,22 @@ impl Api {
         if self.0.config.node.witness {
             return Ok(());
         }
-        let caught_up = self.0.access.catch_up(Instant::now() + READY_WITHIN).await;
-        caught_up.map_err(|_| RequestError::not_ready("not caught up with the commit index of the leader yet"))?;
-        // The entries before the barrier can contain a fault, such as the removal of this member.
-        self.status(&Caller::Local).map_err(|failed| failed.rejection)?.node.check_faults()
+        // A long or full link makes the barrier slow although all requests succeed, so it gets as much time as the health verdict allows.
+        let raft = &self.0.config.raft;
+        let deadline = Instant::now() + stall_limit(raft.tick * raft.election_ticks as u32);
+        let mut barrier = pin!(self.0.access.catch_up(deadline));
+        loop {
+            let waited = timeout(FAULT_CHECK_INTERVAL, &mut barrier).await;
+            // The entries before the barrier can contain a fault too, such as the removal of this member.
+            self.status(&Caller::Local)
+                .map_err(|failed| failed.rejection)?
+                .node
+                .check_faults()?;
+            if let Ok(caught_up) = waited {
+                self.0.was_caught_up.store(caught_up.is_ok(), Relaxed);
+                return caught_up.map_err(|_| RequestError::not_ready("not caught up with the commit index of the leader yet"));
+            }
+        }
     }
 
     /// Checks that this member serves serializable reads and is not about to shut down. Requires no leader.
@@ -176,8 +204,14 @@ impl Api {
     /// Waits until this member has deleted the history that was compacted up to a revision.
     pub async fn wait_collected(&self, context: &Context<'_>, revision: u64) -> Result<(), FailedRequest> {
         let node = self.0.access.authorized_node(&context.caller, Request::Status)?;
+        // A list pins its revision at the pace of its client, for which this caller must not wait.
+        let except_pinned = async {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            node.reader().wait_collected_up_to_pins(revision).await;
+        };
         tokio::select! {
             () = node.reader().wait_collected(revision) => Ok(()),
+            () = except_pinned => Ok(()),
             () = sleep_until(context.deadline) => Err(Unavailable::Timeout(TimeoutCause::Here).into()),
             () = node.shutting_down() => Err(Unavailable::ShuttingDown.into()),
         }

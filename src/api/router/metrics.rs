@@ -64,7 +64,7 @@ pub(super) async fn get(Extension(layers): Extension<Arc<ApiLayers>>, caller: Re
     let api = &layers.api;
     let caller = caller.identity();
     let mut status = api.status(caller)?;
-    status.node.ready = api.ready(&status.node).await.is_ok();
+    status.node.ready = api.is_ready_at_once().await;
     match scrape(&layers, status, api.metrics(caller)?, api.count_keys(caller).await.ok()) {
         Ok(page) if wants_openmetrics(&headers) => Ok(respond::with_body(StatusCode::OK, OPENMETRICS, page)),
         Ok(page) => Ok(respond::with_body(StatusCode::OK, PROMETHEUS, plain(&page))),
@@ -395,6 +395,11 @@ impl Scrape {
                 "quarantined",
                 "1 if the member is quarantined and rejects requests",
                 u64::from(status.quarantined.is_some()),
+            ),
+            (
+                "cluster_conflict",
+                "1 if the member reports a conflict with another cluster or with its configuration",
+                u64::from(status.cluster_conflict.is_some()),
             ),
             ("wal_bytes", "Bytes of the write-ahead log on disk", status.wal_bytes),
         ]

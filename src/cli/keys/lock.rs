@@ -17,21 +17,25 @@ use crate::cli::client::Session;
 use crate::cli::client::args::{bytes, duration, duration_or_none, key};
 use crate::cli::io::family::GRACE;
 use crate::cli::io::output::{self, Format};
-use crate::cli::io::process::{Ended, adopt_orphans, interrupted, spawn};
+use crate::cli::io::process::{Ended, Running, adopt_orphans, interrupted, spawn};
+use crate::cli::io::signals::has_controlling_terminal;
 use crate::cli::io::watchdog::Watchdog;
-use crate::client::{KeyValue, Lock, LockError};
+use crate::client::{ClientError, KeyValue, Lock, LockError};
 
 const LOCKS: &str = "lock/";
 const ELECTIONS: &str = "elect/";
 
 /// A candidate reports the holder after this time, so that brief contention prints nothing.
 const REPORT_AFTER: Duration = Duration::from_secs(1);
+/// Delay between the attempts of a candidate to return to the queue.
+const REJOIN_PAUSE: Duration = Duration::from_millis(500);
 /// Time for the release after a signal.
 const EXIT_WITHIN: Duration = Duration::from_secs(2);
 
 const ENVIRONMENT: &str = "The environment of the command contains METCD_FENCING_TOKEN (increases with each holder), METCD_LOCK_KEY and METCD_LEASE_ID. If \
- the lease is lost, the command gets SIGTERM, then SIGKILL within 5 s, before the lease can expire, and metcd exits with code 1. SIGTERM, SIGINT, SIGQUIT and \
- SIGHUP are forwarded. If the command keeps running, it gets SIGTERM after 2.5 s and SIGKILL after 5 s in total. metcd exits with \
+ the lease is lost, the command gets SIGTERM, then SIGKILL within 5 s, before the lease can expire, and metcd exits with code 1. SIGTERM, SIGINT and \
+ SIGQUIT are forwarded. If the command keeps running, it gets SIGTERM after half of --grace and SIGKILL at its end. SIGHUP is only \
+ forwarded, so that the command can reload. If the terminal is closed, SIGTERM follows. metcd exits with \
  the exit code of the command, or with 128 plus the number of the signal that killed it.";
 
 /// `metcd lock`
@@ -50,7 +54,6 @@ pub struct LockArgs {
 /// `metcd elect`
 #[derive(Debug, Args)]
 #[command(after_help = format!("Examples:\n  metcd elect scheduler node-7 -- ./scheduler\n  metcd elect scheduler    # print the leader\n\n{ENVIRONMENT}"))]
-#[command(mut_arg("ttl", |ttl| ttl.requires("value")), mut_arg("wait", |wait| wait.requires("value")))]
 pub struct ElectArgs {
     /// Election name. The full name is elect/NAME.
     name: OsString,
@@ -75,13 +78,16 @@ struct HoldArgs {
     /// Exit with code 3 if the lock or leadership is not acquired in time. 0s tries once.
     #[arg(long, value_parser = duration_or_none, value_name = "TIME")]
     wait: Option<Duration>,
+    /// Time that the command has to exit after a forwarded signal. The lock or leadership is held during this time.
+    #[arg(long = "grace", value_parser = duration, default_value = "5s", value_name = "TIME")]
+    shutdown_grace: Duration,
     /// Command to run while the lock or leadership is held.
     #[arg(last = true, value_name = "CMD")]
     command: Vec<OsString>,
 }
 
 impl HoldArgs {
-    /// Returns the time for stopping the command. It extends the lease, so that the entire TTL remains for a failover.
+    /// Returns the time for stopping the command after a loss. It extends the lease, so that the entire TTL remains for a failover.
     fn grace(&self) -> Duration {
         if self.command.is_empty() {
             return Duration::ZERO;
@@ -147,7 +153,7 @@ async fn compete(session: &Session, name: &[u8], value: Option<&[u8]>, args: &Ho
     let has_signal = Cell::new(false);
     // One listener covers the wait and the command, so that no signal is lost.
     let stop = interrupted().inspect(|_| has_signal.set(true));
-    let result = hold(session, &mut lock, value, args, stop).await;
+    let result = hold(session, &mut lock, name, value, args, stop).await;
     // The release can be interrupted, because the lease expires anyway.
     tokio::select! {
         _ = lock.release() => {}
@@ -160,6 +166,7 @@ async fn compete(session: &Session, name: &[u8], value: Option<&[u8]>, args: &Ho
 async fn hold(
     session: &Session,
     lock: &mut Lock,
+    name: &[u8],
     value: Option<&[u8]>,
     args: &HoldArgs,
     stop: impl Future<Output = u8>,
@@ -168,7 +175,7 @@ async fn hold(
     tokio::select! {
         biased;
         number = &mut stop => return Err(CliError::Interrupted(number)),
-        acquired = acquire(session, lock, value, args.wait) => acquired?,
+        acquired = acquire(session, lock, name, value, args) => acquired?,
     }
     if args.command.is_empty() {
         announce(session.format, lock)?;
@@ -181,7 +188,8 @@ async fn hold(
 }
 
 /// Runs the command, and ends it before the lease can expire.
-async fn run_command(lock: &Lock, args: &HoldArgs, mut stop: Pin<&mut impl Future<Output = u8>>) -> Result<(), CliError> {
+async fn run_command(lock: &Lock, args: &HoldArgs, stop: Pin<&mut impl Future<Output = u8>>) -> Result<(), CliError> {
+    let had_terminal = has_controlling_terminal();
     let renewed = lock.renewed();
     let kill_at = || *renewed.borrow() + args.kill_after();
     let is_overdue = || Instant::now() >= kill_at();
@@ -211,25 +219,61 @@ async fn run_command(lock: &Lock, args: &HoldArgs, mut stop: Pin<&mut impl Futur
         }
         std::future::pending().await
     };
+    let had_hangup = Cell::new(false);
+    let termination = async {
+        let mut number = stop.await;
+        while i32::from(number) == Signal::HUP.as_raw() {
+            had_hangup.set(true);
+            family.hang_up();
+            number = tokio::select! {
+                number = interrupted() => number,
+                // Otherwise, a command that survives SIGHUP would keep the lock without its user.
+                true = is_terminal_closed_after(GRACE / 2), if had_terminal => u8::try_from(Signal::TERM.as_raw()).unwrap_or(0),
+            };
+        }
+        number
+    };
     let supervise = async {
         let result = tokio::select! {
             biased;
-            number = &mut stop => return passed_on(running.stop_with(number.into(), is_overdue).await?),
+            number = termination => return shut_down(&mut running, number, lock, args.shutdown_grace, is_overdue).await,
             ended = running.wait() => match ended? {
-                // A command that completes may have started a service on purpose.
-                ended if !ended.is_by_signal() => return passed_on(ended),
+                // A command that completes may have started a service on purpose. After SIGHUP, it may have been interrupted instead.
+                ended if !ended.is_by_signal() && !had_hangup.get() => return passed_on(ended),
                 _ if is_overdue() => Err(failed(LockError::LeaseLost("it was not renewed in time".to_owned()))),
                 ended => passed_on(ended),
             },
             error = lock.lost() => Err(failed(error)),
         };
-        running.stop_with(Signal::TERM.as_raw(), is_overdue).await?;
+        running.stop_with(Signal::TERM.as_raw(), GRACE, is_overdue).await?;
         result
     };
     tokio::select! {
         biased;
         never = report_renewals => never,
         result = supervise => result,
+    }
+}
+
+/// Returns whether the terminal is closed after a delay. A shell sends SIGHUP before its exit, and the command needs time to handle it.
+async fn is_terminal_closed_after(delay: Duration) -> bool {
+    sleep(delay).await;
+    !has_controlling_terminal()
+}
+
+/// Forwards a signal and waits for the exit of the command.
+async fn shut_down(running: &mut Running, number: u8, lock: &Lock, grace: Duration, is_overdue: impl Fn() -> bool) -> Result<(), CliError> {
+    let must_end = Cell::new(false);
+    // A successor can start after a revocation, so a long `grace` must not delay the end of the command.
+    let notice_loss = async {
+        lock.lost().await;
+        sleep(GRACE).await;
+        must_end.set(true);
+        std::future::pending().await
+    };
+    tokio::select! {
+        ended = running.stop_with(number.into(), grace, || must_end.get() || is_overdue()) => passed_on(ended?),
+        never = notice_loss => never,
     }
 }
 
@@ -260,28 +304,67 @@ fn announce(format: Format, lock: &Lock) -> Result<(), CliError> {
 }
 
 /// Joins the queue and waits for all predecessors. The first attempt always completes, even if `wait` is zero.
-async fn acquire(session: &Session, lock: &mut Lock, value: Option<&[u8]>, wait: Option<Duration>) -> Result<(), CliError> {
-    let deadline = wait.map(|wait| Instant::now() + wait);
-    if let Err(error) = lock.join(value.map_or_else(holder::this_process, <[u8]>::to_vec).into()).await {
+async fn acquire(session: &Session, lock: &mut Lock, name: &[u8], value: Option<&[u8]>, args: &HoldArgs) -> Result<(), CliError> {
+    let deadline = args.wait.map(|wait| Instant::now() + wait);
+    if let Err(error) = join(lock, value).await {
         let is_denied = error.code() == Some("permission_denied");
         let advice = if is_denied { prefix_advice(lock.key()) } else { String::new() };
         return Err(CliError::from(error).map_message(|message| message + &advice));
     }
+    loop {
+        let result = wait_in_queue(session, lock, value, deadline).await;
+        // A removal by an administrator is final. It is noticed at the next renewal, after a third of the TTL.
+        let had_outage = lock.renewed().borrow().elapsed() > args.ttl / 2;
+        let is_in_time = deadline.is_none_or(|deadline| Instant::now() < deadline);
+        if !(matches!(result, Err(CliError::Failed(_))) && had_outage && is_in_time) {
+            return result;
+        }
+        output::warn("the place in the queue is lost in an outage, trying to queue again");
+        tokio::select! {
+            next = rejoin(session, name, value, args) => *lock = next?,
+            () = until(deadline) => return result,
+        }
+    }
+}
+
+async fn join(lock: &mut Lock, value: Option<&[u8]>) -> Result<(), ClientError> {
+    lock.join(value.map_or_else(holder::this_process, <[u8]>::to_vec).into()).await
+}
+
+/// Joins the queue with a new lease, as soon as the cluster is available.
+async fn rejoin(session: &Session, name: &[u8], value: Option<&[u8]>, args: &HoldArgs) -> Result<Lock, ClientError> {
+    loop {
+        let attempt = async {
+            let mut lock = Lock::prepare_with_grace(&session.client, name, args.ttl, args.grace()).await?;
+            join(&mut lock, value).await.map(|()| lock)
+        };
+        match attempt.await {
+            Err(error) if session.client.can_recover(&error) || error.code() == Some("lease_not_found") => sleep(REJOIN_PAUSE).await,
+            result => return result,
+        }
+    }
+}
+
+async fn until(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => sleep_until(deadline).await,
+        None => std::future::pending().await,
+    }
+}
+
+async fn wait_in_queue(session: &Session, lock: &Lock, value: Option<&[u8]>, deadline: Option<Instant>) -> Result<(), CliError> {
     let (_, ahead) = lock.predecessors().await.map_err(failed)?;
     let Some(first) = ahead.first() else { return Ok(()) };
     let subject = if value.is_some() { "leadership" } else { "lock" };
     let expired = async {
-        if wait.is_none_or(|wait| wait > REPORT_AFTER) {
+        if deadline.is_none_or(|deadline| deadline > Instant::now() + REPORT_AFTER) {
             sleep(REPORT_AFTER).await;
             output::warn(&format!(
                 "waiting: the {subject} is {}",
                 describe_holder(session, lock, first).await
             ));
         }
-        match deadline {
-            Some(deadline) => sleep_until(deadline).await,
-            None => std::future::pending().await,
-        }
+        until(deadline).await;
     };
     tokio::select! {
         () = expired => return Err(CliError::NotMet(format!("the {subject} is {}", describe_holder(session, lock, first).await))),

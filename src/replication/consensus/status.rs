@@ -4,7 +4,8 @@ use raft::eraftpb::Entry;
 use raft::{ProgressState, StateRole};
 
 use super::Consensus;
-use super::health::Impairment;
+use super::progress::PeerProgress;
+use super::validate::Implausible;
 use super::witness::is_on_standby;
 use crate::storage::wal::LogStart;
 
@@ -23,30 +24,6 @@ pub enum Role {
     Candidate,
     /// Receives the log without voting.
     Learner,
-}
-
-/// The leader's view of a member.
-#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct PeerProgress {
-    pub id: u64,
-    /// Highest index known to be in its log.
-    pub match_index: u64,
-    /// The member responded within the last election timeout, and its disk and store do not hang.
-    pub active: bool,
-    /// A snapshot is being sent to the member.
-    pub snapshot: bool,
-    /// The slow or stalled resource of the member.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub impairment: Option<Impairment>,
-    /// The member lacks an entry that is older than an election timeout. The replica adds a limit in bytes. Used only on the leader.
-    #[serde(skip)]
-    pub lags: bool,
-    /// The member can initiate requests to the leader, which a response does not prove. Used only on the leader.
-    #[serde(skip)]
-    pub reaches_leader: bool,
-    /// The member has responded as a witness. Used only on the leader.
-    #[serde(skip)]
-    pub witness: bool,
 }
 
 /// The consensus state at one point in time.
@@ -142,6 +119,9 @@ impl Consensus {
             return Vec::new();
         }
         let due = self.last_index_before(self.options.election_ticks);
+        let moment_ticks = (self.options.election_ticks / 4).max(2 * self.options.heartbeat_ticks);
+        let due_at_once = self.last_index_before(moment_ticks);
+        let has_just_responded = |id: u64| self.answered.get(&id).is_some_and(|tick| self.tick - tick <= moment_ticks as u64);
         let mut peers: Vec<PeerProgress> = raft
             .prs()
             .iter()
@@ -159,6 +139,8 @@ impl Consensus {
                 lags: progress.matched < due,
                 witness: self.is_witness(id),
                 reaches_leader: id == raft.id || self.is_recent(self.heard.get(&id)),
+                keeps_up: progress.matched >= due_at_once && (id == raft.id || has_just_responded(id)),
+                round_trip_ms: if id == raft.id { Some(0) } else { self.health.round_trip_ms(id) },
             })
             .collect();
         peers.sort_unstable_by_key(|peer| peer.id);
@@ -179,6 +161,11 @@ impl Consensus {
 
     pub(super) fn is_recent(&self, tick: Option<&u64>) -> bool {
         tick.is_some_and(|tick| self.tick - tick <= self.options.election_ticks as u64)
+    }
+
+    /// Returns the sender and the reason of a rejected message, for the simulation. A correct peer never causes one.
+    pub fn rejection(&self) -> Option<(u64, Implausible)> {
+        self.refused.first().copied()
     }
 
     /// Returns the number of pending local proposals.

@@ -17,6 +17,9 @@ use super::wire::{RECEIVER_BOOT, own_headers};
 use super::{Identity, Peer, TransportLimits};
 use crate::telemetry::Histogram;
 
+/// Time after which [`Shortest`] starts a new window.
+const WINDOW: Duration = Duration::from_secs(10);
+
 pub(super) struct Link {
     pub(super) destination: Destination,
     pub(super) control: Arc<Queue>,
@@ -42,6 +45,9 @@ pub(super) struct Link {
     pub(super) received_bytes: AtomicU64,
     /// Durations of successful requests on the control stream, which do not wait for a disk.
     pub(super) round_trips: Histogram,
+    pub(super) shortest_round_trip: Shortest,
+    /// The last of the `round_trips`.
+    pub(super) last_round_trip: Mutex<Duration>,
 }
 
 impl Link {
@@ -66,7 +72,16 @@ impl Link {
             request: Last::default(),
             received_bytes: AtomicU64::new(0),
             round_trips: Histogram::default(),
+            shortest_round_trip: Shortest::default(),
+            last_round_trip: Mutex::default(),
         })
+    }
+
+    /// Estimates the time that a small request takes now, including the queues of a full link.
+    pub(super) fn current_round_trip(&self) -> Duration {
+        let last = *self.last_round_trip.lock();
+        let pending = self.control.fails_for().unwrap_or_default();
+        last.max(pending).max(self.shortest_round_trip.get().unwrap_or_default())
     }
 
     pub(super) fn queue(&self, kind: StreamKind) -> &Arc<Queue> {
@@ -154,5 +169,35 @@ impl Last {
     /// Returns the time since the event, or `None` if it has not occurred.
     pub(super) fn elapsed(&self) -> Option<Duration> {
         self.0.lock().map(|at| at.elapsed())
+    }
+}
+
+/// The shortest duration in the last two windows with a measurement. Load and pauses lengthen most round trips, but rarely all.
+#[derive(Default)]
+pub(super) struct Shortest(Mutex<Option<Windows>>);
+
+struct Windows {
+    since: Instant,
+    current: Duration,
+    previous: Duration,
+}
+
+impl Shortest {
+    pub(super) fn note(&self, took: Duration) {
+        let now = Instant::now();
+        let mut windows = self.0.lock();
+        let windows = windows.get_or_insert(Windows {
+            since: now,
+            current: took,
+            previous: took,
+        });
+        if now >= windows.since + WINDOW {
+            (windows.since, windows.previous, windows.current) = (now, windows.current, took);
+        }
+        windows.current = windows.current.min(took);
+    }
+
+    pub(super) fn get(&self) -> Option<Duration> {
+        self.0.lock().as_ref().map(|windows| windows.current.min(windows.previous))
     }
 }

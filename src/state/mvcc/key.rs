@@ -54,6 +54,17 @@ pub(in crate::state) fn unescape(escaped: &[u8]) -> Option<Vec<u8>> {
     Some(out)
 }
 
+/// Returns the length of the result of [`unescape`].
+pub(in crate::state) fn unescaped_len(escaped: &[u8]) -> usize {
+    let body = escaped.strip_suffix(&[ZERO, END]).unwrap_or(escaped);
+    // Most keys contain no zero byte.
+    if !body.contains(&ZERO) {
+        return body.len();
+    }
+    // Each zero byte is followed by one extra byte.
+    body.len() - body.iter().filter(|byte| **byte == ZERO).count()
+}
+
 /// The revision part of an index key.
 pub(in crate::state) fn descending(revision: u64) -> [u8; REVISION_LEN] {
     (!revision).to_be_bytes()

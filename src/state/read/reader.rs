@@ -104,6 +104,11 @@ impl StateReader {
         let _ = self.shared.collected.subscribe().wait_for(|known| *known >= revision).await;
     }
 
+    /// Waits until local garbage collection has reached `revision`, or the oldest pinned revision if that is lower.
+    pub(crate) async fn wait_collected_up_to_pins(&self, revision: u64) {
+        self.wait_collected(revision.min(self.shared.garbage_limit())).await;
+    }
+
     /// Returns once the applied index is at least `index`.
     pub async fn wait_applied(&self, index: u64) {
         if self.applied_index() < index {
@@ -218,7 +223,7 @@ impl StateReader {
         leases.keys(id).take(max).count()
     }
 
-    /// Returns the recorded expiry of a lease in cluster time. A lease that is being renewed has none.
+    /// Returns the recorded expiry of a lease in cluster time. The leader withdraws it for a lease that is being renewed.
     pub fn lease_expiry(&self, id: u64) -> Option<u64> {
         self.shared.with(|published| published.leases.get(id)?.ends_ms)
     }
@@ -301,6 +306,17 @@ impl StateReader {
     /// Each retained version, including a tombstone, counts as its key and value plus 64 bytes.
     pub fn logical_bytes(&self) -> u64 {
         self.shared.with(|published| published.meta.logical_bytes())
+    }
+
+    /// The part of [`logical_bytes`](Self::logical_bytes) that no compaction can delete.
+    pub(crate) fn live_bytes(&self) -> u64 {
+        self.shared
+            .with(|published| published.meta.written_bytes.saturating_sub(published.meta.dead_bytes))
+    }
+
+    /// The logical size of all versions that were ever written.
+    pub(crate) fn written_bytes(&self) -> u64 {
+        self.shared.with(|published| published.meta.written_bytes)
     }
 
     /// Returns the latest sample: cluster time in milliseconds and the revision at that time.

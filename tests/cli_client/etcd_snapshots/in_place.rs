@@ -512,6 +512,43 @@ fn a_kill_at_each_change_of_the_owner_loses_no_write() {
     }
 }
 
+/// Without an atomic exchange, `member` is missing between two renames.
+#[test]
+fn a_kill_between_the_two_renames_loses_no_write() {
+    if !has_etcd("a conversion that is killed") {
+        return;
+    }
+    if !is_installed("strace") {
+        let _ = writeln!(std::io::stderr(), "!!! NOT TESTED: a conversion that is killed. It needs strace");
+        return;
+    }
+    let root = tempfile::tempdir().unwrap();
+    let (mut a, killed) = (Member::new(root.path(), "a"), root.path().join("killed"));
+    a.start(Etcd).put("first");
+    a.kill();
+    // The source of the second rename, and the number of the renames of `member` and that source up to the kill.
+    for (arguments, source, number) in [
+        (&["etcd"][..], "member.scratch", 3),
+        (&["etcd", "revert"][..], "member.reverting", 2),
+    ] {
+        let mut strace = program("strace");
+        strace.args(["-f", "-o/dev/null", "-einject=renameat2:error=EINVAL"]);
+        strace.arg(format!("-einject=?rename,?renameat:signal=KILL:when={number}"));
+        strace.arg("-P").arg(a.dir.join("member")).arg("-P").arg(a.dir.join(source));
+        let flags = if arguments.len() == 1 { &a.flags[..] } else { &a.flags[1..2] };
+        assert_ne!(run(strace.arg(METCD).args(arguments).args(flags), b"").code, 0, "{source}");
+        assert!(!a.dir.join("member").exists(), "{source}");
+        // Each direction can be the next step.
+        copy(&a.dir, &killed);
+        assert_eq!(a.revert(&[]).start(Etcd).keys(), "first", "{source}");
+        a.kill();
+        copy(&killed, &a.dir);
+        assert_eq!(a.start(Metcd).keys(), "first", "{source}");
+        until("the conversion is complete", || !a.dir.join("member.converting").exists());
+        a.kill();
+    }
+}
+
 #[test]
 fn the_newest_log_can_have_each_position_among_the_ids() {
     if !has_etcd("the order of the IDs in a conversion") {
@@ -802,6 +839,23 @@ fn a_copy_with_the_url_of_its_running_original_does_not_join() {
     b.start(Metcd).put("second");
     assert_eq!(c.start(Metcd).keys(), "first second");
     assert!(twin.is_owned_by_etcd());
+}
+
+#[test]
+fn a_copy_detects_an_original_that_starts_later() {
+    if !has_etcd("a rehearsal that starts before its original") {
+        return;
+    }
+    let root = tempfile::tempdir().unwrap();
+    let [_a, _b, mut c] = three(root.path(), Etcd);
+    let mut twin = Member::new(root.path(), "twin");
+    c.kill();
+    copy(&c.dir, &twin.dir);
+    twin.flags.retain(|flag| !flag.starts_with("--initial-advertise-peer-urls"));
+    twin.flags.push(format!("--initial-advertise-peer-urls={}", c.peer_url));
+    twin.start(Metcd).reports("etcd is running at");
+    c.start(Etcd);
+    twin.reports("can be a copy");
 }
 
 #[test]

@@ -41,11 +41,15 @@ struct Member {
 pub struct Cluster {
     pub settings: Settings,
     pub now_ms: u64,
+    /// Applies to each member from its next start.
+    pub election_ticks: u64,
     members: Vec<Member>,
     /// Source of boot counters, tickets and cluster IDs.
     last_number: u64,
     results: Vec<(usize, u64, CommandResult)>,
     reply: Option<Result<LeaderReply, LeaderError>>,
+    /// The writes that wait while all disks hang.
+    unsynced: Option<Vec<(usize, Job<()>)>>,
 }
 
 impl Cluster {
@@ -53,10 +57,12 @@ impl Cluster {
         let mut cluster = Cluster {
             settings,
             now_ms: 0,
+            election_ticks: 10,
             members: Vec::new(),
             last_number: 0,
             results: Vec::new(),
             reply: None,
+            unsynced: None,
         };
         cluster.replace(None);
         cluster
@@ -102,7 +108,7 @@ impl Cluster {
             id,
             boot,
             heartbeat_ticks: 3,
-            election_ticks: 10,
+            election_ticks: self.election_ticks as usize,
             max_inflight: 256,
             max_message_bytes: 1 << 20,
             linger_ticks: 100,
@@ -120,7 +126,7 @@ impl Cluster {
             feature_level: FEATURE_LEVEL,
             tick_ms: TICK_MS,
             heartbeat_ticks: 3,
-            election_ticks: 10,
+            election_ticks: self.election_ticks,
             snapshot_entries: 200,
             keep_entries: 50,
             offer_ticks: 50,
@@ -155,7 +161,7 @@ impl Cluster {
     }
 
     fn elect(&mut self) {
-        for _ in 0..100 {
+        for _ in 0..10 * self.election_ticks {
             self.pass(TICK_MS);
             if self.find_leader().is_some() {
                 return self.pass(TICK_MS);
@@ -175,6 +181,27 @@ impl Cluster {
             }
         }
         self.elect();
+    }
+
+    pub fn hang_disks(&mut self) {
+        self.unsynced = Some(Vec::new());
+    }
+
+    pub fn resume_disks(&mut self) {
+        for (slot, job) in self.unsynced.take().unwrap_or_default() {
+            self.execute(slot, job);
+        }
+        self.settle();
+    }
+
+    /// Restarts all members without the writes that wait for the disks.
+    pub fn cut_power(&mut self) {
+        self.unsynced = None;
+        self.restart(true);
+    }
+
+    pub fn term(&self) -> u64 {
+        self.members[self.leader()].replica.view().term
     }
 
     pub fn transfer(&mut self) {
@@ -225,7 +252,13 @@ impl Cluster {
     }
 
     pub fn request(&mut self, request: LeaderRequest) -> Result<LeaderReply, LeaderError> {
+        self.try_request(request).expect("the request waits for a tick or a disk")
+    }
+
+    /// Returns `None` if the request has no response yet.
+    pub fn try_request(&mut self, request: LeaderRequest) -> Option<Result<LeaderReply, LeaderError>> {
         self.last_number += 1;
+        self.reply = None;
         let slot = self.leader();
         self.members[slot].replica.step(Event::Request {
             ticket: self.last_number,
@@ -234,14 +267,26 @@ impl Cluster {
             is_relayed: true,
         });
         self.settle();
-        self.reply.take().expect("the request waits for a tick")
+        self.reply.take()
+    }
+
+    /// Advances the time without a tick.
+    pub fn set_now(&mut self, now_ms: u64) {
+        self.now_ms = now_ms;
+        for member in &mut self.members {
+            member.replica.set_now(now_ms - member.started_ms);
+        }
     }
 
     /// Lets one tick take `ms`.
     pub fn pass(&mut self, ms: u64) {
         self.now_ms += ms;
-        for member in &mut self.members {
-            member.replica.tick(1, self.now_ms - member.started_ms, Observed::default());
+        for (slot, member) in self.members.iter_mut().enumerate() {
+            let mut observed = Observed::default();
+            if self.unsynced.iter().flatten().any(|(waiting, _)| *waiting == slot) {
+                observed.vitals.log_operation = Some(1);
+            }
+            member.replica.tick(1, self.now_ms - member.started_ms, observed);
         }
         self.settle();
     }
@@ -265,6 +310,10 @@ impl Cluster {
 
     /// Returns the messages of the job.
     fn execute(&mut self, slot: usize, job: Job<()>) -> Vec<Message> {
+        if let (Job::Log(_), Some(unsynced)) = (&job, &mut self.unsynced) {
+            unsynced.push((slot, job));
+            return Vec::new();
+        }
         let Member { replica, applier, wal, .. } = &mut self.members[slot];
         match job {
             Job::Send(messages) => return messages,

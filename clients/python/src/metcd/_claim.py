@@ -17,6 +17,16 @@ H = TypeVar("H", bound=AsyncHeld)
 RELEASED_BY_BLOCK = "the end of its block releases this lock: use either a block, or acquire() and release()"
 
 
+class NotOwner(LockLost, RuntimeError):
+    """The acquisition of the caller has failed or ended, and the object holds that of a competitor.
+
+    It is a `LockLost`, as without the competitor, so that timing does not decide which class a program must catch.
+    """
+
+    def __init__(self, caller: str) -> None:
+        super().__init__(f"another {caller} has acquired the lock with this object: acquire it first, or use one object per acquisition")
+
+
 @dataclass(eq=False)
 class _Holding(Generic[H]):
     held: H
@@ -56,7 +66,7 @@ class AsyncClaim(AsyncContextDecorator, Generic[H]):
         holding, task = self._nearest(), asyncio.current_task()
         # The acquisition of this task has failed or ended, so the holding is that of a competitor.
         if holding.task is not task and task in self._contenders:
-            raise LockLost("this task has not acquired the lock: call acquire(), or use `async with`")
+            raise NotOwner("task")
         return holding
 
     def _nearest(self) -> _Holding[H]:

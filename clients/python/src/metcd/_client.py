@@ -4,6 +4,7 @@ import ssl
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import partial
 from typing import Self
 
 from ._claim import AsyncClaim, AsyncMutex
@@ -36,7 +37,8 @@ class BaseClient(ABC):
 
         Args:
             endpoints: The client URLs of the members. Default: `METCD_ENDPOINTS`, or `http://127.0.0.1:3379`.
-            token: Default: `METCD_TOKEN`. An empty string sends no token. A function is called again if its token is rejected.
+            token: Default: `METCD_TOKEN`, or the file of `METCD_TOKEN_FILE`. An empty string sends no token.
+                If the token is rejected, a function is called again, and the file is read again.
             cacert: The file of the CA certificate. Default: `METCD_CACERT`, or the CAs of the system.
             cert: The file of a client certificate. Default: `METCD_CLIENT_CERT`.
             key: The file of its key. Default: `METCD_CLIENT_KEY`.
@@ -167,8 +169,11 @@ class AsyncClient(BaseClient):
         return AsyncMirror(self._transport, prefix)
 
     def register(self, key: str | bytes, value: str | bytes, *, ttl: float = 10) -> AsyncRegistration:
-        """Keeps a key during the block, and for at most `ttl` seconds after a crash. After an outage, it writes the key again."""
-        return AsyncRegistration(self._transport, to_key(key), lambda lease: self.put(key, value, lease=lease), ttl)
+        """Keeps a key during the block, and for at most `ttl` seconds after a crash.
+
+        The key is written again after an outage or a deletion. Workers can share it, and then need the permission `readwrite`.
+        """
+        return AsyncRegistration(self._transport, to_key(key), partial(self.put, key, value), ttl)
 
     def lease(self, ttl: float = 10) -> AsyncClaim[AsyncLease]:
         """Yields a lease that is renewed in the background. The end of the block revokes it and deletes its keys.

@@ -170,11 +170,12 @@ groups:
           description: "Free disk space. Deletes and compaction still work. Writes resume automatically."
 
       - alert: MetcdStoreNearLimit
-        expr: metcd_store_limit_bytes > 0 and metcd_store_bytes > 0.8 * metcd_store_limit_bytes
+        # The peak counts, because each periodic compaction would reset the alert.
+        expr: metcd_store_limit_bytes > 0 and max_over_time(metcd_store_bytes[15m]) > 0.8 * metcd_store_limit_bytes
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "the store of {{ $labels.instance }} exceeds 80 % of limits.max_store_bytes"
+          summary: "the store of {{ $labels.instance }} has exceeded 80 % of limits.max_store_bytes in the last 15 minutes"
           description: "At the limit, writes fail with 507. Reduce history.retain, delete keys or increase the limit on every member."
 
       - alert: MetcdIdempotencyTableNearLimit

@@ -70,3 +70,17 @@ tests:
             exp_annotations:
               summary: "more than 1 % of the etcd API calls to a fail"
               description: "Unavailable and DeadlineExceeded indicate quorum loss or overload. For other codes, see the log."
+  - name: each compaction takes the store below 80 % for a moment
+    interval: 1m
+    input_series:
+      - { series: 'metcd_store_bytes{job="metcd",instance="a"}', values: "75+5x4 75+5x4 75+5x4 50x20" }
+      - { series: 'metcd_store_limit_bytes{job="metcd",instance="a"}', values: "100x35" }
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: MetcdStoreNearLimit
+        exp_alerts:
+          - exp_labels: { job: metcd, instance: a, severity: warning }
+            exp_annotations:
+              summary: "the store of a has exceeded 80 % of limits.max_store_bytes in the last 15 minutes"
+              description: "At the limit, writes fail with 507. Reduce history.retain, delete keys or increase the limit on every member."
+      - { eval_time: 31m, alertname: MetcdStoreNearLimit, exp_alerts: [] }

@@ -54,7 +54,7 @@ pub struct Setup {
     /// Environment variables of all members.
     pub envs: Vec<(&'static str, &'static str)>,
     pub proxied: bool,
-    /// Enables client TLS, peer TLS and authentication. At most one cluster per test process can use it.
+    /// Enables client TLS, peer TLS and authentication. Such a cluster runs alone.
     pub secured: bool,
     /// No other cluster runs at the same time.
     pub is_alone: bool,

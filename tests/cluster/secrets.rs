@@ -1,4 +1,4 @@
-//! Certificates and credentials for a cluster with TLS and authentication. At most one such cluster can exist per test process.
+//! Certificates and credentials for a cluster with TLS and authentication. No other cluster runs beside such a cluster.
 
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
@@ -13,8 +13,14 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use crate::program::program;
 
 /// The files of `metcd cert new`.
-#[derive(Clone)]
 pub struct Secrets(PathBuf);
+
+impl Drop for Secrets {
+    /// A later cluster with authentication would reject the token, also on routes that it serves anonymously.
+    fn drop(&mut self) {
+        *ACCESS.write() = None;
+    }
+}
 
 /// Trust roots and token of a client.
 #[derive(Clone)]

@@ -17,6 +17,8 @@ from typing import Any
 from disks import Disk
 
 PROGRAMS = ["ip", "ss", "tc", "nft", "unshare"]
+# The time limit of a run, because a hung server can block its clients forever.
+RUN_SECONDS = 600
 
 
 def run(command: str, text: str | None = None) -> str:
@@ -42,7 +44,11 @@ def isolated(script: str, arguments: list[str]) -> Any:
     """Runs a script in new namespaces, whose end stops all its processes. Returns its output as JSON, or None after a failure."""
     require(PROGRAMS)
     namespaces = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
-    done = subprocess.run([*namespaces, sys.executable, "-B", script, *arguments], stdout=subprocess.PIPE, check=False)
+    try:
+        done = subprocess.run([*namespaces, sys.executable, "-B", script, *arguments], stdout=subprocess.PIPE, check=False, timeout=RUN_SECONDS)
+    except subprocess.TimeoutExpired:
+        print(f"{script} was stopped after {RUN_SECONDS} s", file=sys.stderr)
+        return None
     return None if done.returncode else json.loads(done.stdout)
 
 

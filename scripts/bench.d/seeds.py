@@ -16,7 +16,7 @@ from pathlib import Path
 import trial
 from hosts import PROGRAMS, isolated, require
 from schedules import schedule_of
-from verdict import BUILD, ETCD, PREVIOUS, Report, Tally, Verdict, judge
+from verdict import BUILD, ETCD, PREVIOUS, WRONG_RESULTS, Report, Tally, Verdict, judge
 
 # Above this mean wait for a processor, the machine itself causes losses. A round of 120 renewals then misses its TTL.
 OVERLOAD_DELAY_MS = 10
@@ -66,6 +66,7 @@ class Comparison:
             remove_data(directory)
             if output:
                 break
+            say(f"       seed {seed} on {server}: the run did not complete")
         else:
             raise IncompleteTrial(f"the run on {server} did not complete")
         report = {kind: Tally(**tally, is_request=part == "requests") for part in ("holdings", "requests") for kind, tally in output[part].items()}
@@ -116,6 +117,8 @@ def remove_data(directory: Path) -> None:
 
 
 def explain(verdict: Verdict) -> list[str]:
+    if verdict.has_wrong_result():
+        return [f"{tally.failed} {WRONG_RESULTS}. First error: {tally.error}" for tally in verdict.tallies(BUILD, WRONG_RESULTS) if tally.failed]
     lines = []
     for finding in verdict.findings:
         own, other = (verdict.tallies(server, finding.kind) for server in (BUILD, finding.control))

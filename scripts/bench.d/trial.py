@@ -133,7 +133,10 @@ class Trial:
             host.disk.usual_seconds = 0
         self.note("final checks")
         report = json.loads(self.bystanders.communicate("finish\n")[0])
-        report["holdings"]["operations"] = {"total": len(self.schedule.operations), "failed": len(failed), "error": ", ".join(failed)}
+        # Each has its own kind, so that the failure of another operation on a control excuses nothing.
+        names = [step.name for step in self.schedule.operations]
+        for name in names:
+            report["holdings"][f"{name} operations"] = {"total": names.count(name), "failed": failed.count(name), "error": "see trial.log"}
         self.note("finished")
         each(self.hosts, Host.kill)
         return {**report, "cpu_seconds": sum(os.times()[:4]), "delay_ms": 1000 * statistics.mean(delays)}

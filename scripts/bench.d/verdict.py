@@ -6,11 +6,13 @@ from dataclasses import dataclass, field
 from schedules import Schedule
 
 BUILD, PREVIOUS, ETCD = "build", "previous", "etcd"
-# If the control fails too, the build is worse only above this multiple.
+# If the control fails too, the build is worse only from this multiple. The clients of three members instead of two reach it.
 FACTOR = 1.5
 # Timing decides about a few requests at each fault, so this many are tolerated in addition, or this share if it is larger.
 TOLERATED_REQUESTS = 3
 TOLERATED_SHARE = 0.03
+# The kind for broken guarantees, such as a lost write. One is enough, in any run of the build.
+WRONG_RESULTS = "wrong results"
 
 
 @dataclass(frozen=True)
@@ -61,8 +63,12 @@ class Verdict:
         """Compares the best run of the build with the worst run of the control. A further run can therefore only refute a finding."""
         own = min(self.tallies(BUILD, finding.kind), key=lambda tally: tally.failed)
         other = max((tally.failed for tally in self.tallies(finding.control, finding.kind)), default=0)
-        tolerated = max(TOLERATED_REQUESTS, TOLERATED_SHARE * own.total) if own.is_request else 0
-        return own.failed > FACTOR * other + tolerated
+        if own.is_request:
+            return own.failed > FACTOR * other + max(TOLERATED_REQUESTS, TOLERATED_SHARE * own.total)
+        return own.failed > 0 and own.failed >= FACTOR * other
+
+    def has_wrong_result(self) -> bool:
+        return any(tally.failed for tally in self.tallies(BUILD, WRONG_RESULTS))
 
 
 def is_exempt(finding: Finding, schedule: Schedule, exemptions: list[Exemption]) -> bool:
@@ -75,7 +81,9 @@ def judge(schedule: Schedule, controls: list[str], rounds: int, run: Callable[[s
     candidates = [Finding(kind, control) for kind in verdict.reports[BUILD][0] for control in controls]
     verdict.findings = [finding for finding in candidates if verdict.is_worse(finding) and not is_exempt(finding, schedule, exemptions)]
     for server in (rounds * [BUILD, *controls])[1:]:
-        if any(server in (BUILD, finding.control) for finding in verdict.findings):
+        if not verdict.has_wrong_result() and any(server in (BUILD, finding.control) for finding in verdict.findings):
             verdict.reports.setdefault(server, []).append(run(server))
             verdict.findings = [finding for finding in verdict.findings if verdict.is_worse(finding)]
+    if verdict.has_wrong_result():
+        verdict.findings = [Finding(WRONG_RESULTS, BUILD)]
     return verdict

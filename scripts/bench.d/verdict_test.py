@@ -6,7 +6,7 @@ from pathlib import Path
 
 import seeds
 from schedules import IMPAIRMENTS, OPERATIONS, SECONDS, schedule_of
-from verdict import ETCD, EXEMPTIONS, PREVIOUS, Exemption, Finding, Report, Tally, judge
+from verdict import BUILD, ETCD, EXEMPTIONS, PREVIOUS, Exemption, Finding, Report, Tally, judge
 
 
 def leases(lost: int) -> Report:
@@ -36,6 +36,14 @@ class Verdicts(unittest.TestCase):
 
     def test_the_loss_of_further_clients_fails(self) -> None:
         self.assertEqual(self.judged(build=[leases(20)] * 3, previous=[leases(20)], etcd=[leases(10)] * 3), [Finding("leases", ETCD)])
+
+    def test_the_loss_of_the_third_members_clients_fails(self) -> None:
+        self.assertEqual(self.judged(build=[leases(30)] * 3, previous=[leases(30)], etcd=[leases(20)] * 3), [Finding("leases", ETCD)])
+
+    def test_no_other_run_excuses_a_wrong_result(self) -> None:
+        wrong, found = {"wrong results": Tally(1, 1)}, [Finding("wrong results", BUILD)]
+        self.assertEqual(self.judged(build=[wrong]), found)
+        self.assertEqual(self.judged(build=[leases(1), leases(0) | wrong], previous=[leases(0)], etcd=[leases(0)]), found)
 
     def test_a_loss_that_does_not_repeat_passes(self) -> None:
         self.assertEqual(self.judged(build=[leases(30), leases(0)], previous=[leases(0)], etcd=[leases(0)]), [])

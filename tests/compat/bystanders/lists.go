@@ -44,7 +44,7 @@ func fill(ctx context.Context, client *clientv3.Client, prefix string, count, by
 func list(ctx context.Context, client *clientv3.Client, prefix string, count int) error {
 	response, err := client.Get(ctx, prefix, clientv3.WithPrefix())
 	if err == nil && len(response.Kvs) != count {
-		return fmt.Errorf("the list has %d of %d keys", len(response.Kvs), count)
+		return fmt.Errorf("%w: the list has %d of %d keys", errWrongResult, len(response.Kvs), count)
 	}
 	return err
 }

@@ -1,9 +1,13 @@
 package main
 
 import (
+	"errors"
 	"maps"
 	"sync"
 )
+
+// errWrongResult marks a broken guarantee. No impairment excuses it, so it is also counted as a kind of its own.
+var errWrongResult = errors.New("wrong result")
 
 // tally counts one kind of requests, or of things that clients must keep.
 type tally struct {
@@ -22,11 +26,19 @@ type report struct {
 // request counts a request, which has failed unless err is nil.
 func (r *report) request(kind string, err error) {
 	r.add(&r.requests, kind, err)
+	r.noteWrongResult(err)
 }
 
 // holding counts a lease, a watch or the like, which was lost unless err is nil.
 func (r *report) holding(kind string, err error) {
 	r.add(&r.holdings, kind, err)
+	r.noteWrongResult(err)
+}
+
+func (r *report) noteWrongResult(err error) {
+	if errors.Is(err, errWrongResult) {
+		r.add(&r.holdings, "wrong results", err)
+	}
 }
 
 func (r *report) add(tallies *map[string]tally, kind string, err error) {

@@ -81,7 +81,7 @@ func (t *trial) checkMember(endpoint string) {
 	for _, key := range t.written.list() {
 		var lost error
 		if !stored.has(key) {
-			lost = fmt.Errorf("%s lacks %s", endpoint, key)
+			lost = fmt.Errorf("%w: %s lacks %s", errWrongResult, endpoint, key)
 		}
 		t.report.holding("acknowledged writes", lost)
 	}

@@ -27,7 +27,7 @@ func (t *trial) watchWrites(client *clientv3.Client) {
 			err = response.Err()
 			for _, event := range response.Events {
 				if event.Kv.ModRevision <= revision {
-					ended <- fmt.Errorf("revision %d follows %d", event.Kv.ModRevision, revision)
+					ended <- fmt.Errorf("%w: revision %d follows %d", errWrongResult, event.Kv.ModRevision, revision)
 					return
 				}
 				revision = event.Kv.ModRevision
@@ -99,7 +99,7 @@ func (t *trial) awaitLock(ctx context.Context, client *clientv3.Client, name str
 	go func() { acquired <- waiter.Lock(context.Background()) }()
 	check := func(ctx context.Context) error {
 		if len(acquired) > 0 {
-			return cmp.Or(<-acquired, errors.New("the lock had two holders"))
+			return cmp.Or(<-acquired, fmt.Errorf("%w: the lock had two holders", errWrongResult))
 		}
 		if _, err := retry(ctx, func(ctx context.Context) (any, error) { return nil, holder.Unlock(ctx) }); err != nil {
 			return err

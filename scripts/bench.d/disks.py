@@ -28,6 +28,8 @@ SYSTEM_CALLS = {"x86_64": SystemCalls(317, 74, 75), "aarch64": SystemCalls(277, 
 LOAD_WORD, JUMP_IF_EQUAL, RETURN = 0x20, 0x15, 0x06
 RET_ALLOW, RET_USER_NOTIF = 0x7FFF0000, 0x7FC00000
 SET_MODE_FILTER, FLAG_NEW_LISTENER, FLAG_CONTINUE = 1, 8, 1
+# Without it, each SIGSTOP restarts a sync, so that a throttled process never completes a slow one.
+FLAG_WAIT_KILLABLE_RECV = 32
 NOTIF_RECV, NOTIF_SEND, NOTIF_BYTES = 0xC0502100, 0xC0182101, 80
 
 
@@ -45,9 +47,9 @@ def intercept_syncs() -> int:
     ]
     code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *instruction) for instruction in instructions))
     program = struct.pack("HP", len(instructions), ctypes.addressof(code))
-    listener = ctypes.CDLL(None, use_errno=True).syscall(calls.seccomp, SET_MODE_FILTER, FLAG_NEW_LISTENER, program)
+    listener = ctypes.CDLL(None, use_errno=True).syscall(calls.seccomp, SET_MODE_FILTER, FLAG_NEW_LISTENER | FLAG_WAIT_KILLABLE_RECV, program)
     if listener < 0:
-        raise SystemExit(f"cannot delay syncs: seccomp: {os.strerror(ctypes.get_errno())}. This requires root and Linux 5.5")
+        raise SystemExit(f"cannot delay syncs: seccomp: {os.strerror(ctypes.get_errno())}. This requires root and Linux 5.19")
     return listener
 
 

@@ -41,7 +41,14 @@ class Exemption:
     applies_to: Callable[[Schedule], bool]
 
 
-EXEMPTIONS: list[Exemption] = []
+EXEMPTIONS = [
+    Exemption(
+        reason="etcd verifies only bcrypt hashes",
+        control=ETCD,
+        kinds="snapshot operations",
+        applies_to=lambda schedule: schedule.has_users() and not schedule.has_etcd_flags,
+    ),
+]
 
 
 @dataclass(frozen=True)

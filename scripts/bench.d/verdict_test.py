@@ -6,7 +6,17 @@ from pathlib import Path
 
 import seeds
 from schedules import IMPAIRMENTS, OPERATIONS, SECONDS, schedule_of
-from verdict import BUILD, ETCD, EXEMPTIONS, PREVIOUS, Exemption, Finding, Report, Tally, judge
+from verdict import (
+    BUILD,
+    ETCD,
+    EXEMPTIONS,
+    PREVIOUS,
+    Exemption,
+    Finding,
+    Report,
+    Tally,
+    judge,
+)
 
 
 def leases(lost: int) -> Report:

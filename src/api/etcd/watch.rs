@@ -31,7 +31,7 @@ use super::proto::etcdserverpb::watch_request::RequestUnion;
 use super::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use super::status::Status;
 use super::{Handlers, error, range};
-use crate::api::{self, Caller, CommandError, FailedRequest, KeySpan, RequestError, WatchFilter, WatchMark, check_key_size};
+use crate::api::{self, Caller, CommandError, FailedRequest, KeySpan, RequestError, Unavailable, WatchFilter, WatchMark, check_key_size};
 
 /// Cancel reason for a negative start revision. A compacted start revision is reported in `compact_revision` instead.
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
@@ -155,6 +155,8 @@ impl Session {
             self.cancel(id, compacted_revision, "");
         } else if let RequestError::State(CommandError::Auth(_)) = rejection {
             self.cancel(id, 0, &not_permitted(rejection));
+        } else if let RequestError::Unavailable(Unavailable::ShuttingDown) = rejection {
+            self.interrupt(error::temporary(rejection));
         } else {
             self.end_with(error::temporary(rejection));
         }

@@ -12,6 +12,28 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
+// The client resumes a watch after the last revision that it has received.
+func TestIdleWatchSurvivesARestartAfterACompaction(t *testing.T) {
+	ctx, c := startWith(t, 1)
+	watch := c.Watch(ctx, "idle")
+	must(c.Put(ctx, "other", ""))
+	must(c.Compact(ctx, must(c.Put(ctx, "other", "")).Header.Revision))
+	c.restart(ctx, 0)
+	c.until(ctx, func(ctx context.Context) error {
+		_, err := c.Put(ctx, "idle", "after")
+		return err
+	})
+	expectValue(t, watch, "after")
+}
+
+// restart stops a member gracefully, and waits for its next process.
+func (c *cluster) restart(ctx context.Context, place int) {
+	before := c.signal(place, syscall.SIGTERM)
+	for now := before; (now == 0 || now == before) && ctx.Err() == nil; now = c.process(place) {
+		time.Sleep(10 * time.Millisecond)
+	}
+}
+
 // A rolling restart: each member restarts as soon as the previous member is serving.
 func TestNoPutFailsDuringARollingRestart(t *testing.T) {
 	const rounds, writers = 7, 4
@@ -32,10 +54,7 @@ func TestNoPutFailsDuringARollingRestart(t *testing.T) {
 	}
 	for restart := range rounds * members {
 		place := restart % members
-		before := c.signal(place, syscall.SIGTERM)
-		for now := before; (now == 0 || now == before) && ctx.Err() == nil; now = c.process(place) {
-			time.Sleep(10 * time.Millisecond)
-		}
+		c.restart(ctx, place)
 		member := c.connect(c.endpoints[place])
 		c.until(ctx, func(ctx context.Context) error {
 			_, err := member.Get(ctx, "ready")

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from schedules import Schedule
+from schedules import SECONDS, Schedule
 
 BUILD, PREVIOUS, ETCD = "build", "previous", "etcd"
 # If the control fails too, the build is worse only from this multiple. The clients of three members instead of two reach it.
@@ -39,6 +39,13 @@ class Exemption:
     # The end of the names of the kinds.
     kinds: str
     applies_to: Callable[[Schedule], bool]
+    # The largest share of the kind that the reason explains.
+    share: float = 1
+
+
+def outlasts_leases_in_turn(schedule: Schedule) -> bool:
+    """The client of a frozen leader renews nothing for that time. Its leases have a TTL of 10 s."""
+    return any(step.name == "frozen" and step.target == "leader" and (step.until or SECONDS) - step.at >= 10 for step in schedule.impairments)
 
 
 EXEMPTIONS = [
@@ -47,6 +54,14 @@ EXEMPTIONS = [
         control=ETCD,
         kinds="snapshot operations",
         applies_to=lambda schedule: schedule.has_users() and not schedule.has_etcd_flags,
+    ),
+    Exemption(
+        reason="A lease that gets no renewal for its whole TTL",
+        control=ETCD,
+        kinds="leases renewed in turn",
+        applies_to=outlasts_leases_in_turn,
+        # The client of one of the three members.
+        share=1 / 3,
     ),
 ]
 
@@ -78,15 +93,19 @@ class Verdict:
         return any(tally.failed for tally in self.tallies(BUILD, WRONG_RESULTS))
 
 
-def is_exempt(finding: Finding, schedule: Schedule, exemptions: list[Exemption]) -> bool:
-    return any(found.control == finding.control and finding.kind.endswith(found.kinds) and found.applies_to(schedule) for found in exemptions)
+def is_exempt(finding: Finding, own: Tally, schedule: Schedule, exemptions: list[Exemption]) -> bool:
+    for found in exemptions:
+        if found.control == finding.control and finding.kind.endswith(found.kinds) and found.applies_to(schedule):
+            return own.failed <= round(found.share * own.total)
+    return False
 
 
 def judge(schedule: Schedule, controls: list[str], rounds: int, run: Callable[[str], Report], exemptions: list[Exemption] = EXEMPTIONS) -> Verdict:
     """`run` executes the schedule on a server. A finding must hold for `rounds` runs of the build and of its control."""
     verdict = Verdict({BUILD: [run(BUILD)]})
-    candidates = [Finding(kind, control) for kind in verdict.reports[BUILD][0] for control in controls]
-    verdict.findings = [finding for finding in candidates if verdict.is_worse(finding) and not is_exempt(finding, schedule, exemptions)]
+    for kind, own in verdict.reports[BUILD][0].items():
+        candidates = [Finding(kind, control) for control in controls]
+        verdict.findings += [finding for finding in candidates if verdict.is_worse(finding) and not is_exempt(finding, own, schedule, exemptions)]
     for server in (rounds * [BUILD, *controls])[1:]:
         if not verdict.has_wrong_result() and any(server in (BUILD, finding.control) for finding in verdict.findings):
             verdict.reports.setdefault(server, []).append(run(server))

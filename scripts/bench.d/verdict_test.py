@@ -78,6 +78,11 @@ class Verdicts(unittest.TestCase):
         findings = self.judged(exemptions, build=[leases(1) | puts(99)] * 3, previous=[puts(99)] * 3, etcd=[{}] * 3)
         self.assertEqual(findings, [Finding("leases", PREVIOUS), Finding("puts", ETCD)])
 
+    def test_an_exemption_covers_only_its_share(self) -> None:
+        exemptions = (Exemption("", ETCD, "puts", lambda _: True, share=1 / 3),)
+        self.assertEqual(self.judged(exemptions, build=[puts(100)], previous=[puts(100)]), [])
+        self.assertEqual(self.judged(exemptions, build=[puts(101)] * 3, previous=[puts(101)], etcd=[{}] * 3), [Finding("puts", ETCD)])
+
     def test_each_exemption_has_its_reason_in_the_manual(self) -> None:
         page = (Path(__file__).resolve().parents[2] / "docs" / "limits.md").read_text()
         self.assertEqual([exemption.reason for exemption in EXEMPTIONS if exemption.reason not in page], [])

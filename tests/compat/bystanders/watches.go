@@ -70,14 +70,18 @@ func (t *trial) watchIdleKey(setup context.Context, client *clientv3.Client, cou
 }
 
 func awaitEvent(ctx context.Context, watch clientv3.WatchChan) error {
-	select {
-	case response := <-watch:
-		if len(response.Events) == 0 {
-			return cmp.Or(response.Err(), errWatchEnded)
+	for {
+		select {
+		case response := <-watch:
+			if len(response.Events) > 0 {
+				return nil
+			}
+			if !response.IsProgressNotify() {
+				return cmp.Or(response.Err(), errWatchEnded)
+			}
+		case <-ctx.Done():
+			return errors.New("the event is missing")
 		}
-		return nil
-	case <-ctx.Done():
-		return errors.New("the event is missing")
 	}
 }
 

@@ -22,7 +22,7 @@ use load::{Writers, check};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_crash_of_the_leader_fails_and_loses_no_write() {
-    let mut cluster = Cluster::start(Setup::of(3)).await;
+    let mut cluster = Cluster::start(Setup::routine(3)).await;
     let leader = cluster.leader().await;
     let followers = cluster.ids().into_iter().filter(|id| *id != leader);
     let urls: Vec<String> = followers.map(|id| cluster.url(id)).collect();
@@ -42,7 +42,7 @@ async fn a_crash_of_the_leader_fails_and_loses_no_write() {
 
 #[tokio::test]
 async fn a_joining_member_gets_the_data_and_a_vote() {
-    let mut cluster = Cluster::start(Setup::of(1)).await;
+    let mut cluster = Cluster::start(Setup::routine(1)).await;
     assert!(cluster.put(1, "k", "v").await.unwrap().is_success());
     cluster.joiner(Some(2)).start();
     eventually("the promotion", SOON, async || {
@@ -56,7 +56,7 @@ async fn a_joining_member_gets_the_data_and_a_vote() {
 
 #[tokio::test]
 async fn a_restored_snapshot_is_another_cluster_with_the_same_keys() {
-    let mut cluster = Cluster::start(Setup::of(1)).await;
+    let mut cluster = Cluster::start(Setup::routine(1)).await;
     assert!(cluster.put(1, "k", "v").await.unwrap().is_success());
     let before = cluster.status(1).await;
     let file = cluster.dir().join("backup");

@@ -55,7 +55,7 @@ fn others(cluster: &Cluster, id: u64) -> (Vec<u64>, Vec<String>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn write_is_immediately_visible_on_every_member() {
-    let cluster = Cluster::start(Setup::of(3)).await;
+    let cluster = Cluster::start(Setup::routine(3)).await;
     for round in 0..30 {
         let (writer, reader) = (round % 3 + 1, (round / 3) % 3 + 1);
         let value = format!("v{round}");
@@ -67,7 +67,7 @@ async fn write_is_immediately_visible_on_every_member() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_1_member_applies_a_write_before_acknowledging_it() {
-    let cluster = Cluster::start(Setup::of(3)).await;
+    let cluster = Cluster::start(Setup::routine(3)).await;
     for round in 0..30 {
         let (writer, next) = (round % 3 + 1, (round + 1) % 3 + 1);
         let value = format!("v{round}");
@@ -93,7 +93,7 @@ async fn rule_1_member_applies_a_write_before_acknowledging_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_followers_replace_a_killed_leader_before_the_election_timeout() {
-    let mut cluster = Cluster::start(Setup::of(3).alone()).await;
+    let mut cluster = Cluster::start(Setup::routine(3).alone()).await;
     // The followers get an election timeout of 200 s, which exceeds the deadlines of this test.
     for id in [2, 3] {
         let node = cluster.node(id);
@@ -111,7 +111,7 @@ async fn idle_followers_replace_a_killed_leader_before_the_election_timeout() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kill_of_the_leader_under_load_fails_no_request_and_loses_no_acknowledgement() {
     is_hardly_noticed("kill -9 of the leader", ELECTION_GAP, async || {
-        let mut cluster = Cluster::start(Setup::of(3).alone()).await;
+        let mut cluster = Cluster::start(Setup::routine(3).alone()).await;
         let leader = cluster.leader().await;
         let (ids, urls) = others(&cluster, leader);
         let writers = Writers::start(&urls, WRITERS, "w");
@@ -134,7 +134,7 @@ async fn kill_of_the_leader_under_load_fails_no_request_and_loses_no_acknowledge
 /// A hung leader keeps its connections open without responding. Leader requests must move to the next leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_hangs_fails_no_keepalive_and_no_membership_request() {
-    let mut cluster = Cluster::start(Setup::of(3)).await;
+    let mut cluster = Cluster::start(Setup::routine(3)).await;
     let leader = cluster.leader().await;
     let (ids, _) = others(&cluster, leader);
     let ttl = Some(serde_json::json!({"ttl": 600}));
@@ -155,7 +155,7 @@ async fn a_leader_that_hangs_fails_no_keepalive_and_no_membership_request() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_16_paused_ex_leader_serves_no_stale_read() {
     is_hardly_noticed("SIGSTOP of the leader", ELECTION_GAP, async || {
-        let mut cluster = Cluster::start(Setup::of(3).alone()).await;
+        let mut cluster = Cluster::start(Setup::routine(3).alone()).await;
         let leader = cluster.leader().await;
         let (ids, urls) = others(&cluster, leader);
         assert!(cluster.put(leader, "k", "old").await.unwrap().is_success());
@@ -205,7 +205,7 @@ async fn receive(connection: &mut TcpStream) -> (u16, serde_json::Value) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_16_paused_ex_leader_does_not_renew_a_revoked_lease() {
-    let mut cluster = Cluster::start(Setup::of(3)).await;
+    let mut cluster = Cluster::start(Setup::routine(3)).await;
     // Repeat, because the renewals race with peer messages when the process resumes.
     for _ in 0..4 {
         let leader = cluster.leader().await;
@@ -245,7 +245,7 @@ async fn rule_16_paused_ex_leader_does_not_renew_a_revoked_lease() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sigterm_transfers_leadership_and_completes_in_flight_requests() {
     is_hardly_noticed("SIGTERM of the leader", Duration::from_secs(1), async || {
-        let mut cluster = Cluster::start(Setup::of(3).alone()).await;
+        let mut cluster = Cluster::start(Setup::routine(3).alone()).await;
         let leader = cluster.leader().await;
         let (_, urls) = others(&cluster, leader);
         let survivors = Writers::start(&urls, WRITERS, "w");
@@ -273,7 +273,7 @@ async fn sigterm_transfers_leadership_and_completes_in_flight_requests() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_crash_does_not_affect_clients_of_other_members() {
     is_hardly_noticed("kill -9 of a follower", Duration::from_secs(1), async || {
-        let mut cluster = Cluster::start(Setup::of(3).alone()).await;
+        let mut cluster = Cluster::start(Setup::routine(3).alone()).await;
         let leader = cluster.leader().await;
         let follower = cluster.ids().into_iter().find(|&id| id != leader).unwrap();
         let (_, urls) = others(&cluster, follower);
@@ -294,7 +294,7 @@ async fn follower_crash_does_not_affect_clients_of_other_members() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_writes_survive_a_crash_of_all_members() {
-    let mut cluster = Cluster::start(Setup::of(3)).await;
+    let mut cluster = Cluster::start(Setup::routine(3)).await;
     let mut records = Vec::new();
     for round in 0..3 {
         let prefix = format!("r{round}-");
@@ -339,7 +339,7 @@ async fn refusals_until_ready(cluster: &Cluster, id: u64, key: &str, value: &str
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_19_starting_member_returns_the_acknowledged_value_or_an_error() {
-    let mut cluster = Cluster::start(Setup::of(3)).await;
+    let mut cluster = Cluster::start(Setup::routine(3)).await;
     for round in 0..3 {
         // Each round overwrites one key and creates another.
         let (value, new) = (format!("v{round}"), format!("new{round}"));
@@ -366,7 +366,7 @@ async fn rule_19_starting_member_returns_the_acknowledged_value_or_an_error() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn simultaneous_shutdown_is_graceful_within_ten_seconds() {
-    let mut cluster = Cluster::start(Setup::of(3)).await;
+    let mut cluster = Cluster::start(Setup::routine(3)).await;
     for round in 0..3 {
         // A member that waited for the deadlines of these writes would exceed its shutdown limit.
         let prefix = format!("r{round}-");
@@ -525,7 +525,7 @@ async fn second_sigterm_aborts_a_blocked_shutdown() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn five_members_tolerate_two_failures() {
     is_hardly_noticed("kill -9 of two of five", ELECTION_GAP + Duration::from_secs(2), async || {
-        let mut cluster = Cluster::start(Setup::of(5).alone()).await;
+        let mut cluster = Cluster::start(Setup::routine(5).alone()).await;
         let leader = cluster.leader().await;
         let second = leader % 5 + 1;
         let rest: Vec<u64> = cluster.ids().into_iter().filter(|&id| id != leader && id != second).collect();
@@ -551,7 +551,7 @@ async fn five_members_tolerate_two_failures() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_transfer_causes_only_a_brief_pause() {
     is_hardly_noticed("five transfers", Duration::from_millis(1_500), async || {
-        let cluster = Cluster::start(Setup::of(3).alone()).await;
+        let cluster = Cluster::start(Setup::routine(3).alone()).await;
         let writers = Writers::start(&cluster.urls(), WRITERS, "w");
         writers.progress(300).await;
         for _ in 0..5 {

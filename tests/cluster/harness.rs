@@ -1,6 +1,9 @@
 //! Runs real processes on free loopback ports with temporary directories. All processes are killed on drop. A panic prints the end of each
 //! member's log.
 
+#[path = "warnings.rs"]
+mod warnings;
+
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{File, OpenOptions};
@@ -58,6 +61,8 @@ pub struct Setup {
     pub secured: bool,
     /// No other cluster runs at the same time.
     pub is_alone: bool,
+    /// The test fails if a member logs a warning that `warnings.rs` does not permit.
+    pub is_routine: bool,
 }
 
 impl Default for Setup {
@@ -71,6 +76,7 @@ impl Default for Setup {
             proxied: false,
             secured: false,
             is_alone: false,
+            is_routine: false,
         }
     }
 }
@@ -80,6 +86,14 @@ impl Setup {
         Setup {
             founders,
             ..Setup::default()
+        }
+    }
+
+    /// For a test of a documented procedure or a plain fault.
+    pub fn routine(founders: u64) -> Setup {
+        Setup {
+            is_routine: true,
+            ..Setup::of(founders)
         }
     }
 
@@ -288,6 +302,11 @@ impl Drop for Cluster {
                 let from = (from..text.len()).find(|&at| text.is_char_boundary(at)).unwrap_or(0);
                 println!("---- the end of the log of member {} ----\n{}", node.id, &text[from..]);
             }
+        }
+        if self.setup.is_routine && !std::thread::panicking() {
+            let logs: Vec<String> = self.nodes.iter().map(Node::log_text).collect();
+            let unexpected: Vec<&str> = logs.iter().flat_map(|log| warnings::unexpected(log)).collect();
+            assert!(unexpected.is_empty(), "unexpected warnings:\n{}", unexpected.join("\n"));
         }
     }
 }

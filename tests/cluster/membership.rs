@@ -48,7 +48,7 @@ pub async fn remove(cluster: &Cluster, requested: u64, id: u64) -> (u16, Value) 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_grows_to_five_and_shrinks_to_three_under_load() {
-    let mut cluster = Cluster::start(Setup::of(1)).await;
+    let mut cluster = Cluster::start(Setup::routine(1)).await;
     let initial_members = Writers::start_slow(&[cluster.url(1)], 8, "v", Duration::from_millis(5));
     initial_members.progress(100).await;
 
@@ -219,7 +219,7 @@ fn lines_with(log: &str, text: &str) -> Vec<usize> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_24_leader_transfers_leadership_before_its_removal_and_no_request_fails() {
-    let mut cluster = Cluster::start(Setup::of(3)).await;
+    let mut cluster = Cluster::start(Setup::routine(3)).await;
     let leader = cluster.leader().await;
     let rest: Vec<u64> = cluster.ids().into_iter().filter(|&id| id != leader).collect();
     let urls: Vec<String> = rest.iter().map(|&id| cluster.url(id)).collect();
@@ -250,7 +250,7 @@ async fn rule_24_force_removes_a_member_that_the_reachable_quorum_needs() {
 
 /// Returns `None` if an election intervened and the removal left no quorum to report the result.
 async fn removes_by_force() -> Option<()> {
-    let mut cluster = Cluster::start(Setup::of(3)).await;
+    let mut cluster = Cluster::start(Setup::routine(3)).await;
     let leader = cluster.leader().await;
     let (dead, alive) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     assert!(cluster.put(leader, "k", "v").await.unwrap().is_success());
@@ -298,7 +298,7 @@ async fn unreachable_learner_is_not_promoted() {
 /// The leader reports the replicated log position of each peer, and the last known position of a crashed peer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn match_index_tracks_replication() {
-    let mut cluster = Cluster::start(Setup::of(3)).await;
+    let mut cluster = Cluster::start(Setup::routine(3)).await;
     let leader = cluster.leader().await;
     let others: Vec<u64> = cluster.ids().into_iter().filter(|&id| id != leader).collect();
     let (dead, alive) = (others[0], others[1]);
@@ -334,7 +334,7 @@ async fn match_index_tracks_replication() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn healthy_members_are_reported_healthy_continuously() {
-    let cluster = Cluster::start(Setup::of(3)).await;
+    let cluster = Cluster::start(Setup::routine(3)).await;
     // Retry, because a machine stall of one second makes members unhealthy.
     eventually("all members to be healthy for a while", SOON, async || {
         // Raft clears its activity flags once per election timeout, so sample for three timeouts.
@@ -456,7 +456,7 @@ async fn member_ids_are_range_checked() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn learner_needs_an_explicit_promotion_and_stops_when_removed() {
-    let mut cluster = Cluster::start(Setup::of(1)).await;
+    let mut cluster = Cluster::start(Setup::routine(1)).await;
     for id in [2, 3] {
         let peer_url = cluster.joiner(Some(id)).peer_url.clone();
         let body = json!({ "id": id, "peer_url": peer_url, "role": "learner" });

@@ -35,7 +35,7 @@ async fn begin_to_replace(cluster: &Cluster, requested: u64, remove: u64, add: (
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replacement_uses_one_joint_change() {
-    let mut cluster = Cluster::start(Setup::of(3)).await;
+    let mut cluster = Cluster::start(Setup::routine(3)).await;
     let leader = cluster.leader().await;
     let writers = Writers::start_slow(&[cluster.url(leader % 3 + 1)], 8, "w", Duration::from_millis(5));
     writers.progress(50).await;
@@ -62,7 +62,7 @@ async fn replacement_uses_one_joint_change() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_writes_survive_replacing_the_leader_and_killing_its_successor() {
-    let mut cluster = Cluster::start(Setup::of(3)).await;
+    let mut cluster = Cluster::start(Setup::routine(3)).await;
     let leader = cluster.leader().await;
     let (requested, dies) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let peer_url = cluster.joiner(Some(7)).peer_url.clone();
@@ -93,7 +93,7 @@ async fn acknowledged_writes_survive_replacing_the_leader_and_killing_its_succes
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn existing_member_can_replace_another_member() {
-    let mut cluster = Cluster::start(Setup::of(3)).await;
+    let mut cluster = Cluster::start(Setup::routine(3)).await;
     let leader = cluster.leader().await;
     let peer_url = cluster.joiner(Some(4)).peer_url.clone();
     cluster.node(4).start();
@@ -119,7 +119,7 @@ async fn member_promoted_before_the_request_can_be_a_replacement() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn next_leader_completes_a_pending_replacement() {
-    let mut cluster = Cluster::start(Setup::of(3)).await;
+    let mut cluster = Cluster::start(Setup::routine(3)).await;
     let leader = cluster.leader().await;
     let (gone, stays) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     assert!(cluster.put(gone, "k", "v").await.unwrap().is_success());

@@ -122,7 +122,7 @@ async fn backup_with_disabled_authentication_is_never_open_with_a_root_token_fil
 
 #[tokio::test]
 async fn restored_clusters_repeat_no_lease_id_and_no_revision() {
-    let mut cluster = Cluster::prepare(Setup::of(3)).await;
+    let mut cluster = Cluster::prepare(Setup::routine(3)).await;
     // This backup keeps its level until all restored members run.
     cluster.node(1).add_env("METCD__CLUSTER__FEATURE_LEVEL", "4");
     standalone(&mut cluster, 1, "v").await;

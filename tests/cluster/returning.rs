@@ -9,7 +9,7 @@ use crate::replacing::replace;
 
 /// Starts members 1, 2 and 3, then replaces 2 and 3 with 4 and 5 while 1 is down.
 async fn all_but_one_replaced() -> Cluster {
-    let mut cluster = Cluster::start(Setup::of(3).set("raft.snapshot_entries=50").set("raft.keep_entries=5")).await;
+    let mut cluster = Cluster::start(Setup::routine(3).set("raft.snapshot_entries=50").set("raft.keep_entries=5")).await;
     assert!(cluster.put(1, "before", "v").await.unwrap().is_success());
     cluster.node(1).kill();
     for (old, new, requested) in [(2, 4, 3), (3, 5, 4)] {

@@ -13,6 +13,7 @@ mod joint_consensus;
 mod leader_crash;
 mod lost_proposals;
 mod member_removal;
+mod message_fields;
 mod one_change_at_a_time;
 mod pre_vote;
 mod repeated_entries;

@@ -9,18 +9,19 @@ use std::collections::BTreeMap;
 use raft::eraftpb::{Message, MessageType};
 
 use super::Consensus;
+use super::units::LogIndex;
 
 /// Commit indexes that the leader has sent to its peers.
 #[derive(Debug, Default)]
 pub(super) struct Announcements {
     /// Highest commit index in an append or heartbeat to a peer.
-    sent_commit: BTreeMap<u64, u64>,
+    sent_commit: BTreeMap<u64, LogIndex>,
     /// For each peer, the index of the last pending entry that it forwarded.
-    waits_for: BTreeMap<u64, u64>,
+    waits_for: BTreeMap<u64, LogIndex>,
 }
 
 impl Announcements {
-    pub(super) fn forwarded(&mut self, peer: u64, index: u64) {
+    pub(super) fn forwarded(&mut self, peer: u64, index: LogIndex) {
         self.waits_for.insert(peer, index);
     }
 
@@ -33,7 +34,7 @@ impl Announcements {
         }
     }
 
-    fn knows(&self, peer: u64, commit: u64) -> bool {
+    fn knows(&self, peer: u64, commit: LogIndex) -> bool {
         self.sent_commit.get(&peer).is_some_and(|&sent_commit| sent_commit >= commit)
     }
 
@@ -78,13 +79,13 @@ impl Consensus {
         }
     }
 
-    fn lacking_commit(&self, commit: u64) -> impl Iterator<Item = u64> {
+    fn lacking_commit(&self, commit: LogIndex) -> impl Iterator<Item = u64> {
         let own = self.options.id;
         let peers = self.node.raft.prs().iter().map(|(&id, _)| id);
         peers.filter(move |&id| id != own && !self.announcements.knows(id, commit))
     }
 
-    fn send_commit(&mut self, peer: u64, commit: u64) {
+    fn send_commit(&mut self, peer: u64, commit: LogIndex) {
         if !self.announcements.knows(peer, commit) && self.node.raft.prs().get(peer).is_some() {
             self.node.raft.send_append(peer);
             // Recorded even if Raft holds the message back: a paused peer gets the index when it responds again.

@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 
 use raft::eraftpb::{Message, MessageType};
 
+use super::units::{LogIndex, Term};
 use super::{Consensus, MAX_ENTRY_BYTES};
 
 /// Number of commands that do not wait for further commands. Larger batches save little, and would leave the processors idle.
@@ -20,7 +21,7 @@ const FULL_BATCH: usize = 8;
 struct Batch {
     /// Number of forwarded proposals, and the index of the last one.
     forwarded: usize,
-    index: u64,
+    index: LogIndex,
     /// Sequence number of the last local command, or 0.
     seq: u64,
     since_ms: u64,
@@ -30,7 +31,7 @@ struct Batch {
 #[derive(Debug, Default)]
 pub(super) struct Batching {
     /// Term of the batches in flight.
-    term: u64,
+    term: Term,
     in_flight: VecDeque<Batch>,
     /// Proposals of followers that wait for the next batch. Each counts as one command, so a drain leaves fewer than [`FULL_BATCH`].
     forwarded: Vec<Message>,
@@ -42,7 +43,7 @@ pub(super) struct Batching {
     /// Time at which the waiting commands are proposed.
     deadline_ms: Option<u64>,
     /// The last synced index when Raft last dropped a proposal for its limit of uncommitted bytes. An entry counts until its local sync.
-    pub(super) full_at_index: Option<u64>,
+    pub(super) full_at_index: Option<LogIndex>,
 }
 
 impl Batching {
@@ -95,7 +96,7 @@ impl Consensus {
             return;
         }
         // Under load, the leader has only one entry with its own commands in flight.
-        if self.is_leader() && forwarded == 0 && self.proposals.is_batching(self.tick) {
+        if self.is_leader() && forwarded == 0 && self.proposals.is_batching(self.tick.0) {
             return;
         }
         let (index, seq) = (self.propose_forwarded(), self.propose_local());
@@ -125,7 +126,7 @@ impl Consensus {
     }
 
     /// Appends the entries of followers, and returns the last index or 0. A former leader drops the entries.
-    pub(super) fn propose_forwarded(&mut self) -> u64 {
+    pub(super) fn propose_forwarded(&mut self) -> LogIndex {
         let mut last = 0;
         for mut message in std::mem::take(&mut self.batching.forwarded) {
             if !self.is_leader() {
@@ -156,7 +157,7 @@ impl Consensus {
             return 0;
         }
         let (term, mut last) = (raft.term, 0);
-        while let Some((data, seqs)) = self.proposals.pack(MAX_ENTRY_BYTES, term, self.tick) {
+        while let Some((data, seqs)) = self.proposals.pack(MAX_ENTRY_BYTES, term, self.tick.0) {
             let context = self.context().to_vec();
             if self.node.propose(context, data).is_err() {
                 self.proposals.dropped(&seqs);

@@ -53,7 +53,7 @@ fn message(kind: MessageType, term: u64) -> Message {
 }
 
 /// Creates an initial member of a three-member cluster, with the bootstrap snapshot and an empty log.
-fn initial_member() -> Option<Consensus> {
+pub(super) fn initial_member() -> Option<Consensus> {
     let start = LogStart { index: 1, term: 1 };
     let mut conf_state = ConfState::default();
     conf_state.set_voters(vec![PEERS[0], OWN, PEERS[1]]);

@@ -7,6 +7,7 @@ use raft::eraftpb::{Entry, HardState, Message, Snapshot};
 
 use super::log::FetchRequest;
 use super::log_size::LogSize;
+use super::units::{LogIndex, Term};
 use crate::storage::wal::{LogStart, Recovered};
 
 /// Static configuration of the consensus layer.
@@ -43,7 +44,7 @@ pub struct LogImage {
     /// Result of WAL recovery.
     pub recovered: Recovered,
     /// (first index, term) of each run of equal terms.
-    pub term_runs: Vec<(u64, u64)>,
+    pub term_runs: Vec<(LogIndex, Term)>,
     /// Suffix of the log that includes all entries after the applied index.
     pub tail: Vec<Entry>,
     /// Sizes of the entries.
@@ -59,19 +60,19 @@ pub enum StartError {
         "the state has applied index {applied}, but the log ends at {last}: the log lost data. Remove this member and add it \
          again with a new ID"
     )]
-    StateAhead { applied: u64, last: u64 },
+    StateAhead { applied: LogIndex, last: LogIndex },
     /// The log begins after the state ends.
     #[error(
         "the state has applied index {applied}, but the log begins after {start}: the store lost data. Remove this member and add \
          it again with a new ID"
     )]
-    StateBehind { applied: u64, start: u64 },
+    StateBehind { applied: LogIndex, start: LogIndex },
     /// The log and the state have different terms at the applied index.
     #[error(
         "index {index} has term {state_term} in the state and term {log_term} in the log: their histories differ. Remove this member \
      and add it again with a new ID"
     )]
-    TermMismatch { index: u64, state_term: u64, log_term: u64 },
+    TermMismatch { index: LogIndex, state_term: Term, log_term: Term },
     /// raft-rs returned an error.
     #[error("raft: {0}")]
     Raft(#[from] Error),
@@ -91,7 +92,7 @@ pub enum Input {
     Persisted(u64),
     /// The state machine has applied `index`, which completed the local proposals with the sequence numbers in `settled`.
     Applied {
-        index: u64,
+        index: LogIndex,
         cluster_time_ms: u64,
         settled: Vec<u64>,
     },
@@ -151,7 +152,7 @@ pub struct Effects {
     /// Committed entries for the state machine.
     pub apply: Vec<Entry>,
     /// (token, index) of reads that can be served once the index is applied.
-    pub reads: Vec<(u64, u64)>,
+    pub reads: Vec<(u64, LogIndex)>,
     /// Entries to fetch from the WAL.
     pub fetch: Vec<FetchRequest>,
     /// Some followers lack the commit index. The caller steps [`Input::Announce`] unless an append is sent soon.

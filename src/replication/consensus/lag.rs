@@ -3,13 +3,14 @@
 use std::collections::VecDeque;
 
 use super::Consensus;
+use super::units::{LogIndex, Term};
 
 /// The growth of the leader's log during the last election timeout.
 #[derive(Debug, Default)]
 pub(super) struct Growth {
-    term: u64,
+    term: Term,
     /// Last index of the log at each tick, oldest first.
-    last_indexes: VecDeque<u64>,
+    last_indexes: VecDeque<LogIndex>,
 }
 
 impl Consensus {
@@ -29,7 +30,7 @@ impl Consensus {
     }
 
     /// Returns the last index of the leader's log `ticks` ticks ago, or at its election if that is later.
-    pub(super) fn last_index_before(&self, ticks: usize) -> u64 {
+    pub(super) fn last_index_before(&self, ticks: usize) -> LogIndex {
         let indexes = &self.growth.last_indexes;
         let index = indexes.get(indexes.len().saturating_sub(ticks + 1));
         let index = index.filter(|_| self.growth.term == self.node.raft.term);
@@ -39,6 +40,6 @@ impl Consensus {
     /// Whether a peer has not responded to this leader for an election timeout. A new leader cannot know that yet.
     pub fn is_silent(&self, id: u64) -> bool {
         let has_led = self.growth.term == self.node.raft.term && self.growth.last_indexes.len() > self.options.election_ticks;
-        has_led && id != self.options.id && !self.is_recent(self.answered.get(&id))
+        has_led && id != self.options.id && !self.responds(id)
     }
 }

@@ -7,6 +7,7 @@
 use raft::StateRole;
 
 use super::Consensus;
+use super::units::{Term, Tick};
 
 /// Ticks between the turns of two followers. The first election completes within this time, which avoids a split vote.
 const TURN_TICKS: u64 = 2;
@@ -15,16 +16,19 @@ const TURN_TICKS: u64 = 2;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Suspicion {
     leader: u64,
-    term: u64,
+    term: Term,
     /// The tick at which this member forgot the leader.
-    forgotten_at: Option<u64>,
+    forgotten_at: Option<Tick>,
 }
 
 impl Consensus {
     /// Returns the leader if its heartbeat is overdue. The caller tries to connect to it.
     pub fn silent_leader(&self) -> Option<u64> {
         let raft = &self.node.raft;
-        let heard = self.heard.get(&raft.leader_id).filter(|_| raft.state == StateRole::Follower)?;
+        if raft.state != StateRole::Follower {
+            return None;
+        }
+        let heard = self.contacts.last_message(raft.leader_id)?;
         (self.tick - heard > self.options.heartbeat_ticks as u64).then_some(raft.leader_id)
     }
 

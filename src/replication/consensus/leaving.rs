@@ -24,16 +24,17 @@ use raft::eraftpb::{Message, MessageType};
 use raft::{GetEntriesContext, StateRole};
 
 use super::Consensus;
+use super::units::{LogIndex, Term, Tick};
 
 /// The leader's replication state for a removed member.
 #[derive(Debug)]
 struct Departing {
-    term: u64,
-    since_tick: u64,
+    term: Term,
+    since_tick: Tick,
     /// Commit index that the member must learn, at or slightly after its removal.
-    target: u64,
+    target: LogIndex,
     /// Highest index known to be in the member's log.
-    matched: u64,
+    matched: LogIndex,
     acknowledged: bool,
 }
 
@@ -44,7 +45,7 @@ pub(super) struct Leaving {
     /// The local configuration no longer contains this member.
     is_out: bool,
     /// Tick of the first removal notice from a peer.
-    notified_at: Option<u64>,
+    notified_at: Option<Tick>,
     ticks: usize,
 }
 
@@ -64,7 +65,7 @@ impl Consensus {
         let Some(notified_at) = self.leaving.notified_at else {
             return false;
         };
-        let waited = self.tick.saturating_sub(notified_at);
+        let waited = self.tick - notified_at;
         let is_alone = waited >= self.options.election_ticks as u64 && !self.is_led();
         self.leaving.is_out || is_alone || waited >= self.options.linger_ticks
     }
@@ -91,7 +92,7 @@ impl Consensus {
     }
 
     /// Returns the ID and match index of each member before a configuration change. Empty except on the leader.
-    pub(super) fn matched_before_change(&self) -> Vec<(u64, u64)> {
+    pub(super) fn matched_before_change(&self) -> Vec<(u64, LogIndex)> {
         if self.node.raft.state != StateRole::Leader {
             return Vec::new();
         }
@@ -100,7 +101,7 @@ impl Consensus {
     }
 
     /// Starts tracking the members that a configuration change removed.
-    pub(super) fn note_departures(&mut self, before: Vec<(u64, u64)>) {
+    pub(super) fn note_departures(&mut self, before: Vec<(u64, LogIndex)>) {
         let raft = &self.node.raft;
         for (id, matched) in before {
             if id != self.options.id && raft.prs().get(id).is_none() {
@@ -143,7 +144,7 @@ impl Consensus {
         let (term, is_leader, now, timeout) = (self.node.raft.term, self.is_leader(), self.tick, self.options.linger_ticks);
         let mut departing = std::mem::take(&mut self.leaving.departing);
         departing.retain(|_, member| {
-            let is_notified = member.acknowledged || now.saturating_sub(member.since_tick) >= timeout;
+            let is_notified = member.acknowledged || now - member.since_tick >= timeout;
             let is_done = is_notified && self.is_commit_durable_on_quorum(member.target);
             is_leader && member.term == term && !is_done
         });
@@ -158,7 +159,7 @@ impl Consensus {
     }
 
     /// Whether a quorum has durably committed `target`. The leader counts because it has applied the change.
-    fn is_commit_durable_on_quorum(&self, target: u64) -> bool {
+    fn is_commit_durable_on_quorum(&self, target: LogIndex) -> bool {
         let prs = self.node.raft.prs();
         let conf = prs.conf().to_conf_state();
         let knows = |id: &&u64| **id == self.options.id || prs.get(**id).is_some_and(|progress| progress.committed_index >= target);
@@ -170,7 +171,7 @@ impl Consensus {
     /// that lags further gets the removal notice after the leader's timeout.
     fn replicate_to(&mut self, id: u64, member: &Departing) {
         let log = &self.node.raft.raft_log;
-        let message = |kind: MessageType, commit: u64| {
+        let message = |kind: MessageType, commit: LogIndex| {
             let mut message = Message {
                 from: self.options.id,
                 to: id,

@@ -7,6 +7,7 @@ use protobuf::Message as _;
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 
+use super::units::{LogIndex, Term};
 use crate::state::probe;
 use crate::storage::wal::LogStart;
 
@@ -14,9 +15,9 @@ use crate::storage::wal::LogStart;
 #[derive(Debug)]
 pub struct FetchRequest {
     /// First requested index.
-    pub low: u64,
+    pub low: LogIndex,
     /// End of the range, exclusive.
-    pub high: u64,
+    pub high: LogIndex,
     /// Size limit of the result.
     pub max_bytes: u64,
     /// Passed back to raft-rs when the fetch completes.
@@ -28,13 +29,13 @@ pub struct LogCache {
     initial: RaftState,
     start: LogStart,
     /// (first index, term) of each run of equal terms, beginning with the log start.
-    term_runs: Vec<(u64, u64)>,
+    term_runs: Vec<(LogIndex, Term)>,
     entries: VecDeque<Entry>,
     cached_bytes: usize,
     fetch_requests: RefCell<Vec<FetchRequest>>,
     /// First indexes of in-flight fetches. Avoids duplicates: raft-rs requests a follower's missing entries again on every proposal.
-    fetching: RefCell<BTreeSet<u64>>,
-    fetched: RefCell<BTreeMap<u64, Vec<Entry>>>,
+    fetching: RefCell<BTreeSet<LogIndex>>,
+    fetched: RefCell<BTreeMap<LogIndex, Vec<Entry>>>,
     snapshot: RefCell<Option<Snapshot>>,
     snapshot_wanted: Cell<bool>,
     /// Peers that have responded as witnesses. They never get the offered snapshot.
@@ -44,7 +45,13 @@ pub struct LogCache {
 
 impl LogCache {
     /// The log begins after `start`; `term_runs` covers (start, last], `tail` is its cached end.
-    pub fn new(hard_state: HardState, conf_state: ConfState, start: LogStart, term_runs: Vec<(u64, u64)>, tail: Vec<Entry>) -> LogCache {
+    pub fn new(
+        hard_state: HardState,
+        conf_state: ConfState,
+        start: LogStart,
+        term_runs: Vec<(LogIndex, Term)>,
+        tail: Vec<Entry>,
+    ) -> LogCache {
         let mut log = LogCache {
             initial: RaftState { hard_state, conf_state },
             start,
@@ -73,7 +80,7 @@ impl LogCache {
         log
     }
 
-    fn push_term(&mut self, index: u64, term: u64) {
+    fn push_term(&mut self, index: LogIndex, term: Term) {
         if self.term_runs.last().is_none_or(|&(_, last)| last != term) {
             self.term_runs.push((index, term));
         }
@@ -85,15 +92,15 @@ impl LogCache {
         self.entries.push_back(entry);
     }
 
-    fn last(&self) -> u64 {
+    fn last(&self) -> LogIndex {
         self.entries.back().map_or(self.start.index, |entry| entry.index)
     }
 
-    pub(super) fn cached_after(&self, index: u64) -> impl DoubleEndedIterator<Item = &Entry> {
+    pub(super) fn cached_after(&self, index: LogIndex) -> impl DoubleEndedIterator<Item = &Entry> {
         self.entries.iter().skip((index + 1).saturating_sub(self.first_cached()) as usize)
     }
 
-    pub(super) fn first_cached(&self) -> u64 {
+    pub(super) fn first_cached(&self) -> LogIndex {
         self.entries.front().map_or(self.start.index + 1, |entry| entry.index)
     }
 
@@ -142,7 +149,7 @@ impl LogCache {
     }
 
     /// Evicts entries up to `settled` (applied and durable) while the cache is larger than `max_bytes`.
-    pub fn trim(&mut self, settled: u64, max_bytes: usize) {
+    pub fn trim(&mut self, settled: LogIndex, max_bytes: usize) {
         while self.cached_bytes > max_bytes && self.entries.len() > 1 && self.entries.front().is_some_and(|entry| entry.index <= settled) {
             self.cached_bytes -= self.entries.pop_front().as_ref().map_or(0, weight);
         }
@@ -154,7 +161,7 @@ impl LogCache {
     }
 
     /// Stores the entries fetched from `low` for a single read by raft-rs.
-    pub fn fetched(&mut self, low: u64, entries: Vec<Entry>) {
+    pub fn fetched(&mut self, low: LogIndex, entries: Vec<Entry>) {
         self.fetching.borrow_mut().remove(&low);
         if let Some(first) = entries.first() {
             self.fetched.borrow_mut().insert(first.index, entries);
@@ -198,7 +205,7 @@ impl LogCache {
     }
 
     /// Whether a configuration change or a new peer URL is among the cached entries in (after, upto].
-    pub(super) fn changes_conf_within(&self, after: u64, upto: u64) -> bool {
+    pub(super) fn changes_conf_within(&self, after: LogIndex, upto: LogIndex) -> bool {
         let mut entries = self.cached_after(after).take_while(|entry| entry.index <= upto);
         entries.any(|entry| entry.get_entry_type() != EntryType::EntryNormal || probe::sets_peer_url(entry))
     }
@@ -212,13 +219,28 @@ impl LogCache {
     pub fn cached_bytes(&self) -> usize {
         self.cached_bytes
     }
+
+    /// The cache must have all entries of the log after `settled`.
+    pub(super) fn assert_invariants(&self, settled: LogIndex) {
+        let Some(last) = self.entries.back() else {
+            return assert_eq!(self.cached_bytes, 0, "an empty cache has a size");
+        };
+        let first_index = self.first_cached();
+        assert!(first_index > self.start.index, "the compacted entry {first_index} is cached");
+        assert!(
+            first_index - 1 <= settled.max(self.start.index),
+            "the entries between {settled} and {first_index} were evicted too early"
+        );
+        assert_eq!(last.index - first_index + 1, self.entries.len() as u64, "the cache has a gap");
+        assert_eq!(self.term_runs.last().map(|&(_, term)| term), Some(last.term), "wrong last term");
+    }
 }
 
 /// Returns the index up to which the log can be compacted once the state is durable at `durable_index`.
 ///
 /// `keep_entries` entries are retained for lagging followers, except for entries up to `bulky_index`, which exceed the size limit. Entries
 /// after a snapshot offered at `offered_index` are always retained. The result never exceeds `durable_index` (rule 11).
-pub fn compaction_point(durable_index: u64, keep_entries: u64, bulky_index: u64, offered_index: Option<u64>) -> u64 {
+pub fn compaction_point(durable_index: LogIndex, keep_entries: u64, bulky_index: LogIndex, offered_index: Option<LogIndex>) -> LogIndex {
     if mutant!(CompactTooFar) {
         return durable_index + 2;
     }
@@ -235,7 +257,7 @@ impl Storage for LogCache {
         Ok(self.initial.clone())
     }
 
-    fn entries(&self, low: u64, high: u64, max_size: impl Into<Option<u64>>, context: GetEntriesContext) -> Result<Vec<Entry>> {
+    fn entries(&self, low: LogIndex, high: LogIndex, max_size: impl Into<Option<u64>>, context: GetEntriesContext) -> Result<Vec<Entry>> {
         let max_bytes = max_size.into().unwrap_or(u64::MAX);
         if low <= self.start.index {
             return Err(Error::Store(StorageError::Compacted));
@@ -267,7 +289,7 @@ impl Storage for LogCache {
         Err(Error::Store(StorageError::LogTemporarilyUnavailable))
     }
 
-    fn term(&self, index: u64) -> Result<u64> {
+    fn term(&self, index: LogIndex) -> Result<Term> {
         if index < self.start.index {
             return Err(Error::Store(StorageError::Compacted));
         }
@@ -278,15 +300,15 @@ impl Storage for LogCache {
         Ok(self.term_runs[run - 1].1)
     }
 
-    fn first_index(&self) -> Result<u64> {
+    fn first_index(&self) -> Result<LogIndex> {
         Ok(self.start.index + 1)
     }
 
-    fn last_index(&self) -> Result<u64> {
+    fn last_index(&self) -> Result<LogIndex> {
         Ok(self.last())
     }
 
-    fn snapshot(&self, request_index: u64, to: u64) -> Result<Snapshot> {
+    fn snapshot(&self, request_index: LogIndex, to: u64) -> Result<Snapshot> {
         if self.is_witness(to) {
             self.request_witness_snapshot(to);
             return Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable));

@@ -4,13 +4,15 @@ use std::collections::VecDeque;
 
 use raft::eraftpb::Entry;
 
+use super::units::LogIndex;
+
 /// Estimated size of an entry without its data.
 const ENTRY_OVERHEAD: u64 = 64;
 
 /// Cumulative size of the log at each index.
 #[derive(Debug, Clone, Default)]
 pub struct LogSize {
-    ends: VecDeque<(u64, u64)>,
+    ends: VecDeque<(LogIndex, u64)>,
     /// Cumulative size before the first entry.
     begin: u64,
 }
@@ -34,25 +36,25 @@ impl LogSize {
     }
 
     /// Bytes up to and including `index`.
-    fn end_at(&self, index: u64) -> u64 {
+    fn end_at(&self, index: LogIndex) -> u64 {
         let behind = self.ends.partition_point(|&(at, _)| at <= index);
         behind.checked_sub(1).map_or(self.begin, |last| self.ends[last].1)
     }
 
     /// Discards entries up to `index`.
-    pub fn forget(&mut self, index: u64) {
+    pub fn forget(&mut self, index: LogIndex) {
         self.begin = self.end_at(index);
         let kept = self.ends.partition_point(|&(at, _)| at <= index);
         self.ends.drain(..kept);
     }
 
     /// Returns the size of the entries after `index`.
-    pub fn bytes_after(&self, index: u64) -> u64 {
+    pub fn bytes_after(&self, index: LogIndex) -> u64 {
         self.end() - self.end_at(index)
     }
 
     /// Returns the lowest index `i` for which the entries in `(i, index]` fit in `max_bytes`.
-    pub fn keep_after(&self, index: u64, max_bytes: u64) -> u64 {
+    pub fn keep_after(&self, index: LogIndex, max_bytes: u64) -> LogIndex {
         let end = self.end_at(index);
         if end - self.begin <= max_bytes {
             return 0;

@@ -11,17 +11,26 @@
 //!   peer URL, without which the quorum may be unreachable.
 //! - At most one ReadIndex round is in flight, and each round has a unique context (rule 17). raft-rs 0.7 returns a stale index for a
 //!   repeated context.
+//!
+//! Debug builds check the bookkeeping after each step ([`invariants`]).
 
 mod announce;
 mod batching;
+mod cluster_clock;
+mod contacts;
+mod delivery;
+mod durability;
+mod election;
 pub(crate) mod fuzzing;
 mod health;
+mod invariants;
 mod io;
 mod lag;
 mod leader_crash;
 mod leaving;
 pub mod log;
 mod log_size;
+mod message_fields;
 mod progress;
 pub mod proposals;
 mod reads;
@@ -31,6 +40,7 @@ mod resign;
 mod sent;
 mod status;
 mod successor;
+mod units;
 mod unsynced;
 pub mod validate;
 mod witness;
@@ -40,22 +50,29 @@ pub(crate) use health::stall_limit;
 pub use health::{HealthVerdict, Impairment, Resource, Stall, Vitals, Wait};
 pub use io::{ConfChangeError, Effects, Input, LogImage, Options, Persist, StartError};
 pub use log_size::LogSize;
+pub use message_fields::WITNESS_MARK;
 pub use progress::PeerProgress;
 pub use status::{CAUGHT_UP_ENTRIES, Role, View};
 pub(crate) use successor::select_successor;
-pub use witness::WITNESS_MARK;
+pub(crate) use units::{LogIndex, Term, Tick};
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use raft::eraftpb::{ConfChangeV2, ConfState, Entry, HardState, Message, MessageType};
+use raft::eraftpb::{ConfChangeV2, ConfState, Message, MessageType};
 use raft::{Error, RawNode, SnapshotStatus, StateRole, Storage};
 
 use crate::state::LogPosition;
 use crate::state::command::Stamp;
+use cluster_clock::ClusterClock;
+use contacts::Contacts;
+use delivery::Delivery;
+use durability::Durability;
+use election::Elections;
 use log::LogCache;
 use proposals::{Proposal, Proposals};
 use reads::Reads;
+use units::ReadyNumber;
 use validate::Implausible;
 
 /// Maximum size of the commands that are batched into one Raft entry.
@@ -68,11 +85,6 @@ const MAX_WITNESS_CACHED_BYTES: usize = 256 << 10;
 const MAX_UNCOMMITTED_BYTES: u64 = 128 << 20;
 /// Maximum size of the committed entries in one Ready.
 const MAX_COMMITTED_BYTES: u64 = 8 << 20;
-
-/// A candidate waits at most this many election timeouts for votes.
-const MAX_VOTE_TIMEOUTS: u64 = 16;
-/// Election timeouts after which a member that abstains starts an election. Its peers have two attempts in that time.
-const ABSTAINING_TIMEOUTS: u64 = 3;
 
 /// Number of rejected messages that are logged as warnings per process. Later rejections are logged at debug level.
 const MAX_LOGGED_REJECTIONS: usize = 100;
@@ -94,51 +106,15 @@ pub struct Consensus {
     node: RawNode<LogCache>,
     proposals: Proposals,
     reads: Reads,
-    tick: u64,
+    tick: Tick,
     now_ms: u64,
-    /// Offset from `now_ms` to the informational wall-clock time in entries. `None` until all members can decode that field.
-    wall_clock_offset_ms: Option<u64>,
-    /// Tick of the last message from each peer.
-    heard: BTreeMap<u64, u64>,
-    /// Tick of the last response from each peer. Only a response proves reachability: a peer with a wrong address or behind a firewall can
-    /// still send. `recent_active` of raft-rs is unsuitable because it is cleared once per election timeout.
-    answered: BTreeMap<u64, u64>,
-    /// Number of campaigns, which seeds the election timeout. A failed pre-vote does not change the term, so two members could otherwise
-    /// keep drawing equal timeouts.
-    attempt: u64,
-    /// See [`yields_to`](Self::yields_to).
-    yielded_attempt: Option<u64>,
-    /// Election timeouts for which a candidate waits. Each voter syncs its vote first, so the number doubles after a failure.
-    vote_timeouts: u64,
-    /// Time that this member has spent on syncs of its term and vote in the current election.
-    vote_sync_ticks: u64,
+    clock: ClusterClock,
+    contacts: Contacts,
+    elections: Elections,
+    durability: Durability,
+    delivery: Delivery,
     health: health::Health,
     resignation: Option<resign::Resignation>,
-    /// Messages that are held until the batch with the given number is durable.
-    held: VecDeque<(u64, Vec<Message>)>,
-    /// Numbers of Readies that await durability: (number, needs the WAL).
-    unpersisted: VecDeque<(u64, bool)>,
-    /// Term and vote of the latest hard state.
-    term_and_vote: (u64, u64),
-    /// Number of the Ready that last changed the term or vote, until it is durable.
-    unsynced_vote_ready: Option<u64>,
-    /// A hard state in which only the commit index changed. It is written with the next batch, and gets a separate sync only if it commits
-    /// a configuration change.
-    lazy_hard_state: Option<HardState>,
-    /// Highest commit index that was scanned for configuration changes.
-    noted_commit: u64,
-    /// Number of the Ready that committed a configuration change. Committed entries are held in `gated` until that Ready is durable.
-    conf_gate: Option<u64>,
-    gated: Vec<Entry>,
-    /// Last index that was taken for the state machine.
-    handed_index: u64,
-    /// Last committed index that Raft returned. It lags behind `handed_index` after [`take_unsynced`](Self::take_unsynced).
-    returned_index: u64,
-    /// Applied index of the state machine. It is reported to Raft once the log is durable up to that index.
-    applied_index: u64,
-    /// Last applied cluster time. `leader_clock` is (term, cluster time, local time) at the leader's first applied entry of the term.
-    cluster_time_ms: u64,
-    leader_clock: Option<(u64, u64, u64)>,
     batching: batching::Batching,
     announcements: announce::Announcements,
     sent: sent::Sent,
@@ -183,8 +159,8 @@ impl Consensus {
         if mutant!(ForgetVote) {
             hard_state.vote = 0;
         }
-        let term_and_vote = (hard_state.term, hard_state.vote);
-        let noted_commit = hard_state.commit;
+        let durability = Durability::new(&hard_state);
+        let delivery = Delivery::new(applied.index, hard_state.commit);
         let mut conf_state = applied.conf_state.clone();
         if mutant!(LearnerVotes) {
             conf_state.voters.append(&mut conf_state.learners);
@@ -205,29 +181,14 @@ impl Consensus {
             health: health::Health::new(options.id),
             options,
             node,
-            tick: 0,
+            tick: Tick(0),
             now_ms: 0,
-            wall_clock_offset_ms: None,
-            heard: BTreeMap::new(),
-            answered: BTreeMap::new(),
-            attempt: 0,
-            yielded_attempt: None,
-            vote_timeouts: 1,
-            vote_sync_ticks: 0,
+            clock: ClusterClock::new(cluster_time_ms),
+            contacts: Contacts::default(),
+            elections: Elections::new(),
+            durability,
+            delivery,
             resignation: None,
-            held: VecDeque::new(),
-            unpersisted: VecDeque::new(),
-            term_and_vote,
-            unsynced_vote_ready: None,
-            lazy_hard_state: None,
-            noted_commit,
-            conf_gate: None,
-            gated: Vec::new(),
-            handed_index: applied.index,
-            returned_index: applied.index,
-            applied_index: applied.index,
-            cluster_time_ms,
-            leader_clock: None,
             batching: batching::Batching::default(),
             announcements: announce::Announcements::default(),
             sent: sent::Sent::default(),
@@ -257,7 +218,7 @@ impl Consensus {
             Input::Tick => self.handle_tick(),
             Input::Message(message) => self.handle_message(message),
             Input::Read(token) => self.reads.add(token),
-            Input::Persisted(number) => self.handle_persisted(number),
+            Input::Persisted(number) => self.handle_persisted(ReadyNumber(number)),
             Input::Applied {
                 index,
                 cluster_time_ms,
@@ -296,6 +257,7 @@ impl Consensus {
             }
         }
         self.draw_election_timeout();
+        self.debug_assert_invariants();
     }
 
     /// Sets the current time from the caller's monotonic clock. The epoch is arbitrary.
@@ -306,19 +268,19 @@ impl Consensus {
 
     /// Sets the wall-clock time for new entries. Must not be called until all members can decode it.
     pub fn set_time_of_day(&mut self, day_ms: u64) {
-        self.wall_clock_offset_ms = Some(day_ms.saturating_sub(self.now_ms));
+        self.clock.set_time_of_day(day_ms, self.now_ms);
     }
 
     /// Queues a proposal and returns its sequence number.
     pub fn propose(&mut self, proposal: Proposal) -> u64 {
-        let seq = self.proposals.add(proposal, self.tick);
+        let seq = self.proposals.add(proposal, self.tick.0);
         self.count_concurrent();
         seq
     }
 
     /// Proposes a configuration change on the leader. Fails if another change is pending, because Raft would silently drop the new one
     /// (rule 21). Returns the index and term of the entry. The change takes effect only if an entry with that index and term is applied.
-    pub fn propose_conf_change(&mut self, change: &ConfChangeV2) -> Result<(u64, u64), ConfChangeError> {
+    pub fn propose_conf_change(&mut self, change: &ConfChangeV2) -> Result<(LogIndex, Term), ConfChangeError> {
         let raft = &self.node.raft;
         if raft.state != StateRole::Leader || raft.lead_transferee.is_some() || self.options.witness {
             return Err(ConfChangeError::NotLeader);
@@ -373,7 +335,7 @@ impl Consensus {
     /// Whether committed entries are waiting to be applied. A received snapshot must wait for them. Otherwise it would be installed first,
     /// and a configuration change among the entries would be applied twice.
     pub fn is_applying(&self) -> bool {
-        self.handed_index > self.applied_index
+        self.delivery.is_applying()
     }
 
     /// Returns the effects of all inputs since the last call.
@@ -397,6 +359,7 @@ impl Consensus {
             // The state of a witness would erase the keys of the receiver.
             self.effects.snapshot_wanted = false;
         }
+        self.debug_assert_invariants();
         std::mem::take(&mut self.effects)
     }
 
@@ -411,7 +374,7 @@ impl Consensus {
         if self.has_lost_log {
             return;
         }
-        let expired = self.proposals.expire(self.tick);
+        let expired = self.proposals.expire(self.tick.0);
         self.effects.expired.extend(expired);
         self.act_on_suspicion();
         if self.resubmission_is_safe() {
@@ -431,7 +394,7 @@ impl Consensus {
         self.note_growth();
         self.tick_witnesses();
         self.tick_candidacy();
-        let settled = self.applied_index.min(self.returned_index);
+        let settled = self.delivery.settled_index();
         let max_bytes = if self.options.witness {
             MAX_WITNESS_CACHED_BYTES
         } else {
@@ -444,24 +407,18 @@ impl Consensus {
         let raft = &self.node.raft;
         let state_before = raft.state;
         if raft.leader_id != raft::INVALID_ID {
-            self.vote_timeouts = 1;
-            self.vote_sync_ticks = 0;
+            self.elections.note_leader();
         }
         // No peer can respond before this sync, which holds back all messages (rule 3). The time is not their silence.
         if state_before != StateRole::Leader && raft.leader_id == raft::INVALID_ID && !self.is_bound() && !mutant!(FixedElectionTimeout) {
-            self.vote_sync_ticks += 1;
+            self.elections.note_sync_tick();
             return;
         }
         if self.is_installing() && raft.election_elapsed + 1 >= raft.randomized_election_timeout() {
             // Keep the election timeout expired, so that this member still grants votes.
             self.node.raft.election_elapsed = self.options.election_ticks.max(raft.election_elapsed);
         } else if self.node.tick() && matches!(self.node.raft.state, StateRole::PreCandidate | StateRole::Candidate) {
-            self.attempt += 1;
-            self.vote_sync_ticks = 0;
-            // A failed pre-vote does not count. It needs no sync, and the end of a partition must be noticed quickly.
-            if state_before == StateRole::Candidate && !mutant!(FixedElectionTimeout) {
-                self.vote_timeouts = MAX_VOTE_TIMEOUTS.min(2 * self.vote_timeouts);
-            }
+            self.elections.note_campaign(state_before);
         }
     }
 
@@ -484,10 +441,10 @@ impl Consensus {
         let timeout = self.options.election_ticks as u64;
         // A witness does not apply markers. Its only command is small.
         let max_age = if self.options.witness { timeout } else { u64::MAX };
-        self.proposals.requeue(self.node.raft.term, self.tick, max_age);
+        self.proposals.requeue(self.node.raft.term, self.tick.0, max_age);
         // The commands of a leader are in its log.
         if !self.is_leader() && !self.options.witness {
-            self.proposals.mark_overdue(self.tick, timeout);
+            self.proposals.mark_overdue(self.tick.0, timeout);
         }
     }
 
@@ -506,11 +463,8 @@ impl Consensus {
             }
             return;
         }
-        self.heard.insert(message.from, self.tick);
+        self.contacts.note(message.from, self.tick, is_response(&message));
         self.note_alive(message.from);
-        if is_response(&message) {
-            self.answered.insert(message.from, self.tick);
-        }
         self.health.note(&message, self.node.raft.term);
         self.note_departing(&message);
         self.note_witness(&message);
@@ -535,7 +489,7 @@ impl Consensus {
             return;
         }
         if self.yields_to(&message) {
-            self.yielded_attempt = Some(self.attempt);
+            self.elections.note_yield();
             self.node.raft.become_follower(self.node.raft.term, raft::INVALID_ID);
         }
         let (kind, from) = (message.get_msg_type(), message.from);
@@ -561,36 +515,20 @@ impl Consensus {
             return false;
         }
         let can_win = message.term > raft.term && raft.raft_log.is_up_to_date(message.index, message.log_term);
-        // A peer that gets no responses keeps repeating its request, so a member never yields twice in a row.
-        can_win && message.from < raft.id && self.yielded_attempt != Some(self.attempt.wrapping_sub(1))
+        can_win && message.from < raft.id && self.elections.may_yield()
     }
 
-    fn handle_persisted(&mut self, number: u64) {
-        let mut upto = number;
-        while let Some(&(next, needs_wal)) = self.unpersisted.front() {
-            if next > number && needs_wal {
-                break;
-            }
-            upto = upto.max(next);
-            self.unpersisted.pop_front();
-        }
-        self.node.on_persist_ready(upto);
-        self.unsynced_vote_ready.take_if(|unsynced_vote_ready| *unsynced_vote_ready <= upto);
-        if self.conf_gate.take_if(|gate| *gate <= upto).is_some() {
-            self.effects.apply.append(&mut self.gated);
-        }
-        while self.held.front().is_some_and(|&(held, _)| held <= upto) {
-            if let Some((_, messages)) = self.held.pop_front() {
-                self.effects.messages.extend(messages);
-            }
-        }
+    fn handle_persisted(&mut self, synced: ReadyNumber) {
+        let completed = self.durability.complete(synced, &mut self.effects.messages);
+        self.node.on_persist_ready(completed.0);
+        self.delivery.maybe_open_gate(completed, &mut self.effects.apply);
         self.advance_apply();
     }
 
-    fn handle_applied(&mut self, index: u64, cluster_time_ms: u64, settled: &[u64]) {
-        self.applied_index = self.applied_index.max(index);
+    fn handle_applied(&mut self, index: LogIndex, cluster_time_ms: u64, settled: &[u64]) {
+        self.delivery.note_applied(index);
         self.advance_apply();
-        self.cluster_time_ms = self.cluster_time_ms.max(cluster_time_ms);
+        self.clock.note_applied(cluster_time_ms);
         for &seq in settled {
             self.proposals.settle(seq);
         }
@@ -599,7 +537,7 @@ impl Consensus {
     /// Raft requires applied entries to be durable in its log. After a snapshot, the state machine can briefly be ahead of the log.
     fn advance_apply(&mut self) {
         let log = &self.node.raft.raft_log;
-        let reachable = self.applied_index.min(log.persisted).min(log.committed);
+        let reachable = self.delivery.applied_index().min(log.persisted).min(log.committed);
         if reachable > log.applied {
             self.node.advance_apply_to(reachable);
         }
@@ -608,27 +546,19 @@ impl Consensus {
     fn run_leader_clock(&mut self) {
         let raft = &self.node.raft;
         if raft.state != StateRole::Leader {
-            self.leader_clock = None;
-            return;
-        }
-        if raft.apply_to_current_term() && self.leader_clock.is_none_or(|(term, _, _)| term != raft.term) {
-            self.leader_clock = Some((raft.term, self.cluster_time_ms, self.now_ms));
+            self.clock.stop();
+        } else if raft.apply_to_current_term() {
+            self.clock.run(raft.term, self.now_ms);
         }
     }
 
-    /// Returns the cluster time: the last applied stamp plus the leader's monotonic time since its first applied entry of the term. Cluster
-    /// time does not advance before that entry, and does not depend on the wall clock.
+    /// Returns the cluster time, which advances only on the leader ([`cluster_clock`]).
     pub fn stamp(&self) -> Stamp {
-        match self.leader_clock {
-            Some((_, base_ms, since_ms)) => Stamp(self.cluster_time_ms.max(base_ms + self.now_ms.saturating_sub(since_ms))),
-            None => Stamp(self.cluster_time_ms),
-        }
+        self.clock.stamp(self.now_ms)
     }
 
-    /// Encodes the timestamp for the context of a new entry.
     fn context(&self) -> Bytes {
-        self.stamp()
-            .encode_with(self.wall_clock_offset_ms.map(|begins_ms| begins_ms.saturating_add(self.now_ms)))
+        self.clock.context(self.now_ms)
     }
 
     fn stamp_entries(&self, message: &mut Message) {
@@ -691,7 +621,7 @@ impl Consensus {
                 return;
             }
             if mutant!(ReadWithoutQuorum) {
-                let index = self.applied_index;
+                let index = self.delivery.applied_index();
                 self.effects.reads.extend(self.reads.finish_round(&context, index));
                 return;
             }
@@ -700,45 +630,20 @@ impl Consensus {
     }
 
     fn draw_election_timeout(&mut self) {
-        let base = self.options.election_ticks as u64;
-        let draw = mix(&[self.options.seed, self.options.id, self.node.raft.term, self.attempt]) % election_spread(base);
-        let timeouts = if self.node.raft.state == StateRole::Candidate {
-            self.vote_timeouts
-        } else if self.abstains() {
-            ABSTAINING_TIMEOUTS
-        } else {
-            1
-        };
-        // A voter with an equal disk can need one sync for the term and one for its vote. The other voters must wait for it too.
-        let for_syncs = (2 * self.vote_sync_ticks / base).min(MAX_VOTE_TIMEOUTS / 2);
-        let timeouts = MAX_VOTE_TIMEOUTS.min(timeouts + for_syncs);
-        self.node.raft.set_randomized_election_timeout((timeouts * (base + draw)) as usize);
+        let raft = &self.node.raft;
+        let ticks = self.elections.timeout_ticks(&self.options, raft.term, raft.state, self.abstains());
+        self.node.raft.set_randomized_election_timeout(ticks);
     }
 }
 
-/// Election timeouts are drawn from [T, 1.4 T).
-fn election_spread(base_ticks: u64) -> u64 {
-    (base_ticks * 2 / 5).max(1)
-}
-
-/// Hashes several numbers with the splitmix64 finalizer.
-fn mix(parts: &[u64]) -> u64 {
-    parts.iter().fold(0x9e37_79b9_7f4a_7c15, |state, &part| {
-        let mut z = state ^ part.wrapping_add(0x9e37_79b9_7f4a_7c15).wrapping_add(state << 6);
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    })
-}
-
 /// Sets all options explicitly, because several defaults of raft-rs are unsafe or unbounded.
-fn raft_config(options: &Options, applied_index: u64) -> raft::Config {
+fn raft_config(options: &Options, applied_index: LogIndex) -> raft::Config {
     raft::Config {
         id: options.id,
         election_tick: options.election_ticks,
         heartbeat_tick: options.heartbeat_ticks,
         min_election_tick: options.election_ticks,
-        max_election_tick: MAX_VOTE_TIMEOUTS as usize * (options.election_ticks + election_spread(options.election_ticks as u64) as usize),
+        max_election_tick: election::max_timeout_ticks(options),
         applied: applied_index,
         max_size_per_msg: options.max_message_bytes,
         max_inflight_msgs: options.max_inflight,

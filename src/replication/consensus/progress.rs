@@ -1,13 +1,14 @@
 //! [`PeerProgress`], from which the leader selects successors and admits membership changes.
 
 use super::health::Impairment;
+use super::units::LogIndex;
 
 /// The leader's view of a member.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct PeerProgress {
     pub id: u64,
     /// Highest index known to be in its log.
-    pub match_index: u64,
+    pub match_index: LogIndex,
     /// The member responded within the last election timeout, and its disk and store do not hang.
     pub active: bool,
     /// A snapshot is being sent to the member.

@@ -397,6 +397,14 @@ impl Proposals {
         }
         self.entries.pop_back();
     }
+
+    pub(super) fn assert_invariants(&self) {
+        assert!(self.queue.len() <= self.pending.len(), "more commands are queued than pending");
+        match self.queue.first() {
+            Some(seq) => assert!(self.pending.contains_key(seq), "the queued command {seq} is not pending"),
+            None => assert_eq!(self.queued_bytes, 0, "an empty queue has a size"),
+        }
+    }
 }
 
 /// Appends a protobuf varint field. The payload is framed manually because its commands are already encoded. A test checks that the result

@@ -1,5 +1,7 @@
 //! ReadIndex rounds. At most one round is in flight, and it serves all reads that were waiting when it started.
 
+use super::units::{LogIndex, Term, Tick};
+
 /// ReadIndex state of this member.
 #[derive(Debug)]
 pub struct Reads {
@@ -8,17 +10,17 @@ pub struct Reads {
     counter: u64,
     waiting: Vec<u64>,
     round: Option<Round>,
-    leadership: (u64, u64),
+    leadership: (Term, u64),
     /// Round timeout in ticks, estimated from previous rounds.
     timeout: u64,
-    now_tick: u64,
+    now_tick: Tick,
 }
 
 #[derive(Debug)]
 struct Round {
     context: Vec<u8>,
     tokens: Vec<u64>,
-    since_tick: u64,
+    since_tick: Tick,
 }
 
 impl Reads {
@@ -31,7 +33,7 @@ impl Reads {
             round: None,
             leadership: (0, 0),
             timeout: 0,
-            now_tick: 0,
+            now_tick: Tick(0),
         }
     }
 
@@ -45,7 +47,7 @@ impl Reads {
     }
 
     /// Starts a round for all waiting reads and returns its context, which is unique for each attempt (rule 17).
-    pub fn begin_round(&mut self, tick: u64) -> Option<Vec<u8>> {
+    pub fn begin_round(&mut self, tick: Tick) -> Option<Vec<u8>> {
         if self.round.is_some() || self.waiting.is_empty() {
             return None;
         }
@@ -65,10 +67,10 @@ impl Reads {
     }
 
     /// Completes the round with this context and returns (token, `index`) for its reads. Ignores contexts of abandoned rounds.
-    pub fn finish_round(&mut self, context: &[u8], index: u64) -> Vec<(u64, u64)> {
+    pub fn finish_round(&mut self, context: &[u8], index: LogIndex) -> Vec<(u64, LogIndex)> {
         match self.round.take_if(|round| round.context == context) {
             Some(round) => {
-                self.timeout = 2 * self.now_tick.saturating_sub(round.since_tick);
+                self.timeout = 2 * self.now_tick.0.saturating_sub(round.since_tick.0);
                 let index = if mutant!(ReadBeforeApplied) { 0 } else { index };
                 round.tokens.into_iter().map(|token| (token, index)).collect()
             }
@@ -80,21 +82,17 @@ impl Reads {
     ///
     /// The timeout stays between `least` and `most` ticks. It doubles after a timeout, and is otherwise twice the duration of the last
     /// confirmed round. With a fixed timeout, no round would complete on a high-latency network.
-    pub fn handle_tick(&mut self, tick: u64, least: u64, most: u64) {
+    pub fn handle_tick(&mut self, tick: Tick, least: u64, most: u64) {
         self.now_tick = tick;
         let timeout = self.timeout.min(most).max(least);
-        if self
-            .round
-            .as_ref()
-            .is_some_and(|round| tick.saturating_sub(round.since_tick) > timeout)
-        {
+        if self.round.as_ref().is_some_and(|round| tick - round.since_tick > timeout) {
             self.timeout = 2 * timeout;
             self.give_up();
         }
     }
 
     /// Abandons the round if the term or leader has changed (rule 18).
-    pub fn watch_leader(&mut self, term: u64, leader: u64) {
+    pub fn watch_leader(&mut self, term: Term, leader: u64) {
         if self.leadership != (term, leader) {
             self.leadership = (term, leader);
             self.timeout = 0;
@@ -119,11 +117,11 @@ mod tests {
     fn read_never_joins_a_round_in_flight() {
         let mut reads = Reads::new(1, 1);
         reads.add(10);
-        let first = reads.begin_round(0).unwrap();
+        let first = reads.begin_round(Tick(0)).unwrap();
         reads.add(11);
-        assert_eq!(reads.begin_round(0), None);
+        assert_eq!(reads.begin_round(Tick(0)), None);
         assert_eq!(reads.finish_round(&first, 5), [(10, 5)]);
-        let second = reads.begin_round(0).unwrap();
+        let second = reads.begin_round(Tick(0)).unwrap();
         assert_ne!(first, second);
         assert_eq!(reads.finish_round(&second, 6), [(11, 6)]);
     }
@@ -136,7 +134,7 @@ mod tests {
             let mut reads = Reads::new(member, boot);
             for reader in 0..2 {
                 reads.add(reader);
-                let context = reads.begin_round(0).unwrap();
+                let context = reads.begin_round(Tick(0)).unwrap();
                 reads.finish_round(&context, 5);
                 contexts.push(context);
             }
@@ -152,15 +150,15 @@ mod tests {
         let mut reads = Reads::new(1, 1);
         reads.add(10);
         reads.add(11);
-        let shared = reads.begin_round(0).unwrap();
+        let shared = reads.begin_round(Tick(0)).unwrap();
         assert_eq!(reads.finish_round(&shared, 5), [(10, 5), (11, 5)]);
-        assert_eq!(reads.begin_round(0), None, "no read is left waiting");
+        assert_eq!(reads.begin_round(Tick(0)), None, "no read is left waiting");
         // A retry includes the reads that arrived during the first attempt.
         reads.add(12);
-        reads.begin_round(0).unwrap();
+        reads.begin_round(Tick(0)).unwrap();
         reads.add(13);
-        reads.handle_tick(5, 4, 4);
-        let retry = reads.begin_round(5).unwrap();
+        reads.handle_tick(Tick(5), 4, 4);
+        let retry = reads.begin_round(Tick(5)).unwrap();
         assert_eq!(reads.finish_round(&retry, 6), [(12, 6), (13, 6)]);
     }
 
@@ -168,11 +166,11 @@ mod tests {
     fn retry_uses_a_new_context_and_ignores_the_late_response() {
         let mut reads = Reads::new(1, 1);
         reads.add(10);
-        let lost = reads.begin_round(0).unwrap();
-        reads.handle_tick(4, 4, 4);
+        let lost = reads.begin_round(Tick(0)).unwrap();
+        reads.handle_tick(Tick(4), 4, 4);
         assert!(!reads.is_idle());
-        reads.handle_tick(5, 4, 4);
-        let retry = reads.begin_round(5).unwrap();
+        reads.handle_tick(Tick(5), 4, 4);
+        let retry = reads.begin_round(Tick(5)).unwrap();
         assert_ne!(lost, retry);
         assert!(reads.finish_round(&lost, 5).is_empty());
         assert_eq!(reads.finish_round(&retry, 7), [(10, 7)]);
@@ -182,9 +180,9 @@ mod tests {
     fn round_timeout_adapts_to_latency() {
         let mut reads = Reads::new(1, 1);
         let took = |reads: &mut Reads, begun: u64, most: u64| {
-            let context = reads.begin_round(begun).unwrap();
+            let context = reads.begin_round(Tick(begun)).unwrap();
             let given_up = (begun + 1..).find(|&tick| {
-                reads.handle_tick(tick, 4, most);
+                reads.handle_tick(Tick(tick), 4, most);
                 reads.is_idle()
             });
             (context, given_up.unwrap() - begun)
@@ -193,8 +191,8 @@ mod tests {
         let tries: Vec<u64> = (0..4).map(|n| took(&mut reads, 100 * n, 20).1).collect();
         assert_eq!(tries, [5, 9, 17, 21], "the timeout doubles up to its limit");
         // A round that is confirmed after 6 ticks sets the timeout to 12 ticks.
-        let context = reads.begin_round(500).unwrap();
-        reads.handle_tick(506, 4, 20);
+        let context = reads.begin_round(Tick(500)).unwrap();
+        reads.handle_tick(Tick(506), 4, 20);
         assert_eq!(reads.finish_round(&context, 5), [(10, 5)]);
         reads.add(11);
         assert_eq!(took(&mut reads, 600, 20).1, 13);
@@ -208,9 +206,9 @@ mod tests {
         let mut reads = Reads::new(1, 1);
         reads.watch_leader(3, 2);
         reads.add(10);
-        reads.begin_round(0).unwrap();
+        reads.begin_round(Tick(0)).unwrap();
         reads.watch_leader(4, 3);
         assert!(reads.is_idle());
-        assert!(reads.begin_round(0).is_some());
+        assert!(reads.begin_round(Tick(0)).is_some());
     }
 }

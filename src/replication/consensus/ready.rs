@@ -3,42 +3,32 @@
 use raft::Storage;
 use raft::eraftpb::{HardState, Message, MessageType};
 
+use super::units::{LogIndex, ReadyNumber, Term};
 use super::{Consensus, Persist};
 use crate::storage::wal::LogStart;
 
 impl Consensus {
     pub(super) fn handle_ready(&mut self) {
         let mut ready = self.node.ready();
-        let number = ready.number();
+        let number = ReadyNumber(ready.number());
         let must_sync = ready.must_sync();
 
         for state in ready.take_read_states() {
             self.effects.reads.extend(self.reads.finish_round(&state.request_ctx, state.index));
         }
 
-        let hard_state = ready.hs().cloned();
-        let moved = hard_state.as_ref().is_some_and(|now| (now.term, now.vote) != self.term_and_vote);
         let mut commits_conf = false;
-        if let Some(now) = hard_state {
-            self.term_and_vote = (now.term, now.vote);
-            commits_conf = self.node.store().changes_conf_within(self.noted_commit, now.commit) && !mutant!(LazyConfCommit);
-            self.noted_commit = self.noted_commit.max(now.commit);
-            self.lazy_hard_state = Some(now);
+        if let Some(hard_state) = ready.hs() {
+            let scanned_index = self.delivery.note_commit(hard_state.commit);
+            commits_conf = self.node.store().changes_conf_within(scanned_index, hard_state.commit) && !mutant!(LazyConfCommit);
+            self.durability.note_hard_state(number, hard_state.clone());
         }
         if commits_conf {
-            self.conf_gate = Some(number);
+            self.delivery.close_gate(number);
         }
 
         // These entries are already durable: Raft returns committed entries only from the persisted part of the log.
-        let mut committed = ready.take_committed_entries();
-        self.returned_index = committed.last().map_or(self.returned_index, |entry| entry.index);
-        committed.retain(|entry| entry.index > self.handed_index);
-        self.handed_index = committed.last().map_or(self.handed_index, |entry| entry.index);
-        if self.conf_gate.is_some() {
-            self.gated.extend(committed);
-        } else {
-            self.effects.apply.extend(committed);
-        }
+        self.delivery.deliver(ready.take_committed_entries(), &mut self.effects.apply);
 
         let mut messages = ready.take_messages();
         let mut held = ready.take_persisted_messages();
@@ -46,7 +36,7 @@ impl Consensus {
         let is_request = |message: &mut Message| matches!(message.get_msg_type(), MessageType::MsgPropose | MessageType::MsgReadIndex);
         messages.extend(held.extract_if(.., is_request));
         // The response to a heartbeat depends only on the term. Behind slow syncs, it would cost a healthy leader its quorum.
-        let awaits_sync = must_sync || commits_conf || !self.unpersisted.is_empty();
+        let awaits_sync = must_sync || commits_conf || !self.durability.is_idle();
         if awaits_sync && !mutant!(HoldHeartbeats) {
             for mut response in held.extract_if(.., |message| message.get_msg_type() == MessageType::MsgHeartbeatResponse) {
                 // The leader takes this index as proof that the commit of a configuration change is durable (`leaving`).
@@ -54,10 +44,7 @@ impl Consensus {
                 messages.push(response);
             }
         }
-        if moved {
-            self.unsynced_vote_ready = Some(number);
-        }
-        if self.unsynced_vote_ready.is_some() {
+        if !self.durability.is_vote_durable() {
             // Rule 3: after a change of term or vote, all messages are held until the sync completes. This includes a leader's messages and
             // the messages of later Readies.
             held.extend(messages);
@@ -71,7 +58,7 @@ impl Consensus {
         }
 
         let mut persist = Persist {
-            number,
+            number: number.0,
             ..Persist::default()
         };
         if !ready.snapshot().is_empty() {
@@ -94,7 +81,7 @@ impl Consensus {
         self.node.advance_append_async(ready);
 
         if must_sync || commits_conf {
-            persist.hard_state = self.lazy_hard_state.take();
+            persist.hard_state = self.durability.take_hard_state();
             if persist.snapshot.is_some() && persist.hard_state.is_none() {
                 // The log is reset, so the term and vote must be written again.
                 persist.hard_state = Some(self.node.raft.hard_state());
@@ -104,27 +91,25 @@ impl Consensus {
             }
             self.effects.persist.push(persist);
             if mutant!(CountBeforeSync) {
-                self.node.on_persist_ready(number);
+                self.node.on_persist_ready(number.0);
             }
-            self.unpersisted.push_back((number, true));
-            self.held.push_back((number, held));
-        } else if self.unpersisted.is_empty() {
+            self.durability.await_write(number, held);
+        } else if self.durability.is_idle() {
             // No write is needed or in flight. A new commit index needs no sync because it can be relearned.
             self.effects.messages.extend(held);
-            self.node.on_persist_ready(number);
+            self.node.on_persist_ready(number.0);
         } else {
-            self.unpersisted.push_back((number, false));
-            self.held.push_back((number, held));
+            self.durability.await_earlier_writes(number, held);
         }
     }
 
     /// Takes the latest unwritten hard state. It is written during graceful shutdown to preserve the commit index.
     pub fn take_lazy_hard_state(&mut self) -> Option<HardState> {
-        self.lazy_hard_state.take()
+        self.durability.take_hard_state()
     }
 
     /// Returns the term at `index`, or `None` if the index is outside the log.
-    pub fn term_at(&self, index: u64) -> Option<u64> {
+    pub fn term_at(&self, index: LogIndex) -> Option<Term> {
         self.node.store().term(index).ok()
     }
 }

@@ -10,6 +10,7 @@ use raft::ProgressState;
 use raft::eraftpb::MessageType;
 
 use super::Consensus;
+use super::units::LogIndex;
 
 impl Consensus {
     /// Corrects and shortens the outgoing appends.
@@ -36,12 +37,12 @@ impl Consensus {
     }
 
     /// Returns the part of a peer's progress that a rejection changes, unless Raft ignores it.
-    pub(super) fn position_of(&self, peer: u64) -> Option<(ProgressState, u64)> {
+    pub(super) fn position_of(&self, peer: u64) -> Option<(ProgressState, LogIndex)> {
         self.node.raft.prs().get(peer).map(|progress| (progress.state, progress.next_idx))
     }
 
     /// Called after Raft has processed the rejection of an append that followed `index`. `before` is the earlier position of the peer.
-    pub(super) fn note_rejection(&mut self, peer: u64, index: u64, before: Option<(ProgressState, u64)>) {
+    pub(super) fn note_rejection(&mut self, peer: u64, index: LogIndex, before: Option<(ProgressState, LogIndex)>) {
         // Raft has gone back in the log, or it does not track the peer (`leaving`).
         if before.is_none() || before != self.position_of(peer) {
             return self.sent.note_loss(peer);

@@ -7,6 +7,7 @@ use raft::eraftpb::{Message, MessageType};
 use raft::{Progress, ProgressState};
 
 use super::health::{HealthVerdict, Impairment, PeerFacts, RaftFacts, Resource, Vitals};
+use super::units::{LogIndex, Term, Tick};
 use super::witness::is_on_standby;
 use super::{Consensus, select_successor};
 
@@ -18,8 +19,8 @@ const ATTEMPT_TIMEOUTS: u64 = 10;
 /// The last attempt of this member to resign.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Resignation {
-    term: u64,
-    tick: u64,
+    term: Term,
+    tick: Tick,
 }
 
 fn is_quorum(tracker: &raft::ProgressTracker, counts: &dyn Fn(u64) -> bool) -> bool {
@@ -42,10 +43,10 @@ impl Consensus {
                 let is_due = progress.matched < last_index && !is_on_standby(progress) && !self.needs_data_snapshot(id, progress);
                 peers.push(PeerFacts {
                     id,
-                    responds: self.is_recent(self.answered.get(&id)),
+                    responds: self.responds(id),
                     overdue_ticks: self
-                        .answered
-                        .get(&id)
+                        .contacts
+                        .last_response(id)
                         .map_or(0, |tick| (self.tick - tick).saturating_sub(self.options.heartbeat_ticks as u64)),
                     awaited_after: is_due.then_some(progress.matched),
                     is_locked_out: unreached_by.contains(&id),
@@ -59,11 +60,11 @@ impl Consensus {
             leader: self.is_led().then_some(raft.leader_id),
             commit_index: raft.raft_log.committed,
             last_index,
-            applied_index: (!self.options.witness).then_some(self.applied_index),
+            applied_index: (!self.options.witness).then_some(self.delivery.applied_index()),
             applied_current_term: raft.apply_to_current_term(),
             is_saturated: self.is_apply_behind() || self.is_installing(),
             awaits_disk: self.entry_that_awaits_disk(),
-            in_flight_ticks: self.proposals.in_flight_ticks(self.tick),
+            in_flight_ticks: self.proposals.in_flight_ticks(self.tick.0),
             peers,
             is_quorum: &|counts| is_quorum(raft.prs(), counts),
         };
@@ -73,11 +74,11 @@ impl Consensus {
     /// Returns the index of an entry for which requests wait because of the local log.
     ///
     /// The peers commit without this member's sync, and the memory store applies most entries before it (`unsynced`).
-    fn entry_that_awaits_disk(&self) -> Option<u64> {
+    fn entry_that_awaits_disk(&self) -> Option<LogIndex> {
         let raft = &self.node.raft;
         let log = &raft.raft_log;
-        if let Some(entry) = self.gated.first() {
-            return Some(entry.index);
+        if let Some(index) = self.delivery.first_held_index() {
+            return Some(index);
         }
         // Unsynced entries stay in memory. New ones are dropped at the limit of the cache or at that of Raft.
         let is_full = self.is_apply_behind() || self.batching.full_at_index == Some(log.persisted);
@@ -85,7 +86,7 @@ impl Consensus {
         if log.persisted < log.committed && (is_full || !raft.apply_to_current_term()) {
             return Some(log.persisted + 1);
         }
-        let taken_index = self.handed_index.max(self.applied_index);
+        let taken_index = self.delivery.taken_index();
         if taken_index < log.committed {
             return Some(taken_index + 1);
         }
@@ -115,15 +116,15 @@ impl Consensus {
             return;
         }
         let term = self.node.raft.term;
-        let oldest_tick = self.tick.saturating_sub(ATTEMPT_TIMEOUTS * self.options.election_ticks as u64);
+        let attempt_ticks = ATTEMPT_TIMEOUTS * self.options.election_ticks as u64;
         let has_tried_transfer = self
             .resignation
-            .is_some_and(|earlier| earlier.term == term && earlier.tick >= oldest_tick);
+            .is_some_and(|earlier| earlier.term == term && self.tick - earlier.tick <= attempt_ticks);
         let Some(reason) = self.health.reason_to_resign() else { return };
         // A member whose disk hangs serves its clients only until the next term, which it cannot store (rule 3). That is worse than a
         // slow leader. But if the requests wait for a slow disk, they already wait for the hung one.
         let hangs = |found: &Impairment| {
-            let is_running = found.member == self.options.id || self.is_recent(self.answered.get(&found.member));
+            let is_running = found.member == self.options.id || self.responds(found.member);
             is_running && found.stalled && found.resource == Resource::Disk && !self.is_witness(found.member)
         };
         if !reason.stalled && reason.resource != Resource::Disk && self.health().impairments.iter().any(hangs) {
@@ -154,7 +155,7 @@ impl Consensus {
 
     fn fitter_successor(&self, reason: Impairment, may_lead: impl Fn(u64) -> bool) -> Option<u64> {
         let raft = &self.node.raft;
-        let is_fit = |id: u64| id != raft.id && self.is_recent(self.answered.get(&id)) && self.health.is_fitter(id, reason);
+        let is_fit = |id: u64| id != raft.id && self.responds(id) && self.health.is_fitter(id, reason);
         // If each quorum needs this member, it would delay another leader just as much.
         if !is_quorum(raft.prs(), &is_fit) && !mutant!(ResignWithoutQuorum) {
             return None;

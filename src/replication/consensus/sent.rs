@@ -4,16 +4,18 @@ use std::collections::BTreeMap;
 
 use raft::eraftpb::Message;
 
+use super::units::{LogIndex, Term, Tick};
+
 /// Consecutive entries that were sent to a peer, without a sign of their loss.
 #[derive(Debug)]
 struct Run {
-    term: u64,
-    since_tick: u64,
+    term: Term,
+    since_tick: Tick,
     /// The index before the first entry.
-    after: u64,
-    last: u64,
+    after: LogIndex,
+    last: LogIndex,
     /// The lowest index that a shortened append has followed.
-    checked_from: Option<u64>,
+    checked_from: Option<LogIndex>,
 }
 
 /// The current run of each peer.
@@ -27,7 +29,7 @@ impl Sent {
     }
 
     /// Removes the entries that the receiver was already sent, and records the others.
-    pub(super) fn shorten(&mut self, append: &mut Message, tick: u64) {
+    pub(super) fn shorten(&mut self, append: &mut Message, tick: Tick) {
         if append.entries.is_empty() {
             return;
         }
@@ -56,7 +58,7 @@ impl Sent {
     }
 
     /// Returns the tick at which the peer's run has started, if one of its shortened appends has followed `index`.
-    pub(super) fn shortened_since(&self, peer: u64, index: u64) -> Option<u64> {
+    pub(super) fn shortened_since(&self, peer: u64, index: LogIndex) -> Option<Tick> {
         let run = self.0.get(&peer)?;
         (run.checked_from?..=run.last).contains(&index).then_some(run.since_tick)
     }

@@ -5,6 +5,7 @@ use raft::{ProgressState, StateRole};
 
 use super::Consensus;
 use super::progress::PeerProgress;
+use super::units::{LogIndex, Term, Tick};
 use super::validate::Implausible;
 use super::witness::is_on_standby;
 use crate::storage::wal::LogStart;
@@ -30,18 +31,18 @@ pub enum Role {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct View {
     pub role: Role,
-    pub term: u64,
+    pub term: Term,
     /// Known leader.
     pub leader: Option<u64>,
     /// This member is the leader or heard from the leader within the last election timeout.
     pub is_led: bool,
-    pub commit_index: u64,
+    pub commit_index: LogIndex,
     /// Last durable index of the local log.
-    pub persisted_index: u64,
+    pub persisted_index: LogIndex,
     /// Position before the first log entry.
     pub log_start: LogStart,
     /// Last index in the log.
-    pub last_index: u64,
+    pub last_index: LogIndex,
     /// This member has applied an entry of the current term.
     pub applied_current_term: bool,
     /// A leadership transfer is in progress.
@@ -63,7 +64,7 @@ pub struct View {
 impl Consensus {
     /// Returns the entries of the log that are not applied, including uncommitted entries.
     pub fn unapplied_entries(&self) -> impl DoubleEndedIterator<Item = &Entry> {
-        self.node.store().cached_after(self.applied_index)
+        self.node.store().cached_after(self.delivery.applied_index())
     }
 
     /// Returns the current consensus state.
@@ -102,7 +103,7 @@ impl Consensus {
     }
 
     /// Returns the term and the leader ID without building a [`View`].
-    pub fn leadership(&self) -> (u64, u64) {
+    pub fn leadership(&self) -> (Term, u64) {
         (self.node.raft.term, self.node.raft.leader_id)
     }
 
@@ -121,7 +122,7 @@ impl Consensus {
         let due = self.last_index_before(self.options.election_ticks);
         let moment_ticks = (self.options.election_ticks / 4).max(2 * self.options.heartbeat_ticks);
         let due_at_once = self.last_index_before(moment_ticks);
-        let has_just_responded = |id: u64| self.answered.get(&id).is_some_and(|tick| self.tick - tick <= moment_ticks as u64);
+        let has_just_responded = |id: u64| self.is_within(self.contacts.last_response(id), moment_ticks);
         let mut peers: Vec<PeerProgress> = raft
             .prs()
             .iter()
@@ -132,13 +133,13 @@ impl Consensus {
                     || if mutant!(ForgetHeard) {
                         progress.recent_active
                     } else {
-                        self.is_recent(self.answered.get(&id)) && !self.health().of(id).is_some_and(|found| found.is_hung())
+                        self.responds(id) && !self.health().of(id).is_some_and(|found| found.is_hung())
                     },
                 impairment: self.health().of(id),
                 snapshot: progress.state == ProgressState::Snapshot && !is_on_standby(progress),
                 lags: progress.matched < due,
                 witness: self.is_witness(id),
-                reaches_leader: id == raft.id || self.is_recent(self.heard.get(&id)),
+                reaches_leader: id == raft.id || self.is_heard(id),
                 keeps_up: progress.matched >= due_at_once && (id == raft.id || has_just_responded(id)),
                 round_trip_ms: if id == raft.id { Some(0) } else { self.health.round_trip_ms(id) },
             })
@@ -150,17 +151,27 @@ impl Consensus {
     /// Whether this member is the leader or heard from the leader within the last election timeout.
     pub(super) fn is_led(&self) -> bool {
         let leader = self.node.raft.leader_id;
-        leader != raft::INVALID_ID && (leader == self.options.id || self.is_recent(self.heard.get(&leader)))
+        leader != raft::INVALID_ID && (leader == self.options.id || self.is_heard(leader))
     }
 
     /// Whether the term and vote are durable. Until then, no message of this term is sent (rule 3). raft-rs makes a sole voter leader as
     /// soon as it votes for itself, but a crash before the sync undoes that election.
     pub fn is_bound(&self) -> bool {
-        self.unsynced_vote_ready.is_none()
+        self.durability.is_vote_durable()
     }
 
-    pub(super) fn is_recent(&self, tick: Option<&u64>) -> bool {
-        tick.is_some_and(|tick| self.tick - tick <= self.options.election_ticks as u64)
+    /// Whether the peer has responded within the last election timeout.
+    pub(super) fn responds(&self, peer: u64) -> bool {
+        self.is_within(self.contacts.last_response(peer), self.options.election_ticks)
+    }
+
+    /// Whether the peer has sent any message within the last election timeout.
+    fn is_heard(&self, peer: u64) -> bool {
+        self.is_within(self.contacts.last_message(peer), self.options.election_ticks)
+    }
+
+    fn is_within(&self, tick: Option<Tick>, ticks: usize) -> bool {
+        tick.is_some_and(|tick| self.tick - tick <= ticks as u64)
     }
 
     /// Returns the sender and the reason of a rejected message, for the simulation. A correct peer never causes one.

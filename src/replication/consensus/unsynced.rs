@@ -15,8 +15,8 @@ use super::{Consensus, MAX_COMMITTED_BYTES};
 impl Consensus {
     /// Takes the committed entries that follow those of the last [`drain`](Self::drain), up to the first entry that `needs_sync`.
     pub fn take_unsynced(&mut self, needs_sync: impl Fn(&Entry) -> bool) -> Vec<Entry> {
-        let (after, committed) = (self.handed_index.max(self.applied_index), self.node.raft.raft_log.committed);
-        let is_changing = self.conf_gate.is_some() || self.unsynced_vote_ready.is_some() || self.is_installing();
+        let (after, committed) = (self.delivery.taken_index(), self.node.raft.raft_log.committed);
+        let is_changing = self.delivery.awaited_ready().is_some() || !self.is_bound() || self.is_installing();
         if after >= committed || is_changing || after + 1 < self.node.store().first_cached() {
             return Vec::new();
         }
@@ -27,7 +27,7 @@ impl Consensus {
             has_space && entry.index <= committed && entry.get_entry_type() == EntryType::EntryNormal && !needs_sync(entry)
         });
         let entries: Vec<Entry> = entries.cloned().collect();
-        self.handed_index = entries.last().map_or(self.handed_index, |entry| entry.index);
+        self.delivery.note_delivered(&entries);
         entries
     }
 }

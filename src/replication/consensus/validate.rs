@@ -3,8 +3,9 @@
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{RawNode, StateRole};
 
-use super::WITNESS_MARK;
 use super::log::LogCache;
+use super::message_fields::WITNESS_MARK;
+use super::units::{LogIndex, Term};
 
 /// The reason for rejecting a message, for logging.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
@@ -111,7 +112,7 @@ fn check_append(node: &RawNode<LogCache>, message: &Message) -> Result<(), Impla
     Ok(())
 }
 
-fn check_entries(index: u64, log_term: u64, term: u64, entries: &[Entry]) -> Result<(), Implausible> {
+fn check_entries(index: LogIndex, log_term: Term, term: Term, entries: &[Entry]) -> Result<(), Implausible> {
     let mut previous = (index, log_term);
     for entry in entries {
         if Some(entry.index) != previous.0.checked_add(1) {

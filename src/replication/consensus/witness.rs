@@ -17,12 +17,12 @@ use raft::eraftpb::{ConfChangeType, ConfChangeV2, EntryType, Message, MessageTyp
 use raft::{Progress, ProgressState};
 
 use super::Consensus;
+use super::message_fields::WITNESS_MARK;
+use super::units::{LogIndex, Term, Tick};
 use crate::state::LogPosition;
 
-/// Value of `Message::priority` in the responses of a witness and in snapshots for a witness. raft-rs reads the field only in vote requests.
-pub const WITNESS_MARK: i64 = -1;
 /// Index of the pending snapshot that represents standby. raft-rs sends no entries while a snapshot is pending.
-const STANDBY: u64 = u64::MAX;
+const STANDBY: LogIndex = u64::MAX;
 /// Election timeouts between two refreshes of a witness on standby. A refresh also shows that its disk works.
 const REFRESH_TIMEOUTS: u64 = 60;
 
@@ -30,24 +30,24 @@ const REFRESH_TIMEOUTS: u64 = 60;
 #[derive(Debug)]
 struct Plan {
     /// Index that the witness must reach before standby, or with a snapshot during standby.
-    goal: u64,
+    goal: LogIndex,
     /// A snapshot can replace the committed entries that the witness lacks.
     may_skip: bool,
     /// Tick of the last change of the goal.
-    since_tick: u64,
+    since_tick: Tick,
     /// Earliest tick of the next snapshot during standby.
-    retry_tick: u64,
+    retry_tick: Tick,
 }
 
 /// The leader's state for all witnesses. It is valid for one term.
 #[derive(Debug, Default)]
 pub(super) struct Standby {
-    term: u64,
+    term: Term,
     plans: BTreeMap<u64, Plan>,
     /// Highest index of a snapshot for a witness.
-    skipped_to: u64,
+    skipped_to: LogIndex,
     /// Last tick at which the data members did not form a current quorum, or a membership change was prepared.
-    needed_at: u64,
+    needed_at: Tick,
 }
 
 pub(super) fn is_on_standby(progress: &Progress) -> bool {
@@ -78,7 +78,7 @@ impl Consensus {
 
     /// Withholds snapshots from new learners until their first response shows their role. raft-rs presumes that they are active.
     pub(super) fn await_roles(&mut self, learners: &[u64]) {
-        for id in learners.iter().filter(|id| !self.answered.contains_key(id)) {
+        for id in learners.iter().filter(|id| self.contacts.last_response(**id).is_none()) {
             if let Some(progress) = self.node.raft.mut_prs().get_mut(*id) {
                 progress.recent_active = false;
             }
@@ -118,7 +118,7 @@ impl Consensus {
     }
 
     /// Returns the highest index that this leader has let a witness skip in its term.
-    pub fn skipped_by_witnesses(&self) -> u64 {
+    pub fn skipped_by_witnesses(&self) -> LogIndex {
         match self.standby.term == self.node.raft.term {
             true => self.standby.skipped_to,
             false => 0,
@@ -182,7 +182,7 @@ impl Consensus {
         let conf = raft.prs().conf().to_conf_state();
         let due = self.last_index_before((self.options.election_ticks / 4).max(2) - 1);
         let is_current = |id: &&u64| {
-            let is_active = **id == raft.id || self.is_recent(self.answered.get(id));
+            let is_active = **id == raft.id || self.responds(**id);
             is_active && !self.is_witness(**id) && raft.prs().get(**id).is_some_and(|progress| progress.matched >= due)
         };
         let has_quorum = conf.voters.iter().filter(is_current).count() > conf.voters.len() / 2;
@@ -208,7 +208,7 @@ impl Consensus {
 
     /// Whether a snapshot at `index` must wait, because it would skip entries that a running new voter lacks. If the log of the leader
     /// reaches back far enough, the witness gets those entries instead.
-    fn would_strand_voter(&self, index: u64) -> bool {
+    fn would_strand_voter(&self, index: LogIndex) -> bool {
         let lacks = |id: u64| self.node.raft.prs().get(id).is_some_and(|progress| progress.matched < index);
         self.entering_voters().into_iter().any(|id| lacks(id) && !self.is_silent(id))
     }
@@ -218,7 +218,7 @@ impl Consensus {
             goal: self.node.raft.raft_log.last_index(),
             may_skip: true,
             since_tick: self.tick,
-            retry_tick: 0,
+            retry_tick: Tick(0),
         }
     }
 
@@ -226,7 +226,7 @@ impl Consensus {
     fn refresh(&mut self, id: u64) {
         if let Some(plan) = self.standby.plans.get_mut(&id) {
             plan.goal = plan.goal.max(self.node.raft.raft_log.committed);
-            (plan.since_tick, plan.retry_tick) = (self.tick, 0);
+            (plan.since_tick, plan.retry_tick) = (self.tick, Tick(0));
         }
     }
 
@@ -250,9 +250,9 @@ impl Consensus {
     fn advance_plan(&mut self, id: u64) {
         let is_calm = self.tick >= self.standby.needed_at + self.options.election_ticks as u64;
         let is_voter = self.node.raft.prs().conf().voters().contains(id);
-        let is_active = self.is_recent(self.answered.get(&id));
+        let is_active = self.responds(id);
         let first = self.new_plan();
-        let is_behind = |progress: &Progress| progress.state == ProgressState::Probe && progress.next_idx <= self.applied_index;
+        let is_behind = |progress: &Progress| progress.state == ProgressState::Probe && progress.next_idx <= self.delivery.applied_index();
         let can_skip = is_active && self.node.raft.prs().get(id).is_some_and(is_behind) && self.entering_voters().is_empty();
         let Some(progress) = self.node.raft.mut_prs().get_mut(id) else {
             return;

@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use raft::Progress;
 use raft::eraftpb::{Message, MessageType};
 
+use super::units::{Term, Tick};
 use super::{Consensus, select_successor};
 
 /// Election timeouts without progress after which a witness steps down, although a data member could catch up from its log. An append can
@@ -32,11 +33,13 @@ const RESPONSE_TIMEOUTS: u64 = 2;
 #[derive(Debug, Default)]
 pub(super) struct Candidacy {
     /// Tick at which each member was last known to be outrun.
-    outrun: BTreeMap<u64, u64>,
-    /// Term, sum of the match indexes of the data voters, and tick of the last change of either.
-    progress: (u64, u64, u64),
+    outrun: BTreeMap<u64, Tick>,
+    /// Term, and sum of the match indexes of the data voters.
+    progress: (Term, u64),
+    /// Tick of the last change of `progress`.
+    progressed_at: Tick,
     /// The witness completes no pre-vote before this tick.
-    paused_until: u64,
+    paused_until: Tick,
     /// The outage was logged, and no data member has been the leader since.
     is_reported: bool,
 }
@@ -81,15 +84,15 @@ impl Consensus {
         }
         let (term, start) = (self.node.raft.term, self.node.store().start().index);
         let matched = self.data_voters().map(|(_, progress)| progress.matched).sum();
-        let (known_term, known_matched, since) = self.candidacy.progress;
-        if (term, matched) != (known_term, known_matched) {
-            self.candidacy.progress = (term, matched, self.tick);
+        if self.candidacy.progress != (term, matched) {
+            self.candidacy.progress = (term, matched);
+            self.candidacy.progressed_at = self.tick;
             return;
         }
-        let active = self.data_voters().filter(|(id, _)| self.is_recent(self.answered.get(id)));
+        let active = self.data_voters().filter(|(id, _)| self.responds(*id));
         let active: Vec<(u64, bool)> = active.map(|(id, progress)| (id, progress.next_idx <= start)).collect();
         let can_help = active.iter().any(|(_, is_outrun)| !is_outrun);
-        if self.tick < since + self.timeouts(if can_help { STALL_TIMEOUTS } else { 1 }) {
+        if self.tick < self.candidacy.progressed_at + self.timeouts(if can_help { STALL_TIMEOUTS } else { 1 }) {
             return;
         }
         let outrun = active.into_iter().filter(|(_, is_outrun)| *is_outrun);
@@ -120,11 +123,11 @@ impl Consensus {
         if !self.options.witness || !is_grant || self.is_led() || mutant!(WitnessBlocks) {
             return false;
         }
-        let is_within = |tick: Option<&u64>, timeouts| tick.is_some_and(|tick| self.tick <= tick + self.timeouts(timeouts));
-        let is_outrun = |id: u64| is_within(self.candidacy.outrun.get(&id), OUTRUN_TIMEOUTS);
+        let is_within = |tick: Option<Tick>, timeouts| tick.is_some_and(|tick| self.tick <= tick + self.timeouts(timeouts));
+        let is_outrun = |id: u64| is_within(self.candidacy.outrun.get(&id).copied(), OUTRUN_TIMEOUTS);
         let can_help = self
             .data_voters()
-            .any(|(id, _)| is_within(self.answered.get(&id), RESPONSE_TIMEOUTS) && !is_outrun(id));
+            .any(|(id, _)| is_within(self.contacts.last_response(id), RESPONSE_TIMEOUTS) && !is_outrun(id));
         if !can_help {
             self.report_outage();
         }

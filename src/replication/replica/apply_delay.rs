@@ -6,13 +6,15 @@
 
 use std::collections::VecDeque;
 
+use crate::replication::consensus::LogIndex;
+
 /// Entries that are queued within this time are measured together.
 const RESOLUTION_MS: u64 = 10;
 
 /// Entries that were queued for apply at about the same time.
 #[derive(Debug)]
 struct Queued {
-    last_index: u64,
+    last_index: LogIndex,
     since_ms: u64,
 }
 
@@ -31,7 +33,7 @@ pub(super) struct ApplyDelay {
 }
 
 impl ApplyDelay {
-    pub(super) fn note_queued(&mut self, last_index: u64, now_ms: u64) {
+    pub(super) fn note_queued(&mut self, last_index: LogIndex, now_ms: u64) {
         match self.queued.back_mut() {
             Some(last) if now_ms < last.since_ms + RESOLUTION_MS => last.last_index = last_index,
             Some(_) | None => self.queued.push_back(Queued {
@@ -41,7 +43,7 @@ impl ApplyDelay {
         }
     }
 
-    pub(super) fn note_applied(&mut self, index: u64, now_ms: u64) {
+    pub(super) fn note_applied(&mut self, index: LogIndex, now_ms: u64) {
         while let Some(&Queued { last_index, since_ms }) = self.queued.front()
             && last_index <= index
         {

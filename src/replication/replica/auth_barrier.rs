@@ -5,6 +5,7 @@
 
 use raft::eraftpb::Entry;
 
+use crate::replication::consensus::{LogIndex, Term};
 use crate::state::auth::command::{AuthChange, AuthCommand};
 use crate::state::{StateReader, probe};
 
@@ -12,8 +13,8 @@ use crate::state::{StateReader, probe};
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct AuthBarrier {
     /// The index of the entry, or 0 if there is no change.
-    pub index: u64,
-    term: u64,
+    pub index: LogIndex,
+    term: Term,
 }
 
 impl AuthBarrier {

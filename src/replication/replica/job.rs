@@ -4,8 +4,8 @@ use raft::eraftpb::{Entry, Message};
 
 use super::{AuthBarrier, LeaderError, LeaderReply, LeaderRequest};
 use crate::datadir::advertised::AdvertisedInfo;
-use crate::replication::consensus::Persist;
 use crate::replication::consensus::log::FetchRequest;
+use crate::replication::consensus::{LogIndex, Persist};
 use crate::state::SnapshotView;
 use crate::storage::wal::LogStart;
 
@@ -32,7 +32,7 @@ pub enum Job<F> {
     ConfirmRead {
         /// Token from [`Event::Read`](super::Event::Read).
         token: u64,
-        index: u64,
+        index: LogIndex,
     },
     /// Reports the sequence numbers of expired local proposals.
     Expire(Vec<u64>),

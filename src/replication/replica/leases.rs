@@ -20,7 +20,7 @@ use self::appended::Payload;
 use super::apply_delay::ApplyDelay;
 use super::lease_clock::{LeaseClock, RenewOutcome};
 use super::{LeaderError, LeaderReply, Replica};
-use crate::replication::consensus::{Input, View};
+use crate::replication::consensus::{Input, LogIndex, Term, View};
 use crate::state::command::{Body, LeaseExpire, Stamp};
 use crate::state::lease::{LeaseChange, STEP_KEYS};
 use crate::state::reader::LeaseInfo;
@@ -40,7 +40,7 @@ struct Renewal {
     /// Requested remaining TTL, or `None` for the full TTL.
     left_ms: Option<u64>,
     /// Term in which the request arrived.
-    term: u64,
+    term: Term,
     deadline_ms: u64,
 }
 
@@ -52,20 +52,20 @@ pub(super) struct Leases {
     /// Leases that are not loaded into the clock yet.
     unloaded: Vec<LeaseInfo>,
     /// The last index of the log at the start of the clock. The next two fields describe the later entries.
-    inherited_index: u64,
+    inherited_index: LogIndex,
     /// An upper bound of the timestamps in the log.
     newest_stamp_ms: u64,
     /// The IDs that unapplied entries revoke or grant, with the last index of such an entry.
-    changing: BTreeMap<u64, u64>,
+    changing: BTreeMap<u64, LogIndex>,
     last_token: u64,
     /// Renewals for the next round.
     waiting: Vec<Renewal>,
     /// Renewals of in-flight rounds, by token.
     asked: BTreeMap<u64, Vec<Renewal>>,
     /// Index up to which lease changes have reached the clock.
-    applied_index: u64,
+    applied_index: LogIndex,
     /// Confirmed renewals that wait for their read index to be applied.
-    confirmed: VecDeque<(u64, Vec<Renewal>)>,
+    confirmed: VecDeque<(LogIndex, Vec<Renewal>)>,
     /// Renewals that wait for the result of a proposed expiry.
     ending: Vec<Renewal>,
     /// Confirmed renewals that wait for the withdrawal of a recorded expiry.
@@ -75,7 +75,7 @@ pub(super) struct Leases {
 }
 
 impl Leases {
-    pub(super) fn new(applied_index: u64) -> Leases {
+    pub(super) fn new(applied_index: LogIndex) -> Leases {
         Leases {
             applied_index,
             ..Leases::default()
@@ -93,6 +93,12 @@ impl Leases {
     /// See [`LeaseClock::next_recorded_end`].
     pub(super) fn next_recorded_end(&self) -> Option<u64> {
         self.clock.next_recorded_end()
+    }
+
+    pub(super) fn assert_invariants(&self) {
+        if let Some((read_index, _)) = self.confirmed.front() {
+            assert!(*read_index > self.applied_index, "renewals wait for the applied index {read_index}");
+        }
     }
 }
 
@@ -229,7 +235,7 @@ impl<F> Replica<F> {
     }
 
     /// Handles a confirmed round. Returns `false` if the token does not belong to renewals.
-    pub(super) fn confirm_renewals(&mut self, token: u64, index: u64) -> bool {
+    pub(super) fn confirm_renewals(&mut self, token: u64, index: LogIndex) -> bool {
         if token & RENEWAL_TOKEN == 0 {
             return false;
         }
@@ -258,7 +264,7 @@ impl<F> Replica<F> {
     }
 
     /// Executes the confirmed renewals up to `applied_index`. The clock must have all lease changes up to that index.
-    pub(super) fn renew_applied(&mut self, applied_index: u64) {
+    pub(super) fn renew_applied(&mut self, applied_index: LogIndex) {
         if applied_index > self.leases.applied_index {
             self.leases.applied_index = applied_index;
             self.leases.changing.retain(|_, index| *index > applied_index);

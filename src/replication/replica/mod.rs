@@ -9,6 +9,8 @@
 //! - Jobs are executed in the order of emission. The log, the state machine and checkpoints each have a queue.
 //! - The log is reset for a received snapshot only after the snapshot is durably installed (rule 11).
 //! - Each leader request gets exactly one response.
+//!
+//! Debug builds check the bookkeeping after each step, tick and drain.
 
 pub mod admission;
 pub mod applier;
@@ -44,7 +46,7 @@ pub use steady::SteadyClock;
 use crate::datadir::advertised::{Advertised, AdvertisedInfo};
 use crate::replication::consensus::log::FetchRequest;
 use crate::replication::consensus::proposals::Proposal;
-use crate::replication::consensus::{Consensus, Effects, Input, PeerProgress, View, Vitals, is_response};
+use crate::replication::consensus::{Consensus, Effects, Input, LogIndex, PeerProgress, Term, Tick, View, Vitals, is_response};
 use crate::state::command::HashReport;
 use crate::state::lease::LeaseChange;
 use crate::state::level;
@@ -162,7 +164,7 @@ pub enum Event<F> {
 #[derive(Debug, Clone, Default)]
 pub struct ApplyProgress {
     /// Applied index.
-    pub index: u64,
+    pub index: LogIndex,
     /// Cluster time of the state.
     pub cluster_time_ms: u64,
     /// Sequence numbers of the completed local proposals.
@@ -175,7 +177,7 @@ pub struct ApplyProgress {
 #[derive(Debug, Clone, Copy)]
 pub struct Checkpoint {
     /// Applied index.
-    pub index: u64,
+    pub index: LogIndex,
     /// Bytes of the snapshot file, 0 for a store on disk.
     pub bytes: u64,
 }
@@ -198,12 +200,12 @@ pub struct Replica<F> {
     options: Options,
     core: Consensus,
     reader: StateReader,
-    ticks: u64,
+    tick: Tick,
     now_ms: u64,
     observed: Observed,
     /// Time of the last response from each peer, which proves a complete round trip.
     last_response_ms: BTreeMap<u64, u64>,
-    leadership: (u64, u64),
+    leadership: (Term, u64),
     is_commit_unannounced: bool,
     snapshots: snapshots::Snapshots<F>,
     leases: leases::Leases,
@@ -217,7 +219,7 @@ pub struct Replica<F> {
 
 impl<F> Replica<F> {
     /// Creates a replica from a newly started consensus layer. `durable_index` is the index of the last checkpoint.
-    pub fn new(mut core: Consensus, reader: StateReader, options: Options, durable_index: u64) -> Replica<F> {
+    pub fn new(mut core: Consensus, reader: StateReader, options: Options, durable_index: LogIndex) -> Replica<F> {
         if core.view().voters == [options.id] {
             core.step(Input::Campaign);
         }
@@ -231,7 +233,7 @@ impl<F> Replica<F> {
         Replica {
             leadership: core.leadership(),
             core,
-            ticks: 0,
+            tick: Tick(0),
             now_ms: 0,
             observed: Observed::default(),
             last_response_ms: BTreeMap::new(),
@@ -313,12 +315,13 @@ impl<F> Replica<F> {
             } => self.handle_request(ticket, request, within_ms, is_relayed),
             Event::Relayed { ticket, attempt, result } => self.handle_relayed(ticket, attempt, result),
         }
+        self.debug_assert_invariants();
     }
 
     /// Advances the replica by `ticks` ticks to the time `now_ms`.
     pub fn tick(&mut self, ticks: u32, now_ms: u64, observed: Observed) {
         for _ in 0..ticks {
-            self.ticks += 1;
+            self.tick += 1;
             self.core.step(Input::Tick);
         }
         self.set_now(now_ms);
@@ -335,6 +338,7 @@ impl<F> Replica<F> {
         self.advance_tasks();
         self.advance_calls();
         self.time_out_renewals();
+        self.debug_assert_invariants();
     }
 
     /// Appends all pending jobs to `jobs`.
@@ -345,6 +349,15 @@ impl<F> Replica<F> {
             self.collect_jobs();
         }
         jobs.append(&mut self.jobs);
+        self.debug_assert_invariants();
+    }
+
+    /// Panics in a debug build if the bookkeeping is inconsistent. Each check takes constant time, and holds for every message of a peer.
+    fn debug_assert_invariants(&self) {
+        if cfg!(debug_assertions) {
+            self.snapshots.assert_invariants(self.core.is_applying());
+            self.leases.assert_invariants();
+        }
     }
 
     fn collect_jobs(&mut self) {

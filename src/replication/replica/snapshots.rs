@@ -8,7 +8,7 @@ use super::catch_up::CatchUp;
 use super::checkpoint_schedule::{CheckpointSchedule, Since};
 use super::{ApplyJob, Checkpoint, CheckpointJob, Fatal, Job, LogJob, Options, Replica};
 use crate::replication::consensus::log::compaction_point;
-use crate::replication::consensus::{Input, LogSize, Persist};
+use crate::replication::consensus::{Input, LogIndex, LogSize, Persist, Tick};
 use crate::state::SnapshotView;
 use crate::storage::wal::LogStart;
 
@@ -19,9 +19,9 @@ const MAX_LAG_BYTES: u64 = 16 << 20;
 
 /// A snapshot that is available to followers.
 struct Offer {
-    index: u64,
+    index: LogIndex,
     view: SnapshotView,
-    since_tick: u64,
+    since_tick: Tick,
     streams: usize,
 }
 
@@ -44,13 +44,13 @@ pub(super) struct Snapshots<F> {
     /// A view for a checkpoint that waits until the log is durable up to its index.
     unsynced_view: Option<Box<SnapshotView>>,
     /// Index of the last checkpoint.
-    durable_index: u64,
+    durable_index: LogIndex,
     log_size: LogSize,
     schedule: CheckpointSchedule,
 }
 
 impl<F> Snapshots<F> {
-    pub(super) fn new(durable_index: u64, log_size: LogSize, options: &Options, state_bytes: u64, is_witness: bool) -> Snapshots<F> {
+    pub(super) fn new(durable_index: LogIndex, log_size: LogSize, options: &Options, state_bytes: u64, is_witness: bool) -> Snapshots<F> {
         let mut schedule = CheckpointSchedule::new(options.snapshot_entries, state_bytes);
         if is_witness {
             schedule.shorten_for_witness();
@@ -69,6 +69,18 @@ impl<F> Snapshots<F> {
             durable_index,
             log_size,
             schedule,
+        }
+    }
+
+    /// `is_applying` is whether committed entries wait for the state machine.
+    pub(super) fn assert_invariants(&self, is_applying: bool) {
+        let stages = u8::from(self.arrived.is_some()) + u8::from(self.received.is_some()) + u8::from(self.installing.is_some());
+        assert!(stages <= 1, "{stages} received snapshots are in progress");
+        assert!(self.arrived.is_none() || is_applying, "a snapshot waits for an idle state machine");
+        if let Some(installing) = &self.installing
+            && let Some(next) = installing.deferred.front()
+        {
+            assert!(installing.persist.number < next.number, "a deferred write precedes its snapshot");
         }
     }
 }
@@ -96,7 +108,7 @@ impl<F> Replica<F> {
         match &mut self.snapshots.offer {
             Some(offer) if offer.index == index => {
                 offer.streams += 1;
-                self.snapshots.catch_up.begin_transfer(message.to, index, self.ticks);
+                self.snapshots.catch_up.begin_transfer(message.to, index, self.tick);
                 let view = Box::new(offer.view.fork());
                 self.jobs.push(Job::SendSnapshot { message, view });
             }
@@ -113,9 +125,9 @@ impl<F> Replica<F> {
         }
         if has_keys && let Some(offer) = &mut self.snapshots.offer {
             offer.streams = offer.streams.saturating_sub(1);
-            offer.since_tick = self.ticks;
+            offer.since_tick = self.tick;
         }
-        self.snapshots.catch_up.end_transfer(to, ok, self.ticks);
+        self.snapshots.catch_up.end_transfer(to, ok, self.tick);
         self.core.step(Input::SnapshotSent { to, ok });
     }
 
@@ -136,7 +148,7 @@ impl<F> Replica<F> {
         self.snapshots.offer = Some(Offer {
             index: view.applied.index,
             view,
-            since_tick: self.ticks,
+            since_tick: self.tick,
             streams: 0,
         });
         self.core.step(Input::SnapshotOffered(Some(snapshot)));
@@ -149,7 +161,7 @@ impl<F> Replica<F> {
     }
 
     pub(super) fn withdraw_old_offer(&mut self) {
-        let (now, kept) = (self.ticks, self.options.offer_ticks);
+        let (now, kept) = (self.tick, self.options.offer_ticks);
         let is_old = |offer: &Offer| offer.streams == 0 && now - offer.since_tick > kept;
         if self.snapshots.offer.as_ref().is_some_and(is_old) {
             self.withdraw_offer();
@@ -165,7 +177,7 @@ impl<F> Replica<F> {
         let (max_bytes, is_disk_full) = (MAX_KEPT_BYTES.max(self.reader.logical_bytes()), self.observed.is_disk_full);
         let Snapshots { catch_up, log_size, .. } = &mut self.snapshots;
         let is_affordable = |index| !is_disk_full && log_size.bytes_after(index) <= max_bytes;
-        for peer in catch_up.update(&peers, self.ticks, is_affordable) {
+        for peer in catch_up.update(&peers, self.tick, is_affordable) {
             tracing::warn!(
                 peer,
                 max_bytes,
@@ -289,7 +301,7 @@ impl<F> Replica<F> {
 
 impl<F> Replica<F> {
     /// Whether a member whose log ends at `match_index` lacks more than [`MAX_LAG_BYTES`] of the committed entries in the local log.
-    pub(super) fn lacks_many_bytes(&self, match_index: u64, commit_index: u64) -> bool {
+    pub(super) fn lacks_many_bytes(&self, match_index: LogIndex, commit_index: LogIndex) -> bool {
         let size = &self.snapshots.log_size;
         size.bytes_after(match_index) > size.bytes_after(commit_index) + MAX_LAG_BYTES
     }
@@ -526,6 +538,15 @@ mod tests {
         assert_eq!(for_the_state(&mut replica), ["snapshot 5"]);
     }
 
+    #[test]
+    #[cfg(debug_assertions)]
+    #[should_panic(expected = "a snapshot waits for an idle state machine")]
+    fn step_detects_wrong_bookkeeping() {
+        let mut replica = follower();
+        replica.snapshots.arrived = Some((from_leader(MessageType::MsgSnapshot), "forgotten"));
+        replica.step(Event::Announce);
+    }
+
     fn drain(replica: &mut Replica<&'static str>) -> Vec<Job<&'static str>> {
         let mut jobs = Vec::new();
         replica.drain(&mut jobs);
@@ -597,10 +618,10 @@ mod tests {
         };
         message.mut_snapshot().mut_metadata().index = 4;
         replica.send_snapshot(message);
-        replica.ticks += 10;
+        replica.tick += 10;
         replica.handle_sent_snapshot(2, true);
         let mut start_after = |ticks| {
-            replica.ticks += ticks;
+            replica.tick += ticks;
             replica.withdraw_old_offer();
             replica.follow_catch_up();
             replica.handle_checkpoint(Some(Checkpoint { index: 8, bytes: 0 }));

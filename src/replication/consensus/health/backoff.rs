@@ -2,6 +2,8 @@
 //!
 //! Each member counts the impaired leaders that it has seen go, so a successor knows that the last change was recent.
 
+use crate::replication::consensus::Term;
+
 /// The first interval. It doubles while the successors are impaired too.
 const FIRST_INTERVAL_MS: u64 = 60_000;
 const MAX_INTERVAL_MS: u64 = 3_600_000;
@@ -9,7 +11,7 @@ const MAX_INTERVAL_MS: u64 = 3_600_000;
 #[derive(Debug, Default)]
 pub(super) struct Backoff {
     /// The current term, if its leader was impaired at the last contact.
-    impaired_term: Option<u64>,
+    impaired_term: Option<Term>,
     /// Last time at which a leader was impaired.
     impaired_at_ms: u64,
     changed_at_ms: u64,
@@ -18,7 +20,7 @@ pub(super) struct Backoff {
 
 impl Backoff {
     /// Records the state of the leader of `term`.
-    pub(super) fn note_leader(&mut self, term: u64, is_impaired: bool, now_ms: u64) {
+    pub(super) fn note_leader(&mut self, term: Term, is_impaired: bool, now_ms: u64) {
         if self.impaired_term.is_some_and(|earlier| earlier != term) {
             self.changed_at_ms = now_ms;
             self.interval_ms = (2 * self.interval_ms).clamp(FIRST_INTERVAL_MS, MAX_INTERVAL_MS);

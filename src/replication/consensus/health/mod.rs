@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use raft::eraftpb::{Message, MessageType};
 
+use crate::replication::consensus::{LogIndex, Term};
 use backoff::Backoff;
 pub use meter::Wait;
 use meter::{Meter, Pace};
@@ -69,18 +70,18 @@ pub(super) type Selection<'a> = &'a dyn Fn(u64) -> bool;
 pub(super) struct RaftFacts<'a> {
     pub(super) tick_ms: u64,
     pub(super) election_ticks: u64,
-    pub(super) term: u64,
+    pub(super) term: Term,
     /// The leader, unless it is silent.
     pub(super) leader: Option<u64>,
-    pub(super) commit_index: u64,
-    pub(super) last_index: u64,
+    pub(super) commit_index: LogIndex,
+    pub(super) last_index: LogIndex,
     /// `None` on a witness, which need not receive committed entries.
-    pub(super) applied_index: Option<u64>,
+    pub(super) applied_index: Option<LogIndex>,
     pub(super) applied_current_term: bool,
     /// See [`SATURATED_MS`].
     pub(super) is_saturated: bool,
     /// The index of an entry for which requests wait because of the local log.
-    pub(super) awaits_disk: Option<u64>,
+    pub(super) awaits_disk: Option<LogIndex>,
     /// The age of the oldest command of this member that is in flight.
     pub(super) in_flight_ticks: u64,
     /// Empty except on the leader.
@@ -96,7 +97,7 @@ pub(super) struct PeerFacts {
     /// Ticks since the response to a heartbeat was due.
     pub(super) overdue_ticks: u64,
     /// The match index, if entries are due at the peer. Not while it gets a snapshot of the data, which can take any time.
-    pub(super) awaited_after: Option<u64>,
+    pub(super) awaited_after: Option<LogIndex>,
     /// Its requests do not reach the leader.
     pub(super) is_locked_out: bool,
 }
@@ -104,7 +105,7 @@ pub(super) struct PeerFacts {
 #[derive(Debug, Clone, Copy, Default)]
 struct Received {
     report: Report,
-    term: u64,
+    term: Term,
     at_ms: u64,
 }
 
@@ -126,7 +127,7 @@ fn first_cause(impairments: [Option<Impairment>; 4]) -> Option<Impairment> {
 pub(super) struct Health {
     id: u64,
     now_ms: u64,
-    term: u64,
+    term: Term,
     cpu: Meter,
     disk: Meter,
     store: Meter,
@@ -192,7 +193,7 @@ impl Health {
     }
 
     /// Records the report in an incoming message. `term` is the current term of this member.
-    pub(super) fn note(&mut self, message: &Message, term: u64) {
+    pub(super) fn note(&mut self, message: &Message, term: Term) {
         let Some(report) = Report::read(message) else { return };
         if message.term < term {
             return;
@@ -215,7 +216,7 @@ impl Health {
     }
 
     /// Returns an index up to which the peer has all committed entries, or 0 without a report.
-    pub(super) fn commit_index_of(&self, id: u64) -> u64 {
+    pub(super) fn commit_index_of(&self, id: u64) -> LogIndex {
         self.report_of(id).commit_index
     }
 
@@ -232,7 +233,7 @@ impl Health {
         self.round_trips_ms.get(&id).copied()
     }
 
-    fn note_leader(&mut self, term: u64, impairment: Option<Impairment>) {
+    fn note_leader(&mut self, term: Term, impairment: Option<Impairment>) {
         let is_local = impairment.map(|found| found.is_local());
         self.local_backoff.note_leader(term, is_local == Some(true), self.now_ms);
         self.network_backoff.note_leader(term, is_local == Some(false), self.now_ms);

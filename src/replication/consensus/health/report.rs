@@ -1,16 +1,17 @@
 //! The health of a member in heartbeats, their responses and `MsgTimeoutNow`.
 //!
-//! The report uses fields that raft-rs and older releases ignore in these messages. They are 0 for a healthy follower, so a member of an
-//! older release counts as healthy.
+//! The report uses fields that raft-rs and older releases ignore in these messages (`consensus::message_fields`). They are 0 for a
+//! healthy follower, so a member of an older release counts as healthy.
 
 use raft::eraftpb::{Message, MessageType};
 
 use super::verdict::{Impairment, Resource};
+use crate::replication::consensus::LogIndex;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Report {
     /// Raft does not tell a follower what it lacks.
-    pub(super) commit_index: u64,
+    pub(super) commit_index: LogIndex,
     /// A leader cannot commit, or a follower cannot forward writes.
     pub(super) is_blocked: bool,
     /// The longest recent wait for the CPU, the disk or the store.

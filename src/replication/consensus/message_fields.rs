@@ -1,0 +1,18 @@
+//! The fields of raft-rs's `Message` that have another meaning in metcd. raft-rs 0.7 neither sets nor reads them in these messages, so
+//! they are 0 in the messages of a release that does not know them. `tests/consensus/message_fields.rs` fails if an update changes that.
+//!
+//! | Field | Messages | Meaning | Module |
+//! |---|---|---|---|
+//! | `index` | `MsgHeartbeat`, `MsgHeartbeatResponse`, `MsgTimeoutNow` | commit index of the sender | `health::report` |
+//! | `reject` | the same | the sender cannot commit or forward writes | `health::report` |
+//! | `reject_hint` | the same | longest recent wait of the sender, in milliseconds | `health::report` |
+//! | `log_term` | the same | twice the number of the impaired resource, plus 1 for a stall | `health::report` |
+//! | `commit_term` | the same | duration of the impairment, in seconds | `health::report` |
+//! | `priority` | `MsgAppendResponse`, `MsgHeartbeatResponse` | [`WITNESS_MARK`]: the sender is a witness | `witness` |
+//! | `priority` | `MsgSnapshot` | [`WITNESS_MARK`]: the snapshot has no keys | `witness` |
+//!
+//! One field keeps its meaning, but promises more. `commit` in the response to an append or heartbeat covers a configuration change only
+//! if that commit index is durable (`ready`, `leaving`).
+
+/// Value of `Message::priority` in the responses of a witness and in snapshots for a witness. raft-rs reads the field only in vote requests.
+pub const WITNESS_MARK: i64 = -1;

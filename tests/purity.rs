@@ -10,6 +10,7 @@ const PURE: &[&str] = &[
     "state",
     "storage/store/memory",
     "replication/replica",
+    "replication/transport/sender",
     "recovery/log.rs",
     "server/first_start/decision.rs",
     "server/first_start/decision/etcd.rs",

@@ -6,6 +6,7 @@ use parking_lot::Mutex;
 use reqwest::Url;
 
 use super::error::url_of;
+use super::sender::Turn;
 
 /// Error codes that indicate a different server at the peer's address.
 pub(super) const WRONG_SERVER_CODES: [&str; 2] = ["wrong_receiver", "cluster_mismatch"];
@@ -43,10 +44,6 @@ impl PeerAddress {
         })
     }
 }
-
-/// Identifies the address selection that a request used.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Turn(u64);
 
 impl Inner {
     /// Returns the address after the current one, wrapping around to the registered address.

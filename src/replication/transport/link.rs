@@ -11,8 +11,9 @@ use tokio::time::Instant;
 
 use super::addresses::PeerAddresses;
 use super::http::Client;
-use super::queue::{Queue, StreamKind};
+use super::queue::Queue;
 use super::ride::Rides;
+use super::sender::StreamKind;
 use super::wire::{RECEIVER_BOOT, own_headers};
 use super::{Identity, Peer, TransportLimits};
 use crate::telemetry::Histogram;

@@ -3,7 +3,7 @@
 //! Sending: [`Transport`] has two [streams](stream) per peer, each with a bounded queue, a task and its own connections. The *control*
 //! stream carries small messages that can be reordered (heartbeats, votes, append responses, read indexes). The *append* stream carries
 //! large messages in order (appends, forwarded proposals). A stream sends its batches in one [`duplex`] request, or else each in
-//! a `POST /raft`.
+//! a `POST /raft`. The pure [`sender`] makes its decisions.
 //!
 //! Receiving: [`PeerServer`] is a service for [`crate::listener`]. It checks sender and receiver, decodes and validates the messages,
 //! and queues them for the replica.
@@ -33,6 +33,7 @@ mod queue;
 mod resolve;
 mod response;
 mod ride;
+mod sender;
 pub mod sizes;
 mod snapshot_in;
 mod snapshot_out;

@@ -20,9 +20,10 @@ use super::addresses::PeerAddresses;
 use super::error::{FetchError, url_of, with_sources};
 use super::http::{self, Client};
 use super::link::{Destination, Link};
-use super::queue::{Pushed, Queue, StreamKind, StreamMetrics};
+use super::queue::{Queue, StreamMetrics};
 use super::resolve::Resolver;
 use super::response::{read_problem, read_verified};
+use super::sender::{Pushed, StreamKind};
 use super::snapshot_out::{self, Report};
 use super::stream::{PeerStream, RejectionLog};
 use super::wire::FIRST_START_PATH;
@@ -161,7 +162,7 @@ impl Transport {
 
     /// Whether requests with entries or proposals for the peer fail. Probes detect the recovery.
     pub fn is_append_stream_down(&self, peer: u64) -> bool {
-        self.link(peer).is_some_and(|link| link.append.down.load(Ordering::Relaxed))
+        self.link(peer).is_some_and(|link| link.append.backlog.lock().is_down())
     }
 
     /// Whether a request with entries or proposals for the peer has timed out, and its repetition would not have timed out yet. Probes pass
@@ -283,7 +284,7 @@ impl Transport {
     /// requests to an idle leader, and would not notice that its port is closed.
     pub fn probe(&self, peer: u64) {
         if let Some(handle) = self.0.peers.read().get(&peer) {
-            handle.link.control.wants_probe.store(true, Ordering::Relaxed);
+            handle.link.control.backlog.lock().wants_probe = true;
             handle.link.control.wake();
         }
     }

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use raft::eraftpb::{Message, MessageType};
 use tokio::sync::oneshot;
 
-use super::queue::StreamKind;
+use super::sender::StreamKind;
 
 /// Maximum delay of a response. It covers several syncs of a fast disk.
 const TIMEOUT: Duration = Duration::from_millis(20);

@@ -10,7 +10,7 @@ mod sender;
 
 pub(super) use frame::{Frame, FrameError};
 pub(super) use receiver::answer;
-pub(super) use sender::{Duplex, DuplexEvent, Route};
+pub(super) use sender::{Duplex, DuplexEvent};
 
 #[cfg(any(feature = "fuzzing", debug_assertions))]
 pub(super) use frame::Frames;

@@ -12,17 +12,14 @@ use reqwest::{Body, Request, Response};
 use tokio::sync::mpsc::{self, UnboundedSender};
 use tokio::time::{Instant, timeout};
 
-use super::super::addresses::Turn;
 use super::super::error::with_sources;
-use super::super::http::{Client, IDLE_TIMEOUT};
+use super::super::http::Client;
 use super::super::link::Link;
 use super::super::response::SendResult;
 use super::super::wire::Addressing;
 use super::super::{TransportLimits, checksum};
 use super::frame::{Frame, Frames, PROGRESS};
 
-/// Age at which a request is replaced. Many proxies abort a request after 60 s, also a busy one.
-const MAX_AGE: Duration = Duration::from_secs(IDLE_TIMEOUT.as_secs() / 2);
 /// A larger body follows its head as a separate chunk, which saves a copy.
 const MAX_COPIED_BYTES: usize = 64 << 10;
 /// A frame that takes this much longer than a round trip was delayed by a proxy. HAProxy waits 200 ms for more data by default.
@@ -30,21 +27,10 @@ const MAX_FRAME_DELAY: Duration = Duration::from_millis(150);
 /// Number of delayed frames after which the handshake fails. A single one can be a lost packet or a pause.
 const DELAYED_FRAMES: usize = 3;
 
-/// The values that are fixed at the start of a request. If one changes, the request is replaced.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(in super::super) struct Route {
-    pub(in super::super) turn: Turn,
-    pub(in super::super) known_boot: u64,
-    /// See [`Client::generation`].
-    pub(in super::super) generation: u64,
-}
-
 /// A duplex request. Dropping it closes its connection.
 pub(in super::super) struct Duplex {
     body: UnboundedSender<Bytes>,
     phase: Phase,
-    route: Route,
-    opened_at: Instant,
 }
 
 enum Phase {
@@ -66,13 +52,7 @@ pub(in super::super) enum DuplexEvent {
 impl Duplex {
     /// Prepares a request with the address and the headers of `request`. [`next`](Self::next) drives it. On an `untested` link,
     /// the handshake fails if frames are much slower than the single requests at the same time.
-    pub(in super::super) fn new(
-        client: Client,
-        mut request: Request,
-        route: Route,
-        limits: &TransportLimits,
-        untested: Option<Arc<Link>>,
-    ) -> Duplex {
+    pub(in super::super) fn new(client: Client, mut request: Request, limits: &TransportLimits, untested: Option<Arc<Link>>) -> Duplex {
         let url = request.url_mut();
         url.set_path(&format!("{}/stream", url.path()));
         #[expect(clippy::disallowed_methods, reason = "the window of the stream bounds the queue")]
@@ -88,18 +68,7 @@ impl Duplex {
         Duplex {
             body,
             phase: Phase::Handshake(Box::pin(async { results.await.map_err(|_| "the handshake timed out".to_owned())? })),
-            route,
-            opened_at: Instant::now(),
         }
-    }
-
-    pub(in super::super) fn is_open(&self) -> bool {
-        matches!(self.phase, Phase::Open(_))
-    }
-
-    /// Whether the request must get no further batch.
-    pub(in super::super) fn is_outdated(&self, route: Route) -> bool {
-        self.route != route || self.opened_at.elapsed() > MAX_AGE
     }
 
     /// Sends a batch. If the connection is closed, [`next`](Self::next) reports that.

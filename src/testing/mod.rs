@@ -7,4 +7,6 @@ pub mod mutants;
 pub(crate) mod child;
 #[cfg(any(feature = "fuzzing", debug_assertions))]
 pub mod fuzzing;
+#[cfg(debug_assertions)]
+pub mod link;
 pub mod random;

@@ -64,6 +64,9 @@ fn invariants_hold_under_all_faults() {
     }
     let looked_at = [
         ("operations checked for linearizability", stats.checked),
+        ("batches in duplex requests", stats.duplex_batches),
+        ("batches in single requests", stats.single_batches),
+        ("reports of lost messages", stats.reported_losses),
         ("revisions watched", stats.watched),
         ("revision jumps", stats.leaps),
         ("leases renewed", stats.renewals),

@@ -1,5 +1,5 @@
-//! The simulated network. Each direction of a link has its own state. Messages are delayed, dropped or duplicated according to the plan and
-//! the faults. They are also reordered freely, which TCP prevents but Raft must tolerate.
+//! The simulated network. Each direction of a link has its own state. Messages are delayed, dropped, duplicated or reordered, and
+//! connections fail, according to the plan and the faults.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use metcd::replication::replica::admission::MemberTable;
 use metcd::replication::replica::{LeaderError, LeaderReply, LeaderRequest};
 use raft::eraftpb::Message;
 
-use crate::plan::{Micros, Plan, SECOND};
+use crate::plan::{FaultKind, Micros, Plan, SECOND};
 use crate::rng::Rng;
 
 /// A message between machines.
@@ -23,7 +23,7 @@ pub struct Packet {
 /// Payload of a packet.
 #[derive(Debug, Clone)]
 pub enum PacketBody {
-    /// A Raft message.
+    /// A Raft message outside its batch: a duplicate, or a message that is reordered.
     Raft(Message),
     /// Notice that the receiver was removed from the cluster.
     Removed,
@@ -48,19 +48,32 @@ pub enum PacketBody {
     },
 }
 
+/// What happens to a handshake or a batch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fate {
+    Arrival,
+    /// It is lost, and the sender gets no response.
+    Silence,
+    /// A firewall responds like a closed port.
+    Rejection,
+    /// The connection breaks before the arrival.
+    Reset,
+    /// The connection breaks before the response.
+    ResetAfterArrival,
+    /// The queue of the receiver is full.
+    Busy,
+}
+
 /// State of all links.
 pub struct Network {
     latency: (Micros, Micros),
     loss_per_mille: u64,
     duplicate_per_mille: u64,
+    reorder_per_mille: u64,
     /// Blocked directions, with the time at which each was blocked.
     cut: BTreeMap<(usize, usize), Micros>,
     /// Slot of a member that receives no entries and no snapshots, as behind a very slow link. Heartbeats still arrive.
     pub starved: Option<usize>,
-    /// Time until which each narrow link is sending appends.
-    pub busy_until: BTreeMap<(usize, usize), Micros>,
-    /// If appends stay in order, the arrival of the last one on each link.
-    pub last_appends: Option<BTreeMap<(usize, usize), Micros>>,
 }
 
 impl Network {
@@ -69,17 +82,17 @@ impl Network {
             latency: plan.latency,
             loss_per_mille: plan.loss_per_mille,
             duplicate_per_mille: plan.duplicate_per_mille,
+            reorder_per_mille: if plan.faults.contains(&FaultKind::Delay) { 200 } else { 0 },
             cut: BTreeMap::new(),
             starved: None,
-            busy_until: BTreeMap::new(),
-            last_appends: None,
         }
     }
 
-    /// Stops loss, duplication and partitions.
+    /// Stops loss, duplication, reordering and partitions.
     pub fn heal(&mut self) {
         self.loss_per_mille = 0;
         self.duplicate_per_mille = 0;
+        self.reorder_per_mille = 0;
         self.latency = (self.latency.0, self.latency.0 * 5);
         self.cut.clear();
     }
@@ -103,6 +116,22 @@ impl Network {
     /// Whether the link is blocked only in this direction, and has been since `then`.
     pub fn is_cut_since(&self, from: usize, to: usize, then: Micros) -> bool {
         !self.is_cut(to, from) && self.cut.get(&(from, to)).is_some_and(|&since| since <= then)
+    }
+
+    pub fn fate(&self, from: usize, to: usize, rng: &mut Rng) -> Fate {
+        if self.is_cut(from, to) {
+            return if rng.chance(300) { Fate::Rejection } else { Fate::Silence };
+        }
+        // A failed connection loses many messages, so it is rarer than the loss of one.
+        if !rng.chance(self.loss_per_mille) || !rng.chance(100) {
+            return Fate::Arrival;
+        }
+        [Fate::Silence, Fate::Reset, Fate::ResetAfterArrival, Fate::Busy][rng.range(0, 4) as usize]
+    }
+
+    /// Whether a message leaves its batch and gets its own delay.
+    pub fn reorders(&self, rng: &mut Rng) -> bool {
+        rng.chance(self.reorder_per_mille)
     }
 
     /// Returns the delay of each copy of a message. Empty if the message is lost.

@@ -183,6 +183,10 @@ fn tell(stats: &Stats, seeds: u64, wall: f64) {
         stats.messages
     );
     println!(
+        "transport: {} batches in duplex requests, {} in single requests, {} reported losses",
+        stats.duplex_batches, stats.single_batches, stats.reported_losses
+    );
+    println!(
         "operations: {} sent, {} unknown, {} not applied, {} checked for linearizability, {} unchecked",
         stats.operations, stats.unknown, stats.not_applied, stats.checked, stats.given_up
     );

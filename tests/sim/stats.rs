@@ -9,6 +9,10 @@ pub struct Stats {
     pub simulated: Micros,
     pub events: u64,
     pub messages: u64,
+    pub duplex_batches: u64,
+    pub single_batches: u64,
+    /// Losses of messages that a sender reported to its replica.
+    pub reported_losses: u64,
     pub operations: u64,
     pub retries: u64,
     pub retries_elsewhere: u64,
@@ -61,6 +65,9 @@ impl Stats {
         self.simulated += other.simulated;
         self.events += other.events;
         self.messages += other.messages;
+        self.duplex_batches += other.duplex_batches;
+        self.single_batches += other.single_batches;
+        self.reported_losses += other.reported_losses;
         self.operations += other.operations;
         self.retries += other.retries;
         self.retries_elsewhere += other.retries_elsewhere;

@@ -9,19 +9,17 @@ use metcd::replication::consensus::WITNESS_MARK;
 use metcd::replication::replica::{self, LeaderError};
 use metcd::snapshot::{SnapshotError, SnapshotWriter};
 use metcd::state::{SnapshotView, StateError};
-use raft::eraftpb::{ConfState, Message, MessageType};
+use raft::eraftpb::{ConfState, Message};
 
 use crate::calls::{Answer, Calls};
 use crate::clients::Client;
 use crate::faults::Cure;
-use crate::impairments::Fault;
 use crate::machine::{Machine, Trap};
 use crate::network::{Network, Packet, PacketBody};
-use crate::node::{Failure, Process, bootstrap_snapshot};
+use crate::node::{Failure, Flight, LinkEvent, Origin, Process, bootstrap_snapshot};
 use crate::oracle::Oracle;
 use crate::plan::{MS, Micros, Plan, SECOND, Settings, TICK};
 use crate::rng::Rng;
-use crate::schedules::Schedule;
 use crate::stats::Stats;
 use crate::users::{self, Users};
 use crate::watching::Watching;
@@ -37,6 +35,8 @@ pub enum Event {
     RelayTimeout { slot: usize, boot: u64, ticket: u64, attempt: u32 },
     ConfDone { slot: usize, boot: u64, conf_state: ConfState },
     Deliver(Box<Packet>),
+    Arrive(Box<Flight>),
+    Link(Origin, LinkEvent),
     Unreachable { slot: usize, boot: u64, peer: u64 },
     Stream { stream: u64 },
     Start { slot: usize },
@@ -120,10 +120,6 @@ impl World {
         let plan = Plan::new(&settings, &mut rng);
         let mut network = Network::new(&plan);
         network.heal();
-        // A follower reports a gap only after its sync. The real transport keeps the order, and drops only on a broken or full link.
-        if matches!(plan.schedule, Some(Schedule::Impairment(Fault::HungDisk, _))) {
-            network.last_appends = Some(BTreeMap::new());
-        }
         let mut world = World {
             settings,
             rng,
@@ -278,10 +274,14 @@ impl World {
             }),
             Event::Unreachable { slot, boot, peer } => self.at_process(slot, boot, event, |process, world| {
                 process.tell(world, replica::Event::Unreachable(peer));
-                // This includes false alarms: the message may have been lost, or the peer may have restarted since.
+                // A false alarm: only a message was lost.
                 process.tell(world, replica::Event::ConnectionRefused(peer));
             }),
             Event::Deliver(packet) => self.deliver(*packet),
+            Event::Arrive(flight) => self.arrive(*flight),
+            Event::Link(origin, happened) => self.at_process(origin.slot, origin.boot, event, |process, world| {
+                process.handle_link(world, origin, happened);
+            }),
             Event::Stream { stream } => self.continue_stream(stream),
             Event::Start { slot } => self.start(slot),
             Event::Crash { slot, boot } => self.crash_at_point(slot, boot),
@@ -443,58 +443,37 @@ impl World {
             return;
         };
         self.stats.messages += 1;
-        let from = packet.from_slot;
-        let mut delays = self.network.route(from, to, &mut self.rng);
-        if let PacketBody::Raft(message) = &packet.body {
-            let (kind, impaired) = (message.get_msg_type(), self.machines[from].impaired);
-            let bytes: usize = message.entries.iter().map(|entry| entry.data.len()).sum();
-            let is_large = bytes > 0 && matches!(kind, MessageType::MsgAppend | MessageType::MsgPropose);
-            if (is_large && self.loses_large(from, to)) || (kind == MessageType::MsgTimeoutNow && impaired.loses_handover) {
-                return;
-            }
-            if let (MessageType::MsgAppend, Some(rate)) = (kind, impaired.bytes_per_second) {
-                let until = self.network.busy_until.entry((from, to)).or_default();
-                *until = self.now.max(*until) + bytes as u64 * SECOND / rate;
-                delays.fill(*until - self.now + self.plan.latency.0);
-            }
-            if let (MessageType::MsgAppend, Some(last_appends), Some(delay)) = (kind, &mut self.network.last_appends, delays.first_mut()) {
-                let arrival = last_appends.entry((from, to)).or_default();
-                *arrival = (self.now + *delay).max(*arrival);
-                *delay = *arrival - self.now;
-            }
-        }
-        let is_dead = self.machines[to].process.is_none();
-        if (is_dead || delays.is_empty()) && matches!(packet.body, PacketBody::Raft(_)) && self.rng.chance(300) {
-            let boot = self.machines[from].boot;
-            let at = self.now + self.rng.skewed(MS, SECOND);
-            let peer = packet.to_member;
-            self.schedule(at, Event::Unreachable { slot: from, boot, peer });
-        }
-        if is_dead {
+        if self.machines[to].process.is_none() {
             return;
         }
-        for delay in delays {
+        for delay in self.network.route(packet.from_slot, to, &mut self.rng) {
             let at = self.now + delay;
             self.schedule(at, Event::Deliver(Box::new(packet.clone())));
         }
     }
 
-    fn loses_large(&self, from: usize, to: usize) -> bool {
+    pub fn loses_large(&self, from: usize, to: usize) -> bool {
         [from, to]
             .iter()
             .any(|slot| self.machines.get(*slot).is_some_and(|machine| machine.impaired.loses_large))
     }
 
+    /// Adds a message to the trace. Returns `false` if its receiver is starved of it.
+    pub fn note_arrival(&mut self, message: &Message) -> bool {
+        if self.network.starved == Some(message.to as usize - 1) && !message.entries.is_empty() {
+            return false;
+        }
+        self.mix(&[message.get_msg_type() as u64, message.from, message.to, message.term, message.index]);
+        self.trace(|| crate::trace::message(message));
+        true
+    }
+
     fn deliver(&mut self, packet: Packet) {
         let slot = packet.to_member as usize - 1;
-        if let PacketBody::Raft(message) = &packet.body {
-            if self.network.starved == Some(slot) && !message.entries.is_empty() {
-                return;
-            }
-            self.mix(&[message.get_msg_type() as u64, message.from, message.to, message.term, message.index]);
-            if self.settings.trace {
-                self.trace(|| crate::trace::message(message));
-            }
+        if let PacketBody::Raft(message) = &packet.body
+            && !self.note_arrival(message)
+        {
+            return;
         }
         let machine = &mut self.machines[slot];
         if machine.process.is_none() {
@@ -556,17 +535,12 @@ impl World {
                 let file: Arc<[u8]> = std::mem::take(&mut stream.sent).into();
                 let message = stream.message.clone();
                 let mut is_taken = false;
-                let packet = Packet {
-                    from_slot: from,
-                    from_member: from as u64 + 1,
-                    from_incarnation: self.machines[from].incarnation,
-                    to_member: message.to,
-                    body: PacketBody::Raft(Message::default()),
-                };
+                let incarnation = self.machines[from].incarnation;
                 if !self.machines[to].is_paused {
                     self.with_process(to, |process, world| {
-                        is_taken =
-                            !world.machines[to].is_full && process.admits(world, &packet) && process.receive_snapshot(world, message, file);
+                        is_taken = !world.machines[to].is_full
+                            && process.admits(world, from as u64 + 1, incarnation)
+                            && process.receive_snapshot(world, message, file);
                     });
                 }
                 self.report_stream(&stream, is_taken);

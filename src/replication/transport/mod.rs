@@ -33,7 +33,7 @@ mod queue;
 mod resolve;
 mod response;
 mod ride;
-mod sender;
+pub(crate) mod sender;
 pub mod sizes;
 mod snapshot_in;
 mod snapshot_out;

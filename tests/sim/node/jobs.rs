@@ -91,6 +91,7 @@ impl Process {
         let leaving = self.replica.consensus().leaving();
         let peers = self.admissions.peers(&self.reader, &leaving);
         self.peers = peers.iter().map(|peer| peer.id).collect();
+        self.links.retain(|peer, _| self.peers.contains(peer));
         self.publish();
         self.perform(world);
         if self.failed.is_none() {
@@ -103,13 +104,12 @@ impl Process {
         let is_recent = |(_, at): &(&u64, &u64)| **at + REACHED_WITHIN >= world.now;
         let timeout = ELECTION_TICKS * TICK;
         let others = self.peers.iter().copied();
-        let is_sending = |id: &u64| world.network.busy_until.get(&(self.slot, *id as usize - 1)) > Some(&world.now);
         Observed {
             vitals: Vitals {
                 missed_ticks: world.machines[self.slot].missed_ticks.saturating_sub(1),
                 log_operation: self.syncing,
                 store_operation: (self.is_apply_due && self.applying.is_none()).then(|| self.reader.applied_index()),
-                transfers: others.clone().filter(is_sending).map(|id| (id, world.now)).collect(),
+                transfers: self.transfers(),
                 ..Vitals::default()
             },
             is_disk_full: world.machines[self.slot].is_full,
@@ -190,14 +190,13 @@ impl Process {
     fn execute_job(&mut self, world: &mut World, job: Job<File>) {
         match job {
             Job::Send(messages) => {
-                for message in messages {
-                    world.oracle.raft.note_sent(self.id, &message);
+                for message in &messages {
+                    world.oracle.raft.note_sent(self.id, message);
                     // The entries of the current term are empty. Other entries were missing on the receiver.
                     let supplies = self.is_witness && message.entries.iter().any(|entry| !entry.data.is_empty());
                     world.stats.witness_appends += u64::from(supplies && message.get_msg_type() == MessageType::MsgAppend);
-                    let to = message.to;
-                    self.send_packet(world, to, PacketBody::Raft(message));
                 }
+                self.send_messages(world, messages);
             }
             Job::SendSnapshot { message, view } => {
                 world.oracle.raft.note_sent(self.id, &message);

@@ -1,10 +1,11 @@
 //! A simulated process: the production [`Replica`], with its jobs executed on a simulated machine.
 //!
-//! [`jobs`] is the event loop, [`disk`] runs the log, state machine and checkpoints, [`peers`] handles peer messages, and [`serve`] handles
-//! client requests.
+//! [`jobs`] is the event loop, [`disk`] runs the log, state machine and checkpoints, [`links`] carries Raft messages, [`peers`]
+//! handles the packets of peers, and [`serve`] handles client requests.
 
 mod disk;
 mod jobs;
+mod links;
 mod peers;
 mod serve;
 pub mod start;
@@ -27,6 +28,7 @@ use crate::oracle::history::Auditor;
 use crate::oracle::raft::Written;
 use crate::plan::Micros;
 
+pub use links::{Flight, LinkEvent, Origin};
 pub use serve::Waiter;
 pub use start::{bootstrap_snapshot, peer_url};
 
@@ -86,6 +88,7 @@ pub struct Process {
     ticks: u64,
     /// Peers with a known address.
     peers: Vec<u64>,
+    links: BTreeMap<u64, links::Outbound>,
     /// Time of the last request from each peer.
     reached_at: BTreeMap<u64, Micros>,
     admissions: Admissions,

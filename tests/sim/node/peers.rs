@@ -40,9 +40,13 @@ impl Process {
         if packet.to_member != self.id {
             return;
         }
-        if self.receive_openly(world, &packet) || !self.admits(world, &packet) {
+        if self.receive_openly(world, &packet) || !self.admits(world, packet.from_member, packet.from_incarnation) {
             return;
         }
+        self.receive_admitted(world, packet);
+    }
+
+    pub(super) fn receive_admitted(&mut self, world: &mut World, packet: Packet) {
         match packet.body {
             PacketBody::Raft(mut message) => {
                 if self.level < level::THIRD {
@@ -110,25 +114,25 @@ impl Process {
     }
 
     /// Whether the sender is admitted.
-    pub fn admits(&mut self, world: &mut World, packet: &Packet) -> bool {
-        let url = peer_url(packet.from_member);
+    pub fn admits(&mut self, world: &mut World, member: u64, incarnation: u64) -> bool {
+        let url = peer_url(member);
         let sender = SenderIdentity {
             cluster_id: CLUSTER_ID,
-            member: packet.from_member,
-            incarnation: packet.from_incarnation,
+            member,
+            incarnation,
             peer_url: Some(&url),
         };
         let is_stranger = self.admissions.wants_introduction(&self.reader, &sender, self.view.is_led);
         if is_stranger && self.ticks >= self.may_ask_at {
             self.may_ask_at = self.ticks + ASK_TICKS;
-            self.unknown_peers.insert((packet.from_member, packet.from_incarnation));
-            self.send_to_address(world, packet.from_member, PacketBody::AskMembers);
+            self.unknown_peers.insert((member, incarnation));
+            self.send_to_address(world, member, PacketBody::AskMembers);
         }
         match self.admissions.admit(&self.reader, &sender, || self.view.clone()) {
             Ok(()) => true,
             Err(rejection) => {
                 if rejection.code == MEMBER_REMOVED {
-                    self.send_to_address(world, packet.from_member, PacketBody::Removed);
+                    self.send_to_address(world, member, PacketBody::Removed);
                 }
                 false
             }

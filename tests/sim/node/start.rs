@@ -179,6 +179,7 @@ impl Process {
             checkpoints: VecDeque::new(),
             ticks: 0,
             peers: Vec::new(),
+            links: BTreeMap::new(),
             reached_at: BTreeMap::new(),
             admissions: Admissions::new(machine.member, CLUSTER_ID, machine.incarnation),
             unknown_peers: BTreeSet::new(),

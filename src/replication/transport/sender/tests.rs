@@ -429,3 +429,60 @@ fn backoff_doubles_and_an_untried_address_needs_none() {
         assert_eq!(backlog.next_probe(moment.now), Some(moment.now));
     }
 }
+
+/// Returns a run whose first handshake has begun.
+fn testing(kind: StreamKind) -> Run {
+    let mut run = Run::new(kind, 0, Network::Silent);
+    deliver(&mut run);
+    assert!(matches!(run.sender.mode, Mode::Testing { .. }));
+    run
+}
+
+/// Sends a batch, and reports its arrival at once.
+fn deliver(run: &mut Run) {
+    run.push(100);
+    let number = run.sender.last_number;
+    let outcome = BatchResult::Queued;
+    run.step(Event::Result { number, outcome });
+}
+
+#[test]
+fn proxy_that_ends_duplex_requests_causes_single_requests_for_ten_seconds() {
+    for passes_handshake in [false, true] {
+        let mut run = testing(StreamKind::Append);
+        if passes_handshake {
+            run.step(Event::DuplexOpened);
+        }
+        run.step(Event::DuplexEnded { reason: String::new() });
+        run.pass(10 * SECOND - MS);
+        deliver(&mut run);
+        assert!(run.duplex.is_none());
+        run.pass(MS);
+        deliver(&mut run);
+        assert!(run.duplex.is_some());
+        assert_eq!(run.losses, 0);
+    }
+}
+
+#[test]
+fn restarted_peer_gets_a_handshake_at_once() {
+    let mut run = testing(StreamKind::Control);
+    run.step(Event::DuplexEnded { reason: String::new() });
+    run.push(100);
+    let number = run.sender.last_number;
+    let outcome = BatchResult::PortClosed(String::new());
+    run.step(Event::Result { number, outcome });
+    run.now += MAX_BACKOFF;
+    deliver(&mut run);
+    assert!(run.duplex.is_some());
+}
+
+#[test]
+fn timeout_of_the_control_stream_shortens_that_of_appends() {
+    let mut run = Run::new(StreamKind::Append, 0, Network::Silent);
+    run.push(100);
+    run.pass(500 * MS);
+    run.timeouts += 1;
+    run.pass(700 * MS);
+    assert_eq!(run.losses, 1);
+}

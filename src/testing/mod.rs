@@ -1,4 +1,4 @@
-//! Support for the simulation, the fuzzers and the unit tests. A release build contains only [`random`].
+//! Support for the simulation, the fuzzers and the unit tests. A release build contains only [`link`] and [`random`].
 
 #[macro_use]
 pub mod mutants;
@@ -7,6 +7,5 @@ pub mod mutants;
 pub(crate) mod child;
 #[cfg(any(feature = "fuzzing", debug_assertions))]
 pub mod fuzzing;
-#[cfg(debug_assertions)]
 pub mod link;
 pub mod random;

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use metcd::replication::consensus::is_response;
 use metcd::replication::replica::admission::MemberTable;
 use metcd::replication::replica::{LeaderError, LeaderReply, LeaderRequest};
 use raft::eraftpb::Message;
@@ -88,7 +89,7 @@ impl Network {
         }
     }
 
-    /// Stops loss, duplication, reordering and partitions.
+    /// Stops loss, duplication, partitions and the reordering of requests.
     pub fn heal(&mut self) {
         self.loss_per_mille = 0;
         self.duplicate_per_mille = 0;
@@ -130,8 +131,9 @@ impl Network {
     }
 
     /// Whether a message leaves its batch and gets its own delay.
-    pub fn reorders(&self, rng: &mut Rng) -> bool {
-        rng.chance(self.reorder_per_mille)
+    pub fn reorders(&self, message: &Message, rng: &mut Rng) -> bool {
+        // A piggybacked response travels on another connection, so even a healthy link reorders responses.
+        rng.chance(if is_response(message) { 300 } else { self.reorder_per_mille })
     }
 
     /// Returns the delay of each copy of a message. Empty if the message is lost.

@@ -319,7 +319,7 @@ impl World {
             }
             return false;
         }
-        let stays = !self.network.reorders(&mut self.rng);
+        let stays = !self.network.reorders(message, &mut self.rng);
         for delay in &delays[usize::from(stays)..] {
             let packet = origin.packet(message.clone());
             self.schedule(self.now + delay, Event::Deliver(Box::new(packet)));

@@ -262,3 +262,20 @@ async def test_token_function_outlives_a_cancelled_attempt() -> None:
     await asyncio.wait([attempt])
     proceed.set()
     assert await token.get() == "first"
+
+
+def test_members_are_listed(db: metcd.Client, cluster: Cluster) -> None:
+    for members in (db.members(), db.members(serializable=True)):
+        assert [(member.id, member.role, member.witness) for member in members] == [(number, "voter", False) for number in (1, 2, 3)]
+        assert [member.client_url for member in members] == cluster.urls()
+
+
+async def test_members_mark_a_witness() -> None:
+    fields = {"name": "a", "peer_url": "http://a:1", "client_url": "", "role": "voter", "healthy": None}
+
+    async def respond(_: web.BaseRequest) -> web.Response:
+        members = [{"id": 1, **fields}, {"id": 2, **fields, "witness": True, "unknown": 1}]
+        return web.json_response({"members": members}, headers={"Metcd-Member": "1"})
+
+    async with RawTestServer(respond) as server, metcd.AsyncClient(str(server.make_url("")), token="", timeout=PATIENCE) as db:
+        assert [member.witness for member in await db.members()] == [False, True]

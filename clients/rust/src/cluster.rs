@@ -6,11 +6,19 @@ use serde_json::Value;
 
 use super::encode::Target;
 use super::request::ClientRequest;
-use super::{ByteStream, Client, ClientError, Health, Status, json};
+use super::{ByteStream, Client, ClientError, Health, Membership, Status, json};
 use crate::v1::{AddMember, Compact, Leader, Member, MemberList, Members, NewMember, ReplaceMember, Transfer};
 
 impl Client {
     /// Lists the members as seen by the leader or, with serializable reads, by the responding member.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn membership(&self) -> Result<Membership, ClientError> {
+        self.fetch(&self.reading(Target::new("/members"))).await
+    }
+
+    /// Like [`membership`](Self::membership), but the result does not distinguish a witness from a data member.
     ///
     /// # Errors
     /// See [`ClientError`].

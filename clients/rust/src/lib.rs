@@ -13,7 +13,7 @@
 //! | Follow changes | [`watch`](Client::watch) for events, [`local_copy`](Client::local_copy) for the current values |
 //! | Leases | [`keep_lease`](Client::keep_lease) renews itself. Otherwise [`grant_lease`](Client::grant_lease), [`keep_lease_alive`](Client::keep_lease_alive), [`revoke_lease`](Client::revoke_lease) |
 //! | Locks and elections | [`lock`](Client::lock), [`try_lock`](Client::try_lock), [`campaign`](Client::campaign), [`observe`](Client::observe) |
-//! | Monitor and manage a cluster | [`member_status`](Client::member_status), [`member_health`](Client::member_health), [`members`](Client::members), [`snapshot`](Client::snapshot) |
+//! | Monitor and manage a cluster | [`member_status`](Client::member_status), [`member_health`](Client::member_health), [`membership`](Client::membership), [`snapshot`](Client::snapshot) |
 //!
 //! Keys and values are bytes, and [`key`](Client::key) also takes text.
 //! Reads are linearizable, unless [`with_serializable_reads`](Client::with_serializable_reads) is set.
@@ -84,6 +84,7 @@ mod kv;
 mod lease;
 mod local_copy;
 mod lock;
+mod membership;
 mod request;
 mod retry;
 mod scan;
@@ -125,6 +126,7 @@ pub use key::Key;
 pub use kv::{Condition, GetOptions, ListOptions, Put, PutOptions, Range, delete_operation, put_operation};
 pub use local_copy::LocalCopy;
 pub use lock::{Lock, LockError, Observer};
+pub use membership::{Impairment, MemberDetail, Membership};
 pub use scan::Scan;
 pub use status::{Health, RaftRole, Status, StoreStatus};
 pub use stream::ByteStream;

@@ -534,3 +534,16 @@ async fn local_copy_reports_a_rejection_once_and_resumes() {
     timeout(TIMEOUT, copy.changed()).await.unwrap().unwrap();
     assert!(copy.is_current());
 }
+
+#[tokio::test]
+async fn membership_marks_a_witness() {
+    const LIST: &str = r#"{"cluster_id":"00000000000000c1","leader":1,"members":[
+        {"id":1,"name":"a","peer_url":"http://a:1","client_url":"http://a:2","role":"voter","healthy":null},
+        {"id":2,"name":"b","peer_url":"http://b:1","client_url":"","role":"voter","healthy":false,"match_index":7,"witness":true,
+         "impairment":{"member":2,"resource":"disk","stalled":true,"seconds":4,"detail":"d"},"version":null}]}"#;
+    let server = Scripted::new(&[Step::Answer(200, "metcd-member: 1\r\n", LIST)]).await;
+    let client = Client::new([&server.url]).unwrap().with_timeout(TIMEOUT);
+    let members = client.membership().await.unwrap().members;
+    assert!(!members[0].witness && members[0].impairment.is_none());
+    assert!(members[1].witness && members[1].impairment.as_ref().is_some_and(|impairment| impairment.stalled));
+}

@@ -26,7 +26,7 @@ from ._errors import (
 from ._lease import AsyncLease
 from ._lock import AsyncLock, Fence, Leader
 from ._mirror import AsyncMirror
-from ._model import Event, KeyValue, Snapshot
+from ._model import Event, KeyValue, Member, Snapshot
 from ._registration import AsyncRegistration
 from ._stream import AsyncFeed
 from ._sync import Client, Feed, Lease, Lock, Mirror, Mutex, Registration
@@ -58,6 +58,7 @@ __all__ = [
     "Lock",
     "LockBusy",
     "LockLost",
+    "Member",
     "Mirror",
     "Mutex",
     "Operation",

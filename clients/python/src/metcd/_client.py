@@ -13,7 +13,7 @@ from ._keys import Changes, get_key, key_path, list_keys
 from ._lease import AsyncLease, grant
 from ._lock import Fence, Leader, acquire, describe_process, fence_params, get_leader, observing
 from ._mirror import AsyncMirror
-from ._model import Event, KeyValue, Snapshot, to_bytes, to_key
+from ._model import Event, KeyValue, Member, Snapshot, read_member, to_bytes, to_key
 from ._registration import AsyncRegistration
 from ._settings import File, Settings, read_settings
 from ._stream import AsyncFeed, feed_of
@@ -208,6 +208,11 @@ class AsyncClient(BaseClient):
     def observe(self, name: str | bytes) -> AbstractAsyncContextManager[AsyncFeed[Leader | None]]:
         """Yields an iterator over the current leader and each later leader. None means that there is no leader."""
         return observing(self._transport, name)
+
+    async def members(self, *, serializable: bool = False) -> tuple[Member, ...]:
+        """Returns the members of the cluster. `serializable` needs no quorum, and can be stale."""
+        response = await self._transport.send(Request("GET", "/members", {"consistency": "serializable" if serializable else None}))
+        return tuple(map(read_member, response.json()["members"]))
 
 
 def _condition(revision: int | None) -> dict[str, str]:

@@ -1,4 +1,4 @@
-"""Keys, values and events, and their JSON representation."""
+"""Keys, values, events and members, and their JSON representation."""
 
 import base64
 import json
@@ -107,3 +107,29 @@ class Snapshot(Mapping[str, KeyValue]):
     def __repr__(self) -> str:
         values = {key: kv.value for key, kv in self.items()}
         return f"Snapshot({values}, revision={self.revision})"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Member:
+    """A member of the cluster. A `witness` votes, but stores no keys. `client_url` is empty until the member has advertised it."""
+
+    id: int
+    name: str
+    peer_url: str
+    client_url: str
+    role: Literal["voter", "learner"]
+    witness: bool
+    # Whether the member responds to the leader. A serializable read can leave this unknown.
+    healthy: bool | None
+
+
+def read_member(source: Json) -> Member:
+    return Member(
+        id=source["id"],
+        name=source["name"],
+        peer_url=source["peer_url"],
+        client_url=source["client_url"],
+        role=source["role"],
+        witness=source.get("witness", False),
+        healthy=source.get("healthy"),
+    )

@@ -391,6 +391,7 @@ class Client(BaseClient):
     delete_prefix = _blocking(AsyncClient.delete_prefix)
     txn = _blocking(AsyncClient.txn)
     leader = _blocking(AsyncClient.leader)
+    members = _blocking(AsyncClient.members)
     watch = _entering(AsyncClient.watch, Feed[Event])
     observe = _entering(AsyncClient.observe, Feed[Leader | None])
     mirror = _deferred(AsyncClient.mirror, Mirror)

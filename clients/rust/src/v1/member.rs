@@ -54,7 +54,7 @@ pub struct Members {
     pub members: Vec<Member>,
 }
 
-/// The response of `GET /members`, with the fields that the released [`Member`] lacks.
+/// The fields of `GET /members` that `metcd member list` prints.
 #[derive(Debug, Clone, Deserialize, Serialize)]
 pub struct MemberList {
     pub cluster_id: String,

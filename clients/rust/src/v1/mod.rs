@@ -6,7 +6,7 @@
 //! - The types that the crate root exports are the released API. A new field would break struct literals and patterns in applications.
 //!
 //! The server writes keys, values and events directly into a buffer for speed (`api/http/json.rs`). The server also has its own types for
-//! transactions, permissions and the status.
+//! transactions, permissions, the status, and the lists of members and tokens.
 
 mod auth;
 mod kv;

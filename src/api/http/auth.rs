@@ -6,8 +6,8 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use http::{Method, StatusCode, header};
-use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Number, Value, json};
 
 use super::conditions::ConditionHeaders;
 use super::error::{ApiError, Reply};
@@ -346,22 +346,27 @@ fn describe_permission(permission: &Permission) -> Value {
 
 // ---- tokens
 
+/// An entry of `GET /v1/auth/tokens`. The times are seconds, and are missing if the token does not expire.
+#[derive(Serialize)]
+pub(crate) struct ListedToken {
+    id: String,
+    user: String,
+    label: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ttl: Option<Number>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    remaining: Option<Number>,
+}
+
 /// `GET /v1/auth/tokens`
-pub(crate) async fn tokens(State(api): State<Api>, caller: Reader, _: NoQuery) -> Reply<Json<v1::Tokens<Value>>> {
+pub(crate) async fn tokens(State(api): State<Api>, caller: Reader, _: NoQuery) -> Reply<Json<v1::Tokens<ListedToken>>> {
     let tokens = api.tokens(&caller.context()).await?;
-    let tokens = tokens.iter().map(|(token, left_ms)| {
-        let mut described = json!(v1::Token {
-            id: token.id.to_string(),
-            user: token.user.clone(),
-            label: token.label.clone(),
-            remaining: None,
-        });
-        // The released type of the client has no `ttl`, which precedes `remaining`.
-        if let Some(left_ms) = left_ms {
-            described["ttl"] = seconds(token.ttl_ms).into();
-            described["remaining"] = seconds(*left_ms).into();
-        }
-        described
+    let tokens = tokens.iter().map(|(token, left_ms)| ListedToken {
+        id: token.id.to_string(),
+        user: token.user.clone(),
+        label: token.label.clone(),
+        ttl: left_ms.map(|_| seconds(token.ttl_ms)),
+        remaining: left_ms.map(seconds),
     });
     Ok(Json(v1::Tokens { tokens: tokens.collect() }))
 }

@@ -6,19 +6,65 @@ use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::StatusCode;
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use super::error::{ApiError, Reply};
 use super::extract::{EmptyBody, FromQuery, JsonBody, MemberId, NoQuery, Query, RawBody, Reader, Requester};
 use super::json::{Object, invalid};
+use super::ops::responses::Impairment;
 use super::params::{Params, decimal};
 use super::start_command::start_command;
 use super::state::App;
-use crate::api::{Api, Changed, Context, Impairment, Leader, Member, MemberUpdate, NewMember, Progress};
+use crate::api::{Api, Changed, Context, Leader, Member, MemberUpdate, NewMember, Progress};
 use crate::config::{MAX_MEMBER_ID, MAX_NAME_BYTES};
 use crate::member_url::{Flaw, MemberUrl};
 use crate::socket_url::SocketUrl;
 use crate::v1;
+
+/// The response of `GET /members`.
+#[derive(Serialize)]
+pub(crate) struct MemberList {
+    cluster_id: String,
+    leader: Option<u64>,
+    members: Vec<ListedMember>,
+}
+
+#[derive(Serialize)]
+struct ListedMember {
+    id: u64,
+    name: String,
+    peer_url: String,
+    client_url: String,
+    role: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    wanted_role: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    replaces: Option<u64>,
+    /// `null` if the leader was not queried.
+    healthy: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    match_index: Option<u64>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    witness: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    impairment: Option<Impairment>,
+    /// Only with `?versions=true`, and `null` if the member did not respond.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    version: Option<Option<String>>,
+}
+
+/// The response to the change of a member that is no longer listed.
+#[derive(Serialize)]
+struct ChangedId {
+    id: u64,
+}
+
+/// The response of `DELETE /members/{id}`.
+#[derive(Serialize)]
+pub(crate) struct Removed {
+    id: u64,
+    removed: bool,
+}
 
 pub(crate) struct ListOptions {
     versions: bool,
@@ -33,50 +79,45 @@ impl FromQuery for ListOptions {
 }
 
 /// `GET /members`
-pub(crate) async fn list(State(api): State<Api>, caller: Reader, Query(options): Query<ListOptions>) -> Reply<Json<Value>> {
+pub(crate) async fn list(State(api): State<Api>, caller: Reader, Query(options): Query<ListOptions>) -> Reply<Json<MemberList>> {
     let context = caller.context();
     let found = api.members(&context).await?;
     let mut versions = match options.versions {
         true => Box::pin(api.versions(&context, &found)).await?.into_iter(),
         false => Vec::new().into_iter(),
     };
-    let members = found.members.iter().map(|(member, health)| v1::Member {
+    let members = found.members.iter().map(|(member, health)| ListedMember {
+        id: member.id,
+        name: member.name.clone(),
+        peer_url: member.peer_url.clone(),
+        client_url: member.client_url.clone(),
+        role: role(member),
+        wanted_role: wanted_role(member),
+        replaces: member.replaces,
         healthy: health.healthy,
         match_index: health.match_index,
-        ..describe(member)
+        witness: member.witness,
+        impairment: health.impairment.map(Impairment::from),
+        version: versions.next(),
     });
-    let mut body = json!(v1::Members {
+    Ok(Json(MemberList {
         cluster_id: cluster_id(found.cluster_id),
         leader: found.leader,
         members: members.collect(),
-    });
-    // In a list, `healthy` is `null` instead of absent if the leader was not queried.
-    let listed = body["members"].as_array_mut().into_iter().flatten();
-    for (fields, (member, health)) in listed.filter_map(Value::as_object_mut).zip(&found.members) {
-        fields.entry("healthy").or_insert(Value::Null);
-        // The released type `v1::Member` cannot get new fields.
-        if member.witness {
-            fields.insert("witness".to_owned(), Value::Bool(true));
-        }
-        if let Some(impairment) = &health.impairment {
-            fields.insert("impairment".to_owned(), describe_impairment(impairment));
-        }
-        if let Some(version) = versions.next() {
-            fields.insert("version".to_owned(), version.into());
-        }
-    }
-    Ok(Json(body))
-}
-
-pub(super) fn describe_impairment(impairment: &Impairment) -> Value {
-    let mut fields = json!(impairment);
-    fields["detail"] = impairment.to_string().into();
-    fields
+    }))
 }
 
 /// Formats a cluster ID as 16 hexadecimal digits. Many JSON parsers would round a 64-bit number.
 pub(super) fn cluster_id(id: u64) -> String {
     format!("{id:016x}")
+}
+
+fn role(member: &Member) -> &'static str {
+    if member.votes { "voter" } else { "learner" }
+}
+
+fn wanted_role(member: &Member) -> Option<&'static str> {
+    (!member.votes && member.wanted_as_voter).then_some("voter")
 }
 
 fn describe(member: &Member) -> v1::Member {
@@ -85,8 +126,8 @@ fn describe(member: &Member) -> v1::Member {
         name: member.name.clone(),
         peer_url: member.peer_url.clone(),
         client_url: member.client_url.clone(),
-        role: if member.votes { "voter" } else { "learner" }.to_owned(),
-        wanted_role: (!member.votes && member.wanted_as_voter).then(|| "voter".to_owned()),
+        role: role(member).to_owned(),
+        wanted_role: wanted_role(member).map(str::to_owned),
         replaces: member.replaces,
         healthy: None,
         match_index: None,
@@ -97,7 +138,7 @@ fn describe(member: &Member) -> v1::Member {
 fn changed(status: StatusCode, changed: &Changed) -> Response {
     match &changed.member {
         Some(member) => (status, Json(describe(member))).into_response(),
-        None => (status, Json(json!({"id": changed.id}))).into_response(),
+        None => (status, Json(ChangedId { id: changed.id })).into_response(),
     }
 }
 
@@ -202,9 +243,9 @@ pub(crate) async fn remove(
     MemberId(id): MemberId,
     caller: Requester,
     Query(RemoveOptions { force }): Query<RemoveOptions>,
-) -> Reply<Json<Value>> {
+) -> Reply<Json<Removed>> {
     api.remove_member(&caller.context(), id, force).await?;
-    Ok(Json(json!({"id": id, "removed": true})))
+    Ok(Json(Removed { id, removed: true }))
 }
 
 /// `GET /leader`

@@ -1,5 +1,7 @@
 //! Operational endpoints for operators and dashboards. For uniformity all of them accept `timeout`, even if they never wait.
 
+pub(crate) mod responses;
+
 use std::sync::Arc;
 
 use axum::Json;
@@ -8,6 +10,7 @@ use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use serde_json::json;
 
+use self::responses::{Status, StatusWithoutCluster, Store, Wal, seconds};
 use super::error::{ApiError, Problem, Reply};
 use super::extract::{Command, FromQuery, NoQuery, Query, RawBody, Requester};
 use super::json::invalid;
@@ -16,7 +19,7 @@ use super::params::Params;
 use super::respond;
 use super::route::Route;
 use super::state::App;
-use crate::api::{Api, FEATURE_LEVEL, Sample};
+use crate::api::{Api, FEATURE_LEVEL, Role};
 use crate::config::{Config, Ui};
 use crate::telemetry::LogHandle;
 use crate::v1::Compact;
@@ -78,61 +81,71 @@ impl FromQuery for StatusOptions {
 }
 
 /// `GET /status`
-pub(crate) async fn status(
-    State(app): State<Arc<App>>,
-    caller: Requester,
-    Query(options): Query<StatusOptions>,
-) -> Reply<Json<serde_json::Value>> {
+pub(crate) async fn status(State(app): State<Arc<App>>, caller: Requester, Query(options): Query<StatusOptions>) -> Reply<Json<Status>> {
     let status = app.api.status(caller.identity())?;
+    let samples = match options.samples {
+        true => Some(describe_each(app.api.samples(caller.identity())?)),
+        false => None,
+    };
     let node = status.node;
-    let mut body = json!({
-        "id": node.id,
-        "name": status.name,
-        "version": VERSION,
-        "cluster_id": cluster_id(status.cluster_id),
-        "role": node.role,
-        "witness": app.config.node.witness,
-        "term": node.term,
-        "leader": node.leader,
-        "commit_index": node.commit_index,
-        "applied_index": node.applied_index,
-        "revision": status.revision,
-        "compacted_revision": status.compacted_revision,
-        "store": {"backend": app.config.store.backend.name(), "bytes": status.store_bytes, "max_bytes": app.config.limits.max_store_bytes},
-        "writes_refused": app.api.quota_error(),
-        "store_warning": app.api.store_warning(),
-        "exhausted_limits": super::probes::describe_limits(&app.api.exhausted_limits()),
-        "wal": {
-            "engine": node.wal_engine,
-            "bytes": node.wal_bytes,
-            "first_index": node.first_index,
-            "last_index": node.last_index,
-            "syncs": node.wal_syncs,
+    Ok(Json(Status {
+        id: node.id,
+        name: status.name,
+        version: VERSION.to_owned(),
+        cluster_id: cluster_id(status.cluster_id),
+        role: role_name(node.role).to_owned(),
+        witness: app.config.node.witness,
+        term: node.term,
+        leader: node.leader,
+        commit_index: node.commit_index,
+        applied_index: node.applied_index,
+        revision: status.revision,
+        compacted_revision: status.compacted_revision,
+        store: Store {
+            backend: app.config.store.backend.name().to_owned(),
+            bytes: status.store_bytes,
+            max_bytes: Some(app.config.limits.max_store_bytes),
         },
-        "ready": node.ready,
-        "not_ready_reason": node.not_ready_reason,
-        "quarantined": node.quarantined,
-        "cluster_conflict": node.cluster_conflict,
-        "impairments": Vec::from_iter(node.impairments.iter().map(super::member::describe_impairment)),
-        "boot_id": node.boot,
-        "proposals_pending": node.proposals_pending,
-        "leases": status.leases,
-        "watchers": status.watchers,
-        "peers": node.peers,
-        "feature_level": status.feature_level,
-        "own_feature_level": status.own_feature_level,
-        "data_age_seconds": status.data_age.map(|age| age.as_millis() as f64 / 1000.0),
-        "uptime_seconds": status.uptime.as_secs(),
-        "backup": status.backup.as_ref().map(super::backup::status),
-    });
-    if options.samples {
-        let describe = |sample: &Sample| {
-            let age = sample.at.elapsed().as_millis() as f64 / 1000.0;
-            json!({"age_seconds": age, "revision": sample.revision, "term": sample.term, "leader": sample.leader, "lag": sample.lag})
-        };
-        body["samples"] = app.api.samples(caller.identity())?.iter().map(describe).collect();
+        writes_refused: app.api.quota_error(),
+        store_warning: app.api.store_warning(),
+        exhausted_limits: describe_each(app.api.exhausted_limits()),
+        wal: Wal {
+            engine: node.wal_engine.to_owned(),
+            bytes: node.wal_bytes,
+            first_index: node.first_index,
+            last_index: node.last_index,
+            syncs: node.wal_syncs,
+        },
+        ready: node.ready,
+        not_ready_reason: node.not_ready_reason,
+        quarantined: node.quarantined,
+        cluster_conflict: node.cluster_conflict,
+        impairments: describe_each(node.impairments),
+        boot_id: node.boot,
+        proposals_pending: node.proposals_pending,
+        leases: status.leases,
+        watchers: status.watchers,
+        peers: describe_each(node.peers),
+        feature_level: status.feature_level,
+        own_feature_level: status.own_feature_level,
+        data_age_seconds: status.data_age.map(seconds),
+        uptime_seconds: status.uptime.as_secs(),
+        backup: status.backup.map(Into::into),
+        samples,
+    }))
+}
+
+fn describe_each<T, U: From<T>>(items: Vec<T>) -> Vec<U> {
+    items.into_iter().map(U::from).collect()
+}
+
+fn role_name(role: Role) -> &'static str {
+    match role {
+        Role::Leader => "leader",
+        Role::Follower => "follower",
+        Role::Candidate => "candidate",
+        Role::Learner => "learner",
     }
-    Ok(Json(body))
 }
 
 /// Responds to `GET /status` and `GET /metrics` while the first start waits. Returns `None` for all other routes.
@@ -145,29 +158,25 @@ pub(crate) fn without_cluster(route: Route, config: &Config, id: u64, reason: &s
     if route != Route::Status {
         return None;
     }
-    let mut body = json!({
-        "id": id,
-        "name": config.name().unwrap_or_default(),
-        "version": VERSION,
-        "cluster_id": cluster_id(0),
-        "role": "follower",
-        "witness": config.node.witness,
-        "leader": null,
-        "store": {"backend": config.store.backend.name(), "bytes": 0},
-        "wal": {"engine": config.wal.engine.name(), "bytes": 0, "first_index": 0, "last_index": 0, "syncs": 0},
-        "ready": false,
-        "not_ready_reason": format!("this member has no cluster yet: {reason}"),
-        "quarantined": null,
-        "cluster_conflict": null,
-        "impairments": [],
-        "peers": [],
-        "own_feature_level": FEATURE_LEVEL,
-        "data_age_seconds": null,
-        "backup": null,
-    });
-    let counts =
-        "term commit_index applied_index revision compacted_revision proposals_pending leases watchers feature_level uptime_seconds";
-    counts.split(' ').for_each(|field| body[field] = 0.into());
+    let body = StatusWithoutCluster {
+        id,
+        name: config.name().unwrap_or_default(),
+        version: VERSION,
+        cluster_id: cluster_id(0),
+        role: role_name(Role::Follower),
+        witness: config.node.witness,
+        store: Store {
+            backend: config.store.backend.name().to_owned(),
+            ..Store::default()
+        },
+        wal: Wal {
+            engine: config.wal.engine.name().to_owned(),
+            ..Wal::default()
+        },
+        not_ready_reason: format!("this member has no cluster yet: {reason}"),
+        own_feature_level: FEATURE_LEVEL,
+        ..StatusWithoutCluster::default()
+    };
     Some(Json(body).into_response())
 }
 

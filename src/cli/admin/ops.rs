@@ -5,8 +5,10 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use futures_util::future::join_all;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
+use crate::api::http::ops::responses::{Health, Impairment, Status};
 use crate::cli::CliError;
 use crate::cli::client::{Session, advice};
 use crate::cli::io::output::{self, Format, Table, age, size};
@@ -58,7 +60,9 @@ pub struct HashArgs {
 /// One member's row.
 struct MemberRow {
     url: String,
-    status: Result<Value, ClientError>,
+    status: Result<Status, ClientError>,
+    /// The unchanged response, so that the JSON output has exactly the fields of the member's release.
+    json: Value,
     /// The entry in the member list, if the status request failed.
     known: Option<Member>,
     is_witness: bool,
@@ -68,7 +72,7 @@ struct MemberRow {
 
 impl MemberRow {
     fn reported_id(&self) -> Option<u64> {
-        self.status.as_ref().ok()?["id"].as_u64()
+        Some(self.status.as_ref().ok()?.id)
     }
 
     /// Returns whether the leader reaches an unverified member, if that is known.
@@ -110,16 +114,19 @@ pub(crate) async fn status(session: &Session) -> Result<(), CliError> {
     }
     warn_of_conflicts(&seen);
     warn_of_witness_outage(&seen);
-    for detail in impairments(&seen).values().filter_map(|impairment| impairment["detail"].as_str()) {
+    for detail in impairments(&seen).values().filter_map(|impairment| impairment.detail.as_ref()) {
         output::warn(&format!("warning: {detail}"));
     }
     let reports = seen.iter().filter_map(|seen| Some((&seen.url, seen.status.as_ref().ok()?)));
     for (url, status) in reports.clone() {
-        for detail in exhausted_limits(status, "detail") {
-            output::warn(&format!("warning: {url}: {detail}"));
+        for limit in &status.exhausted_limits {
+            output::warn(&format!("warning: {url}: {}", limit.detail));
         }
     }
-    let mut fullest = reports.filter_map(|(url, status)| Some((url, store_problem(status)?, status["writes_refused"].is_string())));
+    let mut fullest = reports.filter_map(|(url, status)| {
+        let problem = store_problem(status.writes_refused.as_deref(), status.store_warning.as_deref())?;
+        Some((url, problem, status.writes_refused.is_some()))
+    });
     if let Some((url, problem, _)) = fullest.clone().find(|(_, _, is_full)| *is_full).or_else(|| fullest.next()) {
         warn_of_full_store(session, &format!("{url}: {problem}")).await;
     }
@@ -129,7 +136,7 @@ pub(crate) async fn status(session: &Session) -> Result<(), CliError> {
     let members: Vec<Value> = seen
         .iter()
         .map(|seen| match &seen.status {
-            Ok(status) => json!({"endpoint": seen.url, "status": status}),
+            Ok(_) => json!({"endpoint": seen.url, "status": seen.json}),
             Err(error) => match &seen.known {
                 Some(member) if seen.is_unverified => {
                     json!({"endpoint": seen.url, "id": member.id, "name": member.name, "healthy": seen.reported_health()})
@@ -143,15 +150,9 @@ pub(crate) async fn status(session: &Session) -> Result<(), CliError> {
 }
 
 /// Returns the warning for a response of `/status` or `/health` if the store or the disk is full or nearly full.
-fn store_problem(response: &Value) -> Option<String> {
-    let full = response["writes_refused"].as_str().map(|reason| format!("writes fail, {reason}"));
-    full.or_else(|| response["store_warning"].as_str().map(str::to_owned))
-}
-
-/// Returns one field of each exhausted limit in a response of `/status` or `/health`.
-fn exhausted_limits<'a>(response: &'a Value, field: &str) -> Vec<&'a str> {
-    let limits = response["exhausted_limits"].as_array().into_iter().flatten();
-    limits.filter_map(|limit| limit[field].as_str()).collect()
+fn store_problem(writes_refused: Option<&str>, store_warning: Option<&str>) -> Option<String> {
+    let full = writes_refused.map(|reason| format!("writes fail, {reason}"));
+    full.or_else(|| store_warning.map(str::to_owned))
 }
 
 /// Prints the warning, and the largest prefixes if the user can read all keys and the scan is fast.
@@ -180,16 +181,16 @@ fn warn_of_conflicts(seen: &[MemberRow]) {
     let mut clusters = BTreeMap::<&str, Vec<&str>>::new();
     for seen in seen {
         let Ok(status) = &seen.status else { continue };
-        if let Some(conflict) = status["cluster_conflict"].as_str() {
+        if let Some(conflict) = &status.cluster_conflict {
             output::warn(&format!("warning: {}: {conflict}", seen.url));
         }
         // A joining member reports ID 0 until it has received a snapshot.
-        if let Some(id) = status["cluster_id"].as_str().filter(|id| id.bytes().any(|digit| digit != b'0')) {
+        let id = status.cluster_id.as_str();
+        if id.bytes().any(|digit| digit != b'0') {
             clusters.entry(id).or_default().push(&seen.url);
             // Single members with the default peer URL have the same cluster ID on every host.
-            let boot = &status["boot_id"];
-            if let Some((url, other_boot)) = processes.insert((id, status["id"].as_u64()), (&seen.url, boot))
-                && other_boot != boot
+            if let Some((url, other_boot)) = processes.insert((id, status.id), (&seen.url, status.boot_id))
+                && other_boot != status.boot_id
             {
                 output::warn(&format!(
                     "warning: {url} and {} are separate servers with the same member ID and belong to different clusters: restart one of them with an empty data directory and --join",
@@ -209,13 +210,12 @@ fn warn_of_conflicts(seen: &[MemberRow]) {
 }
 
 /// Returns the impairment of each member. Its own report is newer than that of the leader.
-fn impairments(seen: &[MemberRow]) -> BTreeMap<u64, &Value> {
+fn impairments(seen: &[MemberRow]) -> BTreeMap<u64, &Impairment> {
     let mut found = BTreeMap::new();
     for status in seen.iter().filter_map(|seen| seen.status.as_ref().ok()) {
-        for impairment in status["impairments"].as_array().into_iter().flatten() {
-            let Some(member) = impairment["member"].as_u64() else { continue };
-            if status["id"] == member || !found.contains_key(&member) {
-                found.insert(member, impairment);
+        for impairment in &status.impairments {
+            if status.id == impairment.member || !found.contains_key(&impairment.member) {
+                found.insert(impairment.member, impairment);
             }
         }
     }
@@ -226,10 +226,8 @@ fn impairments(seen: &[MemberRow]) -> BTreeMap<u64, &Value> {
 fn warn_of_witness_outage(seen: &[MemberRow]) {
     let (witnesses, data): (Vec<&MemberRow>, Vec<&MemberRow>) = seen.iter().partition(|seen| seen.is_witness);
     let is_witness = |id: u64| witnesses.iter().any(|witness| witness.reported_id() == Some(id));
-    let statuses: Vec<&Value> = data.iter().filter_map(|seen| seen.status.as_ref().ok()).collect();
-    let is_led = statuses
-        .iter()
-        .any(|status| status["leader"].as_u64().is_some_and(|id| !is_witness(id)));
+    let statuses: Vec<&Status> = data.iter().filter_map(|seen| seen.status.as_ref().ok()).collect();
+    let is_led = statuses.iter().any(|status| status.leader.is_some_and(|id| !is_witness(id)));
     if !is_led && !statuses.is_empty() && witnesses.iter().any(|witness| witness.status.is_ok()) {
         output::warn(
             "warning: no data member is the leader, so writes fail. If this persists, start the data member that was running last",
@@ -237,7 +235,7 @@ fn warn_of_witness_outage(seen: &[MemberRow]) {
     }
 }
 
-fn reason(status: &Result<Value, ClientError>) -> String {
+fn reason(status: &Result<Status, ClientError>) -> String {
     match status {
         Err(ClientError::Unreachable(reason)) => name_flags(reason),
         Err(error) => name_flags(error),
@@ -280,6 +278,7 @@ async fn query_all_members(session: &Session) -> Result<Vec<MemberRow>, CliError
     seen.extend(silent.map(|member| MemberRow {
         url: format!("member {}", member.id),
         status: Err(ClientError::Unreachable("no client URL is registered yet".to_owned())),
+        json: Value::Null,
         known: Some(member),
         is_witness: false,
         is_unverified: false,
@@ -329,17 +328,25 @@ fn is_elsewhere(member: &Member, urls: &[String]) -> bool {
 async fn query_status(client: &Client, urls: Vec<String>, timeout: Duration) -> Result<Vec<MemberRow>, CliError> {
     let looks = urls.into_iter().map(|url| async move {
         let client = client.with_discovered_endpoint(&url)?.with_timeout(timeout);
-        let status = client.status().await;
-        let is_witness = status.as_ref().is_ok_and(|status| status["witness"] == true);
+        let (status, json) = match client.status().await {
+            Ok(json) => (parse::<Status>(&json), json),
+            Err(error) => (Err(error), Value::Null),
+        };
+        let is_witness = status.as_ref().is_ok_and(|status| status.witness);
         Ok(MemberRow {
             url,
             status,
+            json,
             known: None,
             is_witness,
             is_unverified: false,
         })
     });
     join_all(looks).await.into_iter().collect()
+}
+
+fn parse<'a, T: Deserialize<'a>>(response: &'a Value) -> Result<T, ClientError> {
+    T::deserialize(response).map_err(|error| ClientError::Protocol(error.to_string()))
 }
 
 fn table(seen: &[MemberRow]) -> Result<(), CliError> {
@@ -384,24 +391,18 @@ fn table(seen: &[MemberRow]) -> Result<(), CliError> {
             );
             continue;
         };
-        let text = |pointer: &str| match status.pointer(pointer) {
-            None | Some(Value::Null) => "-".to_owned(),
-            Some(Value::String(text)) => text.clone(),
-            Some(other) => other.to_string(),
-        };
-        let bytes = |pointer: &str| size(status.pointer(pointer).and_then(Value::as_u64).unwrap_or(0));
         table.row([
             seen.url.clone(),
-            text("/id"),
-            text("/name"),
-            text("/role"),
-            text("/term"),
-            text("/revision"),
-            text("/commit_index"),
-            text("/applied_index"),
-            format!("{} {}", text("/store/backend"), bytes("/store/bytes")),
-            format!("{} {}", text("/wal/engine"), bytes("/wal/bytes")),
-            age(status.pointer("/uptime_seconds").and_then(Value::as_u64).unwrap_or(0)),
+            status.id.to_string(),
+            status.name.clone(),
+            status.role.clone(),
+            status.term.to_string(),
+            status.revision.to_string(),
+            status.commit_index.to_string(),
+            status.applied_index.to_string(),
+            format!("{} {}", status.store.backend, size(status.store.bytes)),
+            format!("{} {}", status.wal.engine, size(status.wal.bytes)),
+            age(status.uptime_seconds),
             seen.with_role(note(status)),
         ]);
     }
@@ -409,23 +410,21 @@ fn table(seen: &[MemberRow]) -> Result<(), CliError> {
 }
 
 /// Returns the problem that a member reports, if any.
-fn note(status: &Value) -> String {
-    let text = |name: &str| status.get(name).and_then(Value::as_str);
-    let limits = exhausted_limits(status, "limit");
-    match (text("quarantined"), text("not_ready_reason")) {
+fn note(status: &Status) -> String {
+    let limits: Vec<&str> = status.exhausted_limits.iter().map(|limit| limit.limit.as_str()).collect();
+    match (&status.quarantined, &status.not_ready_reason) {
         (Some(reason), _) => format!("quarantined: {reason}"),
-        (None, Some(_)) if text("cluster_conflict").is_some() => "not ready: cluster mismatch".to_owned(),
-        (None, None) if text("cluster_conflict").is_some() => "cluster mismatch".to_owned(),
+        (None, Some(_)) if status.cluster_conflict.is_some() => "not ready: cluster mismatch".to_owned(),
+        (None, None) if status.cluster_conflict.is_some() => "cluster mismatch".to_owned(),
         (None, Some(reason)) => format!("not ready: {reason}"),
-        (None, None) if status.get("leader").is_none_or(Value::is_null) => "no leader".to_owned(),
-        (None, None) if text("writes_refused").is_some() => "full, writes are rejected".to_owned(),
+        (None, None) if status.leader.is_none() => "no leader".to_owned(),
+        (None, None) if status.writes_refused.is_some() => "full, writes are rejected".to_owned(),
         (None, None) if !limits.is_empty() => format!("limit reached: {}", limits.join(", ")),
-        (None, None) if text("store_warning").is_some() => "store nearly full".to_owned(),
+        (None, None) if status.store_warning.is_some() => "store nearly full".to_owned(),
         (None, None) => {
-            let backup = &status["backup"];
-            let error = ["error", "verification_error", "retention_error"]
-                .iter()
-                .find_map(|field| backup[field].as_str());
+            let Some(backup) = &status.backup else { return String::new() };
+            let errors = [&backup.error, &backup.verification_error, &backup.retention_error];
+            let error = errors.into_iter().find_map(Option::as_ref);
             error.map_or_else(String::new, |error| format!("backup: {error}"))
         }
     }
@@ -438,10 +437,11 @@ pub(crate) async fn health(session: &Session, args: &HealthArgs) -> Result<(), C
         HealthArgs { .. } => ("healthy", session.client.health().await?),
     };
     session.show(&health, word, [("HEALTH", &word)])?;
-    for detail in exhausted_limits(&health, "detail") {
-        output::warn(&format!("warning: {detail}"));
+    let health: Health = parse(&health)?;
+    for limit in &health.exhausted_limits {
+        output::warn(&format!("warning: {}", limit.detail));
     }
-    if let Some(problem) = store_problem(&health) {
+    if let Some(problem) = store_problem(health.writes_refused.as_deref(), health.store_warning.as_deref()) {
         warn_of_full_store(session, &problem).await;
     }
     Ok(())

@@ -6,25 +6,105 @@
 //!   upgraded, older members can apply every entry and a rollback is possible.
 //! - The effect of a command may depend on the cluster's level, but never on the build. A replayed entry therefore keeps its meaning.
 //! - Snapshots and data directories have the level of their state. A build rejects levels above its own.
+//! - A decision uses the constant of its feature, never a numbered level above [`FIRST`] (`tests/architecture.rs`).
 
 use prost::Message;
 
-/// The level of the first release.
+/// The level of the first release. Each member supports it.
 pub const FIRST: u32 = 1;
-/// Adds authentication, peer TLS and the commands of the etcd API.
+/// The level of the later builds of release 0.1.0.
 pub const SECOND: u32 = 2;
-
-/// Adds derived tokens, per-user shares of the idempotency table, bcrypt hashes, client certificates, witnesses and trimmed session
-/// blocks.
+/// The level of release 0.2.0.
 pub const THIRD: u32 = 3;
-
-/// The level of release 0.3.0. A new cluster starts at the level of its initial members. Large leases are deleted in steps, large
-/// values are compressed, and transactions have further limits.
+/// The level of release 0.3.0.
 pub const FOURTH: u32 = 4;
-
-/// The level of release 0.4.0. Lease IDs depend on the cluster ID, leases can have a recorded expiry, and a client session has
-/// one idempotency record.
+/// The level of releases 0.4.0 and 0.5.0.
 pub const FIFTH: u32 = 5;
+
+// ---- stored data
+//
+// These features change commands, their effects or a stored format. Both branches of each decision stay permanently, because each release
+// opens the data and replays the backups of all earlier releases.
+
+/// Users, roles and tokens. Commands carry their caller.
+pub(crate) const USERS: u32 = SECOND;
+/// The options of puts, deletes and transactions that etcd's API needs, such as nested transactions.
+pub(crate) const EXTENDED_OPERATIONS: u32 = SECOND;
+/// The command that skips revisions.
+pub(crate) const REVISION_JUMPS: u32 = SECOND;
+/// Changes record their wall-clock time.
+pub(crate) const CHANGE_TIMES: u32 = SECOND;
+/// The meta record has the message `since_2`.
+pub(crate) const EXTENDED_META_RECORD: u32 = SECOND;
+/// Session blocks store further kinds of results.
+pub(crate) const EXTENDED_SESSION_RESULTS: u32 = SECOND;
+/// The current frames and tables of a snapshot.
+pub(crate) const SNAPSHOT_FRAMING: u32 = SECOND;
+
+/// Users can have a bcrypt hash.
+pub(crate) const BCRYPT_HASHES: u32 = THIRD;
+/// A client certificate identifies a caller, and counts as the credentials of an administrator.
+pub(crate) const CLIENT_CERTIFICATES: u32 = THIRD;
+/// A token ends with the credentials that created it.
+pub(crate) const DERIVED_TOKENS: u32 = THIRD;
+/// The idempotency table is divided among users.
+pub(crate) const IDEMPOTENCY_SHARES: u32 = THIRD;
+/// A retry finds its idempotency record after authentication was disabled.
+pub(crate) const RETRIES_AFTER_AUTH_DISABLE: u32 = THIRD;
+/// Results below the low-water mark are deleted from their session block.
+pub(crate) const TRIMMED_SESSION_BLOCKS: u32 = THIRD;
+/// Member records and data directories mark a witness.
+pub(crate) const WITNESSES: u32 = THIRD;
+
+/// Large values are compressed in commands and revision rows.
+pub(crate) const COMPRESSED_VALUES: u32 = FOURTH;
+/// A token with a short TTL is renewed after half of it.
+pub(crate) const EARLY_TOKEN_RENEWAL: u32 = FOURTH;
+/// Quotas per prefix.
+pub(crate) const QUOTAS: u32 = FOURTH;
+/// Large leases are deleted in steps.
+pub(crate) const STEPWISE_LEASE_DELETION: u32 = FOURTH;
+/// The first failing operation of a transaction decides its error.
+pub(crate) const ORDERED_TXN_CHECKS: u32 = FOURTH;
+/// The effort of a transaction and the sum of its range deletes are limited.
+pub(crate) const TXN_TOTAL_LIMITS: u32 = FOURTH;
+
+/// A client session has one idempotency record.
+pub(crate) const CLIENT_SESSIONS: u32 = FIFTH;
+/// The counters of lease IDs, and after a restore of token IDs, depend on the cluster ID.
+pub(crate) const CLUSTER_SPECIFIC_IDS: u32 = FIFTH;
+/// The time samples of the history have no gaps.
+pub(crate) const COMPLETE_TIME_SAMPLES: u32 = FIFTH;
+/// The size of a restored store without history is corrected.
+pub(crate) const CORRECTED_STORE_SIZE: u32 = FIFTH;
+/// Leases can have a recorded expiry.
+pub(crate) const RECORDED_LEASE_EXPIRY: u32 = FIFTH;
+
+// ---- old peers
+//
+// Below these levels, a member of an older release can be running, or can return by a rollback. The branch for it is needed as long as
+// docs/upgrade.md supports that release in a cluster, and each such branch has a test.
+
+/// Members can connect to `https` peer URLs.
+pub(crate) const TLS_PEERS: u32 = SECOND;
+
+/// Members accept commands above 36 MiB with any configuration.
+pub(crate) const LARGE_COMMANDS: u32 = FOURTH;
+/// A member continues the installation of a snapshot after a crash.
+pub(crate) const RESUMABLE_INSTALLATION: u32 = FOURTH;
+/// The highest level whose restored state 0.3.0 derives too. Public for `tests/first_start`.
+pub const PORTABLE_RESTORE: u32 = FOURTH;
+
+/// The leader accepts relayed renewals in batches.
+pub(crate) const BATCHED_RENEWALS: u32 = FIFTH;
+/// The first revision after the restore of a restored cluster does not get ahead of the clock.
+pub(crate) const CLOCK_ALIGNED_RESTORE: u32 = FIFTH;
+/// Members compare their content in a conversion from etcd. Public for `tests/first_start`.
+pub const COMPARED_CONVERSION: u32 = FIFTH;
+/// Members distinguish the mark of a retry from the confirmation of a lock entry.
+pub(crate) const MARKED_LOCK_ENTRIES: u32 = FIFTH;
+/// Under the name `etcd`, `member` in the data directory is a directory.
+pub(crate) const MARKER_DIRECTORY: u32 = FIFTH;
 
 /// A command needs a higher level than the cluster has. It was not proposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

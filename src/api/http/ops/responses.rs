@@ -89,6 +89,8 @@ pub(super) struct StatusWithoutCluster {
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default)]
 pub(crate) struct Health {
+    /// Not read, because it is a string with `etcd.drop_in`. The HTTP status has the same information.
+    #[serde(skip_deserializing)]
     pub health: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub writes_refused: Option<String>,

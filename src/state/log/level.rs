@@ -82,8 +82,8 @@ pub(crate) const RECORDED_LEASE_EXPIRY: u32 = FIFTH;
 
 // ---- old peers
 //
-// Below these levels, a member of an older release can be running, or can return by a rollback. The branch for it is needed as long as
-// docs/upgrade.md supports that release in a cluster, and each such branch has a test.
+// Below these levels, a member of an older release can be running, or can return by a rollback. No release is rejected as a peer
+// (docs/upgrade.md), so each such branch stays and has a test.
 
 /// Members can connect to `https` peer URLs.
 pub(crate) const TLS_PEERS: u32 = SECOND;

@@ -215,6 +215,41 @@ fn the_crate_does_not_use_the_paths_of_0_2_0() {
     }
 }
 
+/// A number does not show whether its branch serves stored data or an old peer.
+#[test]
+fn decisions_on_a_feature_level_name_their_feature() {
+    let declared = tokens(include_str!("../src/state/log/level.rs"));
+    let numbered = ["SECOND", "THIRD", "FOURTH", "FIFTH", "SIXTH", "SEVENTH", "EIGHTH", "NINTH"];
+    let mut found = Vec::new();
+    for module in METCD.0.values().filter(|module| module.file != "state/log/level.rs") {
+        for pair in module.paths.iter().flat_map(|path| path.windows(2)) {
+            if pair[0] == "level" && numbered.contains(&pair[1].as_str()) {
+                found.push((&module.file, &pair[1]));
+            }
+        }
+        let code: Vec<&String> = module
+            .code
+            .iter()
+            .filter(|token| !["(", ")", "="].contains(&token.as_str()))
+            .collect();
+        for comparison in code.windows(3) {
+            let [name, operator, operand] = comparison else { continue };
+            let is_level = ["feature_level", "cluster_level"].contains(&name.as_str()) && ["<", ">"].contains(&operator.as_str());
+            // The level 0 means that a member has published none.
+            let is_number = operand.parse::<u32>().is_ok_and(|number| number > 0);
+            let is_foreign =
+                operand.starts_with(char::is_uppercase) && *operand != "FEATURE_LEVEL" && !declared.contains(&operand.as_str());
+            if is_level && (is_number || is_foreign) {
+                found.push((&module.file, operand));
+            }
+        }
+    }
+    assert!(
+        found.is_empty(),
+        "use a constant of state/log/level.rs that names the feature: {found:#?}"
+    );
+}
+
 #[test]
 fn rustdoc_shows_only_the_client() {
     let code = tokens(include_str!("../src/lib.rs")).concat();

@@ -29,7 +29,7 @@ use super::replace::{is_mounted, remove_tree};
 use super::unbound::remove_durably;
 use super::{DataDir, DataDirError, Identity, names};
 use crate::config::Config;
-use crate::state::level::FIFTH;
+use crate::state::level::MARKER_DIRECTORY;
 use crate::storage::disk::{self, Exchanger};
 
 const MEMBER_NAME: &str = "member";
@@ -68,7 +68,7 @@ impl Marker {
             has_peer_tls: config.tls_peer.is_enabled(),
             wal_dir: wal_dir.map(|path| path.display().to_string()),
             quota_bytes: config.as_etcd.as_ref().map(|_| config.limits.max_store_bytes),
-            allows_directory: config.cluster.feature_level.is_none_or(|level| level >= FIFTH),
+            allows_directory: config.cluster.feature_level.is_none_or(|level| level >= MARKER_DIRECTORY),
         }
     }
 
@@ -156,7 +156,7 @@ pub(super) fn check_marker(data_dir: &Path) -> Result<(), DataDirError> {
 /// Replaces the regular file of 0.3.0 with the directory, when that release can no longer open the data.
 pub(super) fn upgrade_marker(data_dir: &Path, identity: &Identity) -> Result<(), DataDirError> {
     match Marker::read(data_dir) {
-        Some(marker) if identity.format >= FIFTH && data_dir.join(MEMBER_NAME).is_file() => seal(data_dir, identity, &marker),
+        Some(marker) if identity.format >= MARKER_DIRECTORY && data_dir.join(MEMBER_NAME).is_file() => seal(data_dir, identity, &marker),
         Some(_) | None => Ok(()),
     }
 }
@@ -306,7 +306,7 @@ impl DataDir {
 
 fn layout(data_dir: &Path, identity: &Identity, marker: &Marker) -> Layout {
     // 0.3.0 would take a directory for the data of etcd.
-    let can_roll_back = identity.format < FIFTH && (!marker.allows_directory || data_dir.join(MEMBER_NAME).is_file());
+    let can_roll_back = identity.format < MARKER_DIRECTORY && (!marker.allows_directory || data_dir.join(MEMBER_NAME).is_file());
     if can_roll_back {
         return Layout::File;
     }

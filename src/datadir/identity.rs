@@ -19,7 +19,7 @@ pub const FORMAT: u32 = crate::state::command::FEATURE_LEVEL;
 /// The format of a new directory.
 pub(super) const FIRST_FORMAT: u32 = 1;
 /// The format of a new directory of a witness.
-pub(super) const WITNESS_FORMAT: u32 = crate::state::level::THIRD;
+pub(super) const WITNESS_FORMAT: u32 = crate::state::level::WITNESSES;
 
 pub(super) const IDENTITY_NAME: &str = "identity.toml";
 pub(super) const BOOT_NAME: &str = "boot";

@@ -51,7 +51,7 @@ fn first_revision(saved: u64, time_ms: u64, level: u32) -> u64 {
     let clock = revision_clock(time_ms);
     // A revision this high comes from a restore, and its cluster has stayed behind the clock since then. A further jump would get ahead of
     // the clock, and thus of the next restore.
-    if level >= level::FIFTH && saved >= STEP && saved < clock {
+    if level >= level::CLOCK_ALIGNED_RESTORE && saved >= STEP && saved < clock {
         return clock;
     }
     clock + (saved + REVISION_JUMP).saturating_sub(clock).next_multiple_of(STEP)

@@ -68,3 +68,17 @@ fn without_destination(peers: &BTreeMap<u64, PeerBackup>, voters: &[u64]) -> Opt
         )
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn older_peer_without_a_report_is_not_taken_for_a_member_without_a_destination() {
+        let peers = BTreeMap::from([(2, parse(&json!({"members": []}))), (3, parse(&json!({"backup": null})))]);
+        assert_eq!(peers[&2], PeerBackup::Unknown);
+        assert!(without_destination(&peers, &[1, 2, 3]).unwrap().contains("on member 3:"));
+    }
+}

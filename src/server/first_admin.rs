@@ -19,7 +19,7 @@ use crate::state::auth::command::{AuthChange, AuthCommand, CallerId, CreateToken
 use crate::state::auth::needs::BuiltIn;
 use crate::state::auth::{hash_of, hash_of_first_token, local_token_text, new_secret};
 use crate::state::command::Body;
-use crate::state::level::SECOND;
+use crate::state::level;
 use crate::state::outcome::CommandError;
 use crate::storage::disk::{NewFile, temporary_name};
 use crate::text;
@@ -89,7 +89,7 @@ async fn try_bootstrap(node: &Node, hash: [u8; 32], is_restored: bool) -> bool {
     if reader.is_auth_enabled() {
         return true;
     }
-    if reader.applied_index() == 0 || reader.feature_level() < SECOND {
+    if reader.applied_index() == 0 || reader.feature_level() < level::USERS {
         return false;
     }
     if is_restored {

@@ -66,7 +66,7 @@ use crate::replication::raft_loop::{self, NodeShared, Phase, SharedParts};
 use crate::replication::replica::admission::Admissions;
 use crate::replication::replica::{Fatal, Replica, Verdict};
 use crate::replication::transport::{Identity, PeerServer, Transport};
-use crate::state::level::THIRD;
+use crate::state::level::WITNESSES;
 use crate::telemetry::LogHandle;
 use crate::tls::Security;
 
@@ -180,9 +180,9 @@ pub async fn run(config: Config, log: LogHandle, stop: impl Future<Output = ()>)
 
 /// Rejects a feature level without witnesses, and a witness that would create a cluster without two data members.
 fn check_witness(config: &Config, data_dir: &DataDir) -> Result<(), ServerError> {
-    if config.node.witness && config.cluster.feature_level.is_some_and(|level| level < THIRD) {
+    if config.node.witness && config.cluster.feature_level.is_some_and(|level| level < WITNESSES) {
         return Err(ServerError::Config(format!(
-            "a witness needs feature level {THIRD}: remove cluster.feature_level on all members"
+            "a witness needs feature level {WITNESSES}: remove cluster.feature_level on all members"
         )));
     }
     match data_dir.is_new() && !config.cluster.joins() {

@@ -213,3 +213,55 @@ pub async fn endpoint(client: &Client, url: &str) -> Result<Option<(u64, Vec<Mem
     let id = u64::from_str_radix(&cluster.cluster_id, 16).ok().filter(|id| *id != 0);
     Ok(id.map(|id| (id, cluster.members)))
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    const URLS: [&str; 3] = ["http://a:1", "http://b:1", "http://c:1"];
+
+    /// Returns the response of 0.1.0, which has only the member table.
+    fn oldest() -> Remote {
+        let record = |(id, url): (u64, &str)| MemberRecord {
+            id,
+            peer_url: url.to_owned(),
+            ..MemberRecord::default()
+        };
+        let members: Vec<MemberRecord> = (1..).zip(URLS).map(record).collect();
+        Remote::deserialize(json!({"members": members})).unwrap()
+    }
+
+    #[test]
+    fn older_peer_is_current_unless_it_is_starting_with_a_used_log() {
+        let mut remote = oldest();
+        assert!(remote.report.state == CheckState::Serving && remote.is_current());
+        remote.report.state = CheckState::Starting;
+        assert!(!remote.is_current());
+        remote.report.is_unused = true;
+        assert!(remote.is_current());
+    }
+
+    #[test]
+    fn older_cluster_can_write_if_a_majority_responds() {
+        let mut remote = oldest();
+        let responding = |count: usize, remote: &Remote| can_write(0, URLS[..count].iter().map(|url| (*url, remote)));
+        assert!(!responding(1, &remote) && responding(2, &remote));
+        remote.is_led = Some(false);
+        assert!(!responding(3, &remote));
+    }
+
+    #[test]
+    fn first_start_report_of_0_3_0_is_read() {
+        let log = json!({"cluster_id": 7, "member_id": 1, "last": [2, 9], "committed": [2, 8], "digest": 0, "voters": [1], "is_converting": false});
+        let report = json!({"is_restored": false, "level": 4, "expects": [], "is_voting": true, "votes": Votes::default(), "etcd": log});
+        let report = Report::deserialize(report).unwrap();
+        assert_eq!(report.incarnation, 0);
+        assert!(
+            report
+                .etcd
+                .is_some_and(|log| log.content.is_none() && !log.is_reading && !log.abstains)
+        );
+    }
+}

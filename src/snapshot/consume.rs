@@ -29,7 +29,7 @@ pub fn consume(path: &Path, store: &dyn KvStore) -> Result<(), SnapshotError> {
     let size = path.metadata().map_err(io_error("reading", path))?.len();
     let (header_bytes, step_bytes) = (reader.meta().bytes, MIN_STEP_BYTES.max(size / STEPS));
     // An older release cannot continue. It rejects a file of this level before it changes anything.
-    let has_steps = store.survives_crashes() && size > step_bytes && reader.header.version >= level::FOURTH;
+    let has_steps = store.survives_crashes() && size > step_bytes && reader.header.version >= level::RESUMABLE_INSTALLATION;
     match files::installed_bytes(path).map_err(io_error("installing", path))? {
         Some(installed) => reader.skip_to(installed).map_err(io_error("reading", path))?,
         None if has_steps => store.clear()?,

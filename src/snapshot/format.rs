@@ -13,7 +13,7 @@ pub const MAGIC: &[u8; 8] = b"metcdsnp";
 pub const CHUNK_BYTES: usize = 256 << 10;
 
 /// The last feature level that changed the frames or added a table. All releases since then can verify the checksums of a snapshot.
-pub(super) const FRAMING_LEVEL: u32 = crate::state::level::SECOND;
+pub(super) const FRAMING_LEVEL: u32 = crate::state::level::SNAPSHOT_FRAMING;
 
 pub(super) const HEADER: u8 = 1;
 pub(super) const CHUNK: u8 = 2;

@@ -168,7 +168,7 @@ pub fn set_identity_at_level(path: &Path, cluster_id: u64, level: u32, raise: im
                 reader,
                 cluster_id,
                 jump_to,
-                separates: level >= level::FIFTH,
+                separates: level >= level::CLUSTER_SPECIFIC_IDS,
             }),
         ),
         path,

@@ -7,7 +7,7 @@ use super::auth::{Auth, Moment};
 use super::error::StateError;
 use super::log::auth_command::{AuthCommand, CallerId};
 use super::log::command::{MemberRecord, MemberRole, MembershipChange, Stamp};
-use super::log::level::{FIFTH, is_whole};
+use super::log::level::{CLUSTER_SPECIFIC_IDS, COMPLETE_TIME_SAMPLES, CORRECTED_STORE_SIZE, is_whole};
 use super::log::outcome::{CommandError, CommandResult, Success};
 use super::mvcc::rows;
 use super::tables::divergence::{Due, HASH_REPORT_INTERVAL, Reports};
@@ -47,7 +47,7 @@ impl Core {
     pub(super) fn load(store: &dyn KvStore, own_level: u32) -> Result<Core, StateError> {
         let meta = MetaRecord::load(store, own_level)?;
         let mut samples = Samples::load(store)?;
-        if meta.feature_level < FIFTH {
+        if meta.feature_level < COMPLETE_TIME_SAMPLES {
             samples.fill_gaps(meta.compacted_revision, &|revision| rows::time_of_day(store, revision))?;
         }
         Ok(Core {
@@ -89,8 +89,10 @@ impl Core {
         let level = self.members.common_feature_level();
         if level > self.meta.feature_level {
             self.meta.reach(level);
-            if level >= FIFTH {
+            if level >= CLUSTER_SPECIFIC_IDS {
                 self.meta.use_own_lease_ids();
+            }
+            if level >= CORRECTED_STORE_SIZE {
                 self.meta.correct_size();
             }
         }

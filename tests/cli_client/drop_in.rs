@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::launcher::{launch, url_flags};
 use crate::ports::free_ports;
 use crate::program::{METCD, program};
-use crate::support::{Running, run, until};
+use crate::support::{Running, metcd, run, until};
 
 struct Member {
     dir: tempfile::TempDir,
@@ -81,6 +81,9 @@ fn probes_have_the_bodies_and_conditions_of_etcd() {
     let _running = member.serve(&["--quota-backend-bytes=4096"]);
     let healthy = (200, r#"{"health":"true","reason":""}"#.to_owned());
     assert_eq!(member.get("/health?from=a&from=b"), healthy);
+    let endpoint = format!("http://127.0.0.1:{}", member.client);
+    let done = run(metcd().args(["--endpoints", &endpoint, "--timeout", "60s", "health"]), b"");
+    assert_eq!((done.code, done.text().as_str()), (0, "healthy\n"), "{}", done.stderr);
     for (target, body) in [
         ("/readyz", "ok\n"),
         ("/livez?unknown", "ok\n"),

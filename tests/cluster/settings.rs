@@ -78,6 +78,13 @@ async fn write_that_an_older_member_could_reject_waits_for_the_upgrade() {
     assert!(status == 503 && response["outcome"] == "not_applied", "{status} {response}");
     assert!(response["detail"].as_str().unwrap().contains("needs feature level 4"), "{response}");
     assert!(cluster.put(2, "after", "value").await.unwrap().is_success());
+
+    // At this level, the follower chooses a random lease ID, and relays each renewal alone.
+    let follower = metcd::client::Client::new([cluster.url(2)]).unwrap().with_timeout(SOON);
+    let id = follower.grant_lease(Duration::from_secs(3600)).await.unwrap().id;
+    assert!(id.parse::<u64>().unwrap() >= 10u64.pow(12), "{id}");
+    follower.keep_lease_alive(&id).await.unwrap();
+    follower.revoke_lease(&id).await.unwrap();
 }
 
 /// The transfer takes at least 4.8 s, which exceeds the timeout of an append.

@@ -65,6 +65,8 @@ pub struct Cluster {
     cut: BTreeSet<(u64, u64)>,
     /// Messages of this type are lost.
     pub drops: Option<MessageType>,
+    /// Followers send no health reports, like those of 0.3.0.
+    pub omits_reports: bool,
     initial_conf: ConfState,
     witness: Option<u64>,
     next_boot: u64,
@@ -154,6 +156,7 @@ impl Cluster {
             sent: Vec::new(),
             cut: BTreeSet::new(),
             drops: None,
+            omits_reports: false,
             initial_conf: ConfState::from((voters.to_vec(), Vec::new())),
             witness: None,
             next_boot: 0,
@@ -345,8 +348,12 @@ impl Cluster {
         for id in self.members.keys().copied().collect::<Vec<_>>() {
             has_worked |= self.work(id);
         }
-        while let Some(message) = self.wire.pop_front() {
+        while let Some(mut message) = self.wire.pop_front() {
             has_worked = true;
+            if self.omits_reports && message.get_msg_type() == MessageType::MsgHeartbeatResponse {
+                // The other fields of a healthy member's report are already 0.
+                message.index = 0;
+            }
             let is_cut = self.cut.contains(&(message.from, message.to)) || self.drops == Some(message.get_msg_type());
             if let Some(member) = self.members.get_mut(&message.to).filter(|_| !is_cut) {
                 member.core.step(Input::Message(message));

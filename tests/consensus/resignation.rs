@@ -143,6 +143,17 @@ fn slow_leader_stays_while_a_new_term_would_stop_a_member_with_a_hung_disk() {
     assert!(changes_leader(&mut cluster, 3, 5));
 }
 
+#[test]
+fn slow_leader_does_not_resign_to_an_older_member() {
+    let mut cluster = Cluster::led_by(1, &[1, 2, 3]);
+    cluster.omits_reports = true;
+    assert!(!changes_leader(&mut cluster, 2, 4));
+    cluster.member(1).vitals.missed_ticks = 4;
+    assert!(!changes_leader(&mut cluster, 2, 10));
+    cluster.omits_reports = false;
+    assert!(changes_leader(&mut cluster, 2, 5));
+}
+
 /// The member with the hung disk serves no client in any term.
 #[test]
 fn leader_with_a_store_on_a_slow_disk_resigns_although_another_disk_hangs() {

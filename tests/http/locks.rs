@@ -167,6 +167,20 @@ fn a_retry_continues_its_acquisition_and_outlives_the_first_attempt() {
 }
 
 #[test]
+fn a_retry_does_not_mark_its_entry_while_an_older_member_is_possible() {
+    for (level, marks) in [(4, 0), (5, 1)] {
+        let server = Server::start_with(&[&format!("cluster.feature_level={level}")]);
+        token(&post(&server, "/v1/locks/job?ttl=1h", ""));
+        let attempt = |query: &str| server.send("POST", &format!("/v1/locks/job?ttl=1h{query}"), &[("Idempotency-Key", "k")], b"");
+        attempt("&keep_place=true").refused(409, "lock_held");
+        let queued = server.get("/v1/locks/job").revision();
+        // The retry adopts the entry, and deletes it with one revision.
+        attempt("").refused(409, "lock_held");
+        assert_eq!(server.get("/v1/locks/job").revision(), queued + marks + 1, "level {level}");
+    }
+}
+
+#[test]
 fn keep_place_outlasts_the_wait_and_a_disconnect() {
     let server = Server::start();
     grant(&server, 7);

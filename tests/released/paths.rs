@@ -276,6 +276,7 @@ const _: () = {
     { use metcd::replication::consensus::{HealthVerdict, Impairment, Resource, Stall, Vitals, Wait}; }
     { use metcd::snapshot::{set_identity_at_level, verify_checksums}; }
     { use metcd::snapshot::etcd::{Comparison, Digests, Reached, Sample}; }
+    { use metcd::state::level::{FIFTH, FOURTH}; }
     { use metcd::state::watch::{PrevValues}; }
     { use metcd_client::{KeptLease, Key, remedy}; }
     { use metcd_client::remedy::{CA, CERTIFICATE, ENDPOINTS, TIMEOUT}; }

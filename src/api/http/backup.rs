@@ -1,4 +1,4 @@
-//! Backups: `GET /v1/snapshot` streams a consistent snapshot with embedded checksums. `GET /status` reports the continuous backup.
+//! Backups: `GET /v1/snapshot` streams a consistent snapshot with embedded checksums.
 
 use std::io;
 use std::sync::Arc;
@@ -7,13 +7,11 @@ use axum::body::Body;
 use axum::extract::State;
 use futures_util::stream;
 use http::{HeaderValue, header};
-use serde_json::{Value, json};
 
 use super::error::{ApiError, Reply};
 use super::extract::{NoQuery, Reader};
 use super::respond;
 use super::state::App;
-use crate::api::BackupStatus;
 use crate::listener::WriteTimeout;
 
 /// `GET /v1/snapshot`
@@ -37,25 +35,4 @@ pub(crate) async fn snapshot(State(app): State<Arc<App>>, caller: Reader, _: NoQ
         response.headers_mut().insert(header::CONTENT_DISPOSITION, name);
     }
     Ok(response)
-}
-
-/// Returns the field `backup` of `GET /status`.
-pub(super) fn status(status: &BackupStatus) -> Value {
-    let verification = match (&status.verification_error, status.verified) {
-        (Some(_), _) => "failed",
-        (None, Some(_)) => "passed",
-        (None, None) => "pending",
-    };
-    json!({
-        "role": if status.is_uploader { "uploader" } else { "standby" },
-        "error": status.error(),
-        "retention_error": status.retention_error,
-        "revision": status.revision,
-        "seconds_at_risk": status.time_at_risk.map(|time| time.as_millis() as f64 / 1000.0),
-        "gaps": status.gaps,
-        "verification": verification,
-        "verification_error": status.verification_error,
-        "verified_revision": status.verified.map(|(revision, _)| revision),
-        "verified_age_seconds": status.verified_age().map(|age| age.as_secs()),
-    })
 }

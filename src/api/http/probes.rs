@@ -16,6 +16,7 @@ use serde_json::json;
 use self::check::Check;
 use super::error::{ApiError, Problem, Reply};
 use super::extract::{FromQuery, Placeholder, Query, Requester};
+use super::ops::responses::Health;
 use super::params::Params;
 use super::respond;
 use super::route::Route;
@@ -163,25 +164,16 @@ pub(crate) async fn health(
 
 /// A member that is out of space still serves reads, so it is healthy even without `?exclude=NOSPACE`.
 fn healthy(api: &Api) -> Response {
-    let mut body = json!({"health": true});
-    for (field, text) in [("writes_refused", api.quota_error()), ("store_warning", api.store_warning())] {
-        if let Some(text) = text {
-            body[field] = text.into();
-        }
-    }
+    let mut exhausted = api.exhausted_limits();
     // Like a full store, this limit fails writes on all members. The other limits concern one member or one user.
-    if api.exhausted_limits().contains(&Limit::Idempotency) {
-        body["exhausted_limits"] = describe_limits(&[Limit::Idempotency]);
-    }
+    exhausted.retain(|limit| *limit == Limit::Idempotency);
+    let body = Health {
+        health: true,
+        writes_refused: api.quota_error(),
+        store_warning: api.store_warning(),
+        exhausted_limits: exhausted.into_iter().map(Into::into).collect(),
+    };
     Json(body).into_response()
-}
-
-/// Returns the field `exhausted_limits` of `/health` and `/status`.
-pub(super) fn describe_limits(limits: &[Limit]) -> serde_json::Value {
-    limits
-        .iter()
-        .map(|limit| json!({"limit": limit.name(), "detail": limit.detail()}))
-        .collect()
 }
 
 fn ok() -> Response {

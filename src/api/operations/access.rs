@@ -79,9 +79,6 @@ fn is_release(body: &Body) -> bool {
 /// Time after the start during which a member waits for its peers to publish their feature levels.
 const SETTLES_WITHIN: Duration = Duration::from_secs(5);
 
-/// First feature level at which commands carry their caller.
-const NAMES_CALLERS: u32 = 2;
-
 /// The admission that a read with a small result needs. See [`super::scans`].
 pub(super) enum Cost {
     /// A holder must renew its lock during any overload.
@@ -305,7 +302,7 @@ impl AuthorizedNode {
     /// Waits for the last step of a revocation that began at `revision`. Returns a revision at which all keys of the lease are deleted.
     pub(super) async fn wait_for_lease_deletion(&self, id: u64, revision: u64, deadline: Instant) -> Result<u64, FailedRequest> {
         let reader = self.node.reader();
-        if reader.feature_level() < level::FOURTH {
+        if reader.feature_level() < level::STEPWISE_LEASE_DELETION {
             return Ok(revision);
         }
         let deleted = async {
@@ -341,7 +338,7 @@ impl AuthorizedNode {
             // has not applied.
             self.catch_up(context.extended_deadline()).await?;
             caller = self.admit(context, Request::Command(&body)).await?;
-            if caller.is_none() && self.node.reader().feature_level() >= NAMES_CALLERS {
+            if caller.is_none() && self.node.reader().feature_level() >= level::USERS {
                 // Authentication may also be enabled between the proposal and its apply.
                 caller = Some(CallerId::default());
             }

@@ -58,7 +58,7 @@ impl Api {
     ) -> Written<LeaseGrantResult> {
         self.check_lease_limit(context, idempotency.as_ref()).await?;
         // Below this level, the counter of a new or restored cluster can repeat the IDs of its predecessor.
-        if grant.id == 0 && self.0.access.feature_level() < level::FIFTH {
+        if grant.id == 0 && self.0.access.feature_level() < level::CLUSTER_SPECIFIC_IDS {
             grant.id = rand::random_range(ASSIGNED_LEASE_IDS);
         }
         self.write(context, Body::LeaseGrant(grant), idempotency, Success::into_lease_grant)

@@ -188,7 +188,7 @@ impl Api {
     async fn check_witness_level(&self, context: &Context<'_>, member: &NewMember) -> Result<(), FailedRequest> {
         if member.witness {
             let level = self.0.access.read(context, Request::Members).await?.feature_level();
-            level::admit(level::THIRD, level).map_err(|error| RequestError::NotCapable(error.to_string()))?;
+            level::admit(level::WITNESSES, level).map_err(|error| RequestError::NotCapable(error.to_string()))?;
         }
         Ok(())
     }

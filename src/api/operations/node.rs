@@ -119,7 +119,7 @@ impl Node {
     /// Asks a peer for its release. Returns `None` if it does not respond in time.
     pub async fn version_of(&self, peer_url: &str, timeout: Duration) -> Option<String> {
         let table = self.transport.fetch_members(peer_url, timeout).await.ok()?;
-        Some(table["version"].as_str().unwrap_or("<0.3.0").to_owned())
+        Some(version_in(&table).to_owned())
     }
 
     /// Returns the alarms of this member.
@@ -132,8 +132,7 @@ impl Node {
 
     /// Asks a peer for its alarms. Returns `None` if it does not respond in time, or has an older release.
     pub(super) async fn alarms_of(&self, peer_url: &str, timeout: Duration) -> Option<Alarms> {
-        let mut table = self.transport.fetch_members(peer_url, timeout).await.ok()?;
-        serde_json::from_value(table.get_mut("alarms")?.take()).ok()
+        alarms_in(self.transport.fetch_members(peer_url, timeout).await.ok()?)
     }
 
     /// Returns the number of pending proposals and its limit, `raft.proposal_queue`.
@@ -441,5 +440,28 @@ impl Node {
         let mut phases = self.shared.phases();
         // An error means that the member has already stopped.
         let _ = phases.wait_for(|phase| *phase != Phase::Running).await;
+    }
+}
+
+/// Returns the release that the member table of a peer reports.
+fn version_in(table: &serde_json::Value) -> &str {
+    table["version"].as_str().unwrap_or("<0.3.0")
+}
+
+fn alarms_in(mut table: serde_json::Value) -> Option<Alarms> {
+    serde_json::from_value(table.get_mut("alarms")?.take()).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn older_peer_reports_no_version_and_no_alarms() {
+        let table = json!({"members": []});
+        assert_eq!(version_in(&table), "<0.3.0");
+        assert!(alarms_in(table).is_none());
     }
 }

@@ -106,7 +106,7 @@ impl Proposal {
     /// # Errors
     /// The command needs a higher feature level.
     pub fn new(command: &Command, cluster_level: u32, gate: Arc<Gate>, ttl_ticks: u64) -> Result<Proposal, NotYet> {
-        let command = match cluster_level >= level::FOURTH {
+        let command = match cluster_level >= level::COMPRESSED_VALUES {
             true => compression::compress(command),
             false => Cow::Borrowed(command),
         };

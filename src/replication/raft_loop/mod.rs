@@ -490,7 +490,7 @@ impl RaftLoop {
                 within_ms,
             } => {
                 let Some(waiting) = self.requests.get_mut(&ticket) else { return };
-                if matches!(request, LeaderRequest::KeepAlive { .. }) && self.shared.reader.feature_level() >= level::FIFTH {
+                if matches!(request, LeaderRequest::KeepAlive { .. }) && self.shared.reader.feature_level() >= level::BATCHED_RENEWALS {
                     let renewal = Renewal {
                         ticket,
                         attempt,

@@ -177,7 +177,7 @@ impl<F> Replica<F> {
             incarnation: (record.incarnation == 0).then_some(incarnation),
             feature_level: (record.feature_level != feature_level).then_some(feature_level),
             wanted_role: None,
-            witness: !record.witness && self.core.is_witness(self.options.id) && self.reader.feature_level() >= level::THIRD,
+            witness: !record.witness && self.core.is_witness(self.options.id) && self.reader.feature_level() >= level::WITNESSES,
         };
         let has_changes = update.name.is_some() || update.client_url.is_some() || update.peer_url.is_some();
         if !has_changes && self.options.advertised.note(&self.options.own) {

@@ -257,7 +257,7 @@ impl<F> Replica<F> {
 
     /// Sets the wall-clock time that the leader records with changes. It is only informational.
     pub fn set_time_of_day(&mut self, day_ms: u64) {
-        if self.reader.feature_level() >= level::SECOND {
+        if self.reader.feature_level() >= level::CHANGE_TIMES {
             self.core.set_time_of_day(day_ms);
         }
     }

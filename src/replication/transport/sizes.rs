@@ -18,7 +18,7 @@ const MAX_APPEND_BYTES: usize = 8 << 20;
 /// Returns the feature level at which all members accept a command of this size.
 pub fn level_for_command(bytes: usize) -> u32 {
     if bytes > PORTABLE_COMMAND_BYTES {
-        level::FOURTH
+        level::LARGE_COMMANDS
     } else {
         level::FIRST
     }

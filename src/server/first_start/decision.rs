@@ -658,7 +658,7 @@ fn create(own: &Own<'_>, fingerprint: u64, survey: &Survey) -> Decision {
     let mut level = levels.fold(level::advertised(&own.config.cluster), u32::min);
     // Each restored member derives the first state itself. An absent member can run 0.3.0, which ignores this level.
     if own.is_restored() && peers.len() + 1 < total {
-        level = level.min(crate::state::level::FOURTH);
+        level = level.min(crate::state::level::PORTABLE_RESTORE);
     }
     let founding = Founding {
         fingerprint,

@@ -20,7 +20,7 @@ use super::error::StateError;
 use super::log::auth_command::CallerId;
 use super::log::command::{Body, Command, Conditions, Delete, DeleteRange, EntryPayload, Idempotency, LeaseGrant, Put, Stamp, hold_at};
 use super::log::compression::Stored;
-use super::log::level::{FIFTH, FOURTH, THIRD};
+use super::log::level;
 use super::log::needs::Need;
 use super::log::outcome::{CommandError, CommandResult, DeleteRangeResult, DeleteResult, KeyValue, LeaseGrantResult, PutResult, Success};
 use super::log::{ProposalId, facts};
@@ -144,7 +144,7 @@ impl<'a> Batch<'a> {
     /// Returns the user under which an earlier attempt was recorded. Authentication may have been disabled since that attempt.
     fn record_owner(&self, command: &Command, wanted: &Idempotency) -> Option<CallerId> {
         match self.owner_of(command) {
-            None if self.core.meta.feature_level >= THIRD => self.core.idempotency.find_owner(wanted),
+            None if self.core.meta.feature_level >= level::RETRIES_AFTER_AUTH_DISABLE => self.core.idempotency.find_owner(wanted),
             owner => owner,
         }
     }
@@ -172,7 +172,7 @@ impl<'a> Batch<'a> {
     /// Returns the caller's tier if the idempotency table is divided among users.
     fn tier_of(&self, command: &Command) -> Option<Tier> {
         // An older member does not divide the table, and all members must reject the same commands (rule 12).
-        if self.core.meta.feature_level < THIRD {
+        if self.core.meta.feature_level < level::IDEMPOTENCY_SHARES {
             return None;
         }
         let owner = self.owner_of(command)?;
@@ -505,7 +505,7 @@ impl<'a> Batch<'a> {
     fn grant(&mut self, id: u64, ttl_ms: u64, is_owned: bool) {
         let core = &mut *self.core;
         core.leases.grant(id, ttl_ms, is_owned, self.user);
-        if core.meta.feature_level >= FIFTH {
+        if core.meta.feature_level >= level::RECORDED_LEASE_EXPIRY {
             core.leases.set_expiry(id, Some(core.meta.cluster_time_ms.saturating_add(ttl_ms)));
         }
     }
@@ -527,7 +527,7 @@ impl<'a> Batch<'a> {
     fn lease_end(&mut self, id: u64, counts_all: bool) -> Result<Success, Stop> {
         let leases = &self.core.leases;
         leases.get(id).ok_or(CommandError::LeaseNotFound { id })?;
-        let is_in_steps = self.core.meta.feature_level >= FOURTH && leases.keys(id).nth(MAX_ATOMIC_KEYS).is_some();
+        let is_in_steps = self.core.meta.feature_level >= level::STEPWISE_LEASE_DELETION && leases.keys(id).nth(MAX_ATOMIC_KEYS).is_some();
         let step = if is_in_steps { STEP_KEYS } else { usize::MAX };
         let keys: Vec<Bytes> = leases.keys(id).take(step).cloned().collect();
         for key in &keys {

@@ -3,7 +3,7 @@
 use super::Batch;
 use crate::state::error::StateError;
 use crate::state::log::command::{Body, Command, DeleteRange, KeySpan, Put, Txn};
-use crate::state::log::level::FOURTH;
+use crate::state::log::level;
 use crate::state::log::outcome::{CommandError, CommandResult, Success, TxnResponse, TxnResult};
 use crate::state::mvcc::keyspace::Keyspace;
 use crate::state::mvcc::txn::{self, Bounds, Path, Puts, Step, Stop};
@@ -20,12 +20,12 @@ impl Batch<'_> {
     /// Evaluates the comparisons and validates the selected operations.
     fn plan_txn<'a>(&mut self, txn: &'a Txn) -> Result<Path<'a>, Stop> {
         let mut bounds = Bounds::of(txn);
-        if self.core.meta.feature_level >= FOURTH {
+        if self.core.meta.feature_level >= level::TXN_TOTAL_LIMITS {
             bounds.limit_effort();
         }
         let path = txn::decide(self.keys(), txn, &mut bounds)?;
         let operations = path.operations();
-        if self.core.meta.feature_level >= FOURTH {
+        if self.core.meta.feature_level >= level::ORDERED_TXN_CHECKS {
             self.check_in_order(&operations)?;
         } else {
             txn::check_revisions(&operations, self.core.meta.compacted_revision, self.core.meta.revision)?;
@@ -66,7 +66,7 @@ impl Batch<'_> {
     /// Validates the writes. A range delete is charged for the existing keys plus the transaction's puts into the range, an upper bound
     /// that is known in advance. From feature level 4, the limit applies to the sum of all range deletes.
     fn check_writes(&mut self, operations: &[&Step<'_>], sorted_puts: &Puts<'_>) -> Result<(), Stop> {
-        if self.core.meta.feature_level < FOURTH {
+        if self.core.meta.feature_level < level::ORDERED_TXN_CHECKS {
             self.check_puts(operations)?;
         }
         let mut in_ranges = 0;
@@ -75,7 +75,7 @@ impl Batch<'_> {
                 && delete.max_keys != 0
             {
                 let mut keys = self.keys().count(&delete.span)? + sorted_puts.count(&delete.span);
-                if self.core.meta.feature_level >= FOURTH && !delete.span.is_single() {
+                if self.core.meta.feature_level >= level::TXN_TOTAL_LIMITS && !delete.span.is_single() {
                     in_ranges += keys;
                     keys = in_ranges;
                 }

@@ -12,7 +12,7 @@ use crate::state::log::auth_command::{
 };
 use crate::state::log::auth_outcome::{AuthDone, AuthError};
 use crate::state::log::command::{Conditions, hold_at};
-use crate::state::log::level::{FOURTH, THIRD};
+use crate::state::log::level::{CLIENT_CERTIFICATES, DERIVED_TOKENS, EARLY_TOKEN_RENEWAL};
 use crate::state::log::needs::BuiltIn;
 use crate::state::log::outcome::{CommandError, Success};
 
@@ -90,7 +90,7 @@ impl Auth {
 
     /// Returns whether an administrator has a password, a token without expiry or the attribute `certificate`.
     fn has_admin(&self, level: u32) -> bool {
-        !self.admins_with_secret.is_empty() || level >= THIRD && !self.admins_with_certificate.is_empty()
+        !self.admins_with_secret.is_empty() || level >= CLIENT_CERTIFICATES && !self.admins_with_certificate.is_empty()
     }
 
     // ---- users
@@ -274,7 +274,7 @@ impl Auth {
     fn parent_for(&self, create: &CreateToken, at: Moment) -> Result<u64, AuthError> {
         let Some(caller) = at
             .caller
-            .filter(|caller| at.level >= THIRD && self.meta.enabled && caller.user != 0)
+            .filter(|caller| at.level >= DERIVED_TOKENS && self.meta.enabled && caller.user != 0)
         else {
             return Ok(0);
         };
@@ -326,7 +326,7 @@ impl Auth {
         let token = self.tokens.get(&id).filter(|token| !token.is_over(now_ms));
         let mut record = TokenRecord::clone(token.ok_or(AuthError::NoSuchToken(id))?);
         // A token with a short TTL would expire before its first renewal.
-        let after_ms = if level >= FOURTH {
+        let after_ms = if level >= EARLY_TOKEN_RENEWAL {
             RENEWED_AFTER_MS.min(record.ttl_ms / 2)
         } else {
             RENEWED_AFTER_MS

@@ -14,21 +14,15 @@ use super::command::{
     LeaseExpire, LeaseExpiries, LeaseGrant, LeaseRevoke, MemberRecord, MemberRole, MemberUpdate, MembershipChange, Put, RevisionJump,
     SetQuota, SortBy, Txn, TxnGet, TxnOp, TxnOpBody,
 };
-use super::level::{FIFTH, FIRST, FOURTH, SECOND, THIRD};
+use super::level::{
+    BCRYPT_HASHES, CLIENT_CERTIFICATES, COMPRESSED_VALUES, EXTENDED_OPERATIONS, FIRST, QUOTAS, RECORDED_LEASE_EXPIRY, REVISION_JUMPS,
+    TLS_PEERS, USERS, WITNESSES,
+};
 use super::needs::{BuiltIn, Need, Span};
-
-/// Older members cannot connect to `https` peer URLs.
-const TLS_PEERS: u32 = SECOND;
-
-/// Commands carry their caller.
-const USERS: u32 = SECOND;
-
-/// Users can have a bcrypt hash.
-const BCRYPT: u32 = THIRD;
 
 /// Returns the level that records whether a member is a witness.
 fn of_witness(witness: bool) -> u32 {
-    if witness { THIRD } else { FIRST }
+    if witness { WITNESSES } else { FIRST }
 }
 
 /// One property of a command.
@@ -61,7 +55,7 @@ pub fn level(command: &Command) -> u32 {
         body,
     } = command;
     let mut highest = match caller {
-        Some(caller) if caller.is_certificate() => THIRD,
+        Some(caller) if caller.is_certificate() => CLIENT_CERTIFICATES,
         Some(CallerId {
             user: _,
             token: _,
@@ -121,7 +115,7 @@ fn describe<'a, E>(body: &'a Body, report: &mut impl FnMut(Fact<'a>) -> Result<(
         }
         Body::LeaseRevoke(LeaseRevoke { id }) => report(Fact::Needs(Need::Lease(PermissionType::Write, *id))),
         Body::RevisionJump(RevisionJump { revision: _ }) => {
-            report(Fact::Level(SECOND))?;
+            report(Fact::Level(REVISION_JUMPS))?;
             report(ROOT)
         }
         Body::SetQuota(SetQuota {
@@ -129,7 +123,7 @@ fn describe<'a, E>(body: &'a Body, report: &mut impl FnMut(Fact<'a>) -> Result<(
             per_child: _,
             max_bytes: _,
         }) => {
-            report(Fact::Level(FOURTH))?;
+            report(Fact::Level(QUOTAS))?;
             report(ROOT)
         }
         Body::Compact(Compact { revision: _ })
@@ -145,7 +139,7 @@ fn describe<'a, E>(body: &'a Body, report: &mut impl FnMut(Fact<'a>) -> Result<(
         }
         Body::LeaseExpiries(LeaseExpiries { term: _, leases: _ }) => {
             report(Fact::Internal)?;
-            report(Fact::Level(FIFTH))?;
+            report(Fact::Level(RECORDED_LEASE_EXPIRY))?;
             report(ROOT)
         }
         Body::MemberUpdate(update) => {
@@ -182,9 +176,9 @@ fn of_put<'a, E>(put: &'a Put, report: &mut impl FnMut(Fact<'a>) -> Result<(), E
         compressed,
     } = put;
     report(Fact::Grows)?;
-    report(Fact::Level(if *compressed { FOURTH } else { FIRST }))?;
+    report(Fact::Level(if *compressed { COMPRESSED_VALUES } else { FIRST }))?;
     // These need no read permission. They reveal only that the key exists, as every put does.
-    report(Fact::Level(second_if(*keep_value || *keep_lease)))?;
+    report(Fact::Level(extended_if(*keep_value || *keep_lease)))?;
     report(write(Span::key(key)))?;
     if *lease != 0 {
         report(Fact::Needs(Need::Lease(PermissionType::Write, *lease)))?;
@@ -219,7 +213,7 @@ fn of_delete_range<'a, E>(delete: &'a DeleteRange, report: &mut impl FnMut(Fact<
         want_prev,
         max_response_bytes,
     } = delete;
-    report(Fact::Level(second_if(*want_prev || *max_response_bytes != 0)))?;
+    report(Fact::Level(extended_if(*want_prev || *max_response_bytes != 0)))?;
     report(write(span.into()))?;
     if *want_prev {
         report(read(span.into()))?;
@@ -260,7 +254,7 @@ fn of_compare<'a, E>(compare: &'a Compare, report: &mut impl FnMut(Fact<'a>) -> 
     let op = match compare.op() {
         CompareOp::Equal | CompareOp::NotEqual | CompareOp::Less | CompareOp::Greater => FIRST,
     };
-    report(Fact::Level(target.max(op).max(second_if(span.is_some() || *is_negative))))?;
+    report(Fact::Level(target.max(op).max(extended_if(span.is_some() || *is_negative))))?;
     report(read(span.as_ref().map_or_else(|| Span::key(key), Span::from)))
 }
 
@@ -269,12 +263,12 @@ fn of_op<'a, E>(op: &'a TxnOp, report: &mut impl FnMut(Fact<'a>) -> Result<(), E
         None => Ok(()),
         Some(TxnOpBody::Put(put)) => {
             // Transactions return previous key-values since level 2.
-            report(Fact::Level(second_if(put.want_prev)))?;
+            report(Fact::Level(extended_if(put.want_prev)))?;
             of_put(put, report)
         }
         Some(TxnOpBody::Delete(delete)) => of_delete_range(delete, report),
         Some(TxnOpBody::Txn(txn)) => {
-            report(Fact::Level(SECOND))?;
+            report(Fact::Level(EXTENDED_OPERATIONS))?;
             of_txn(txn, report)
         }
         Some(TxnOpBody::Get(TxnGet {
@@ -290,7 +284,7 @@ fn of_op<'a, E>(op: &'a TxnOp, report: &mut impl FnMut(Fact<'a>) -> Result<(), E
             revision,
         })) => {
             let is_extended = *is_unlimited || *sort_by != SortBy::Key as i32 || filter.is_some() || revision.is_some();
-            report(Fact::Level(second_if(is_extended)))?;
+            report(Fact::Level(extended_if(is_extended)))?;
             report(read(span.into()))
         }
     }
@@ -338,7 +332,7 @@ fn of_auth<'a, E>(command: &'a AuthCommand, report: &mut impl FnMut(Fact<'a>) ->
             user,
             password: _,
             bcrypt: _,
-        })) => (BCRYPT, Need::Account(user)),
+        })) => (BCRYPT_HASHES, Need::Account(user)),
         Some(AuthChange::DeleteToken(id) | AuthChange::RenewToken(id)) => (USERS, Need::Token(*id)),
         Some(AuthChange::EndTokens(_) | AuthChange::Found(_)) => {
             report(Fact::Internal)?;
@@ -350,7 +344,7 @@ fn of_auth<'a, E>(command: &'a AuthCommand, report: &mut impl FnMut(Fact<'a>) ->
 }
 
 fn of_bcrypt(hash: &str) -> u32 {
-    if hash.is_empty() { USERS } else { BCRYPT }
+    if hash.is_empty() { USERS } else { BCRYPT_HASHES }
 }
 
 fn of_permission(permission @ Permission { access: _, span: _ }: &Permission) -> u32 {
@@ -397,8 +391,8 @@ fn write(span: Span<'_>) -> Fact<'_> {
     Fact::Needs(Need::Keys(PermissionType::Write, span))
 }
 
-fn second_if(is_used: bool) -> u32 {
-    if is_used { SECOND } else { FIRST }
+fn extended_if(is_used: bool) -> u32 {
+    if is_used { EXTENDED_OPERATIONS } else { FIRST }
 }
 
 fn of_role(role: MemberRole) -> u32 {
@@ -435,7 +429,7 @@ mod tests {
             })),
             ..Command::default()
         };
-        assert_eq!((level(&put(false)), level(&put(true))), (FIRST, SECOND));
+        assert_eq!((level(&put(false)), level(&put(true))), (FIRST, EXTENDED_OPERATIONS));
         let change = |peer_url: &str| MembershipChange {
             add: vec![MemberRecord {
                 peer_url: peer_url.to_owned(),

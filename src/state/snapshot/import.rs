@@ -17,7 +17,7 @@ use crate::state::auth::{Accounts, Auth, AuthError};
 use crate::state::error::StateError;
 use crate::state::log::command::MemberRecord;
 use crate::state::log::compression::Stored;
-use crate::state::log::level::THIRD;
+use crate::state::log::level::BCRYPT_HASHES;
 use crate::state::mvcc::key::{descending, escaped, row_key, split_index_key, unescape};
 use crate::state::mvcc::row::{Origin, Version};
 use crate::storage::store::{MemoryStore, Table};
@@ -66,8 +66,8 @@ impl StateImport {
     pub fn new(compacted_revision: u64, keeps_compacted: bool, accounts: &Accounts) -> Result<StateImport, ImportError> {
         let mut state = State::open(Arc::new(MemoryStore::new()))?;
         let core = &mut state.core;
-        // The first level with bcrypt hashes. It is constant, so that all builds produce the same state.
-        core.meta.reach(THIRD);
+        // The level is constant, so that all builds produce the same state.
+        core.meta.reach(BCRYPT_HASHES);
         core.meta.compact(compacted_revision, keeps_compacted);
         core.auth = Auth::from_accounts(accounts).map_err(ImportError::Account)?;
         core.meta.since_2.get_or_insert_default().auth = Some(core.auth.meta);

@@ -18,7 +18,7 @@ use crate::state::auth::share::Tier;
 use crate::state::error::StateError;
 use crate::state::log::auth_command::CallerId;
 use crate::state::log::command::Idempotency;
-use crate::state::log::level::{FIFTH, decode_whole};
+use crate::state::log::level::{CLIENT_SESSIONS, decode_whole};
 use crate::state::log::outcome::{CommandError, CommandResult};
 use crate::state::log::record::OutcomeRecord;
 use crate::storage::store::{KvStore, Table, WriteBatch};
@@ -41,7 +41,7 @@ pub(in crate::state) struct SessionWrite {
 impl SessionWrite {
     /// Returns `None` for a plain key.
     pub(in crate::state) fn parse(key: &str, level: u32) -> Option<SessionWrite> {
-        if level < FIFTH {
+        if level < CLIENT_SESSIONS {
             return None;
         }
         let (id, number) = key.strip_prefix("metcd-session:")?.split_once(':')?;

@@ -6,7 +6,7 @@ use raft::eraftpb::ConfState;
 use crate::state::auth::AuthMeta;
 use crate::state::error::StateError;
 use crate::state::log::command::{MemberRecord, MemberRole};
-use crate::state::log::level::{FIRST, SECOND, decode_whole};
+use crate::state::log::level::{EXTENDED_META_RECORD, FIRST, decode_whole};
 use crate::storage::store::{KvStore, Table, WriteBatch};
 use crate::v1::ASSIGNED_LEASE_IDS;
 
@@ -123,7 +123,7 @@ impl MetaRecord {
     /// Sets the cluster's feature level.
     pub(in crate::state) fn reach(&mut self, level: u32) {
         (self.format, self.feature_level) = (level, level);
-        if level >= SECOND {
+        if level >= EXTENDED_META_RECORD {
             self.since_2.get_or_insert_default();
         }
     }

@@ -13,7 +13,7 @@ use prost::encoding::{decode_varint, encode_varint};
 
 use crate::state::error::StateError;
 use crate::state::log::command::{Body, Command};
-use crate::state::log::level::{SECOND, THIRD, decode_whole};
+use crate::state::log::level::{EXTENDED_SESSION_RESULTS, TRIMMED_SESSION_BLOCKS, decode_whole};
 use crate::state::log::outcome::{CommandError, CommandResult, DeleteResult, PutResult, Success, TxnResponse, TxnResult};
 use crate::state::log::record::OutcomeRecord;
 use crate::storage::store::{KvStore, Table, WriteBatch};
@@ -232,7 +232,7 @@ impl Sessions {
     /// whole blocks are deleted.
     pub(in crate::state) fn trim(&mut self, member: u64, cluster_level: u32) {
         // All members must store the same blocks (rule 12).
-        if cluster_level < THIRD {
+        if cluster_level < TRIMMED_SESSION_BLOCKS {
             return;
         }
         let Some(session) = self.by_member.get_mut(&member) else {
@@ -276,7 +276,7 @@ impl Sessions {
         };
         let number = command.seq / BLOCK;
         let (code, kept) = match (Code::of(command, outcome), cluster_level) {
-            (Code::Unknown, SECOND..) => Code::since_2(outcome),
+            (Code::Unknown, EXTENDED_SESSION_RESULTS..) => Code::since_2(outcome),
             (code, _) => (code, None),
         };
         let done = Done {

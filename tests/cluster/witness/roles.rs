@@ -15,6 +15,9 @@ async fn commands_mark_the_witness() {
     assert_eq!(marked(command(&cluster, 1, &["member", "list"]).0), [false, false, true]);
     let list: Value = serde_json::from_str(&command(&cluster, 1, &["member", "list", "--output", "json"]).0).unwrap();
     assert_eq!(list["members"][2]["witness"], true, "{list}");
+    let client = metcd::client::Client::new([cluster.url(1)]).unwrap().with_timeout(SOON);
+    let members = client.membership().await.unwrap().members;
+    assert_eq!(Vec::from_iter(members.iter().map(|member| member.witness)), [false, false, true]);
     cluster.node(WITNESS).kill();
     let table = command(&cluster, 1, &["status", "--timeout", "30s"]).0;
     assert!(table.contains("witness, unreachable"), "{table}");

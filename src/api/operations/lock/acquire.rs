@@ -277,7 +277,7 @@ impl Attempt {
             return Ok(false);
         }
         // A member of 0.3.0 would take the mark for the confirmation, and return the short lease of a waiter.
-        if matches!(self.claim.tenure, Tenure::Ttl { .. }) && self.lock.api.0.access.feature_level() < level::FIFTH {
+        if matches!(self.claim.tenure, Tenure::Ttl { .. }) && self.lock.api.0.access.feature_level() < level::MARKED_LOCK_ENTRIES {
             return Ok(false);
         }
         // The confirmation protects the first entry.

@@ -7,7 +7,7 @@ use crate::api::operations::request::Request;
 use crate::api::operations::{Api, Caller, Context, Credentials, FailedRequest};
 use crate::state::StateReader;
 use crate::state::auth::command::{AddBcrypt, AuthChange};
-use crate::state::level::THIRD;
+use crate::state::level;
 
 /// The default of etcd's `--bcrypt-cost`.
 const COST: u32 = 10;
@@ -67,7 +67,7 @@ impl Api {
 
     /// Returns whether `auth.store_bcrypt` is set and all members understand the hashes.
     fn stores_bcrypt(&self) -> Result<bool, FailedRequest> {
-        Ok(self.0.config.auth.store_bcrypt && self.local_reader()?.feature_level() >= THIRD)
+        Ok(self.0.config.auth.store_bcrypt && self.local_reader()?.feature_level() >= level::BCRYPT_HASHES)
     }
 
     fn local_reader(&self) -> Result<&StateReader, FailedRequest> {

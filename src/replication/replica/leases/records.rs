@@ -106,7 +106,7 @@ impl<F> Replica<F> {
 
     /// Notes the record that a grant has written.
     pub(super) fn note_grant_record(&mut self, id: u64, ttl_ms: u64) {
-        if self.reader.feature_level() < level::FIFTH {
+        if self.reader.feature_level() < level::RECORDED_LEASE_EXPIRY {
             return;
         }
         // Without a record in the state, a proposal for an earlier lease with this ID can still add one.
@@ -128,7 +128,10 @@ impl<F> Replica<F> {
 
     fn record_expiries(&mut self) {
         // A diverged lease table can have wrong TTLs.
-        if !self.runs_lease_clock() || self.reader.feature_level() < level::FIFTH || self.reader.divergence(self.options.id).is_some() {
+        if !self.runs_lease_clock()
+            || self.reader.feature_level() < level::RECORDED_LEASE_EXPIRY
+            || self.reader.divergence(self.options.id).is_some()
+        {
             return;
         }
         let cluster_ms = self.core.stamp().0;

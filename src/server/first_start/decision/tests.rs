@@ -391,3 +391,97 @@ fn unused_id_is_taken_only_from_a_current_member_table() {
     survey.elapsed = WAIT_FOR_START;
     assert!(matches!(decide(&own, &survey), Decision::Create { cluster_id: CLUSTER, .. }));
 }
+
+fn first_member<'a>(config: &'a Config, directory: &'a Unbound) -> Own<'a> {
+    Own {
+        etcd: None,
+        etcd_peers: &[],
+        config,
+        id: Some(1),
+        incarnation: INCARNATION,
+        directory,
+    }
+}
+
+fn starting_reports(survey: &mut Survey) -> impl Iterator<Item = &mut Report> {
+    survey.peers.values_mut().filter_map(|peer| match &mut peer.response {
+        Response::Starting(report) => Some(report),
+        _ => None,
+    })
+}
+
+#[test]
+fn restored_cluster_allows_for_an_absent_older_member() {
+    let config = config(Setup::Listed, false);
+    let restored = Some(RestoredState {
+        jumps: true,
+        etcd: None,
+        fingerprint: BACKUP,
+        members: config.cluster.members.clone(),
+    });
+    // All members have promised the ballot of this member, so it proposes a level.
+    let votes = Votes {
+        fingerprint: BACKUP,
+        promised: Ballot { round: 1, member: 1 },
+        accepted: None,
+    };
+    let directory = Unbound {
+        restored,
+        votes: Some(votes),
+    };
+    let own = first_member(&config, &directory);
+    for (third, level) in [(Kind::Twin, 5), (Kind::Silent, 4)] {
+        let mut survey = survey(&own, [Kind::Twin, third], None, WAIT_FOR_ALL);
+        for report in starting_reports(&mut survey) {
+            report.level = 5;
+            report.votes = votes;
+        }
+        let Decision::Wait(Wait { votes: Some(votes), .. }) = decide(&own, &survey) else {
+            panic!("the member does not vote")
+        };
+        assert_eq!(votes.accepted.unwrap().founding.level, level, "{third:?}");
+    }
+}
+
+#[test]
+fn majority_waits_longer_for_an_older_member_that_probes_before_it_listens() {
+    let config = config(Setup::Listed, false);
+    let directory = Unbound::default();
+    let own = first_member(&config, &directory);
+    let mut survey = survey(&own, [Kind::Twin, Kind::Silent], None, WAIT_FOR_ALL);
+    assert_ne!(decide(&own, &survey), wait(None));
+    survey.peers.get_mut(URLS[2]).unwrap().addressed = Some(0);
+    assert_eq!(decide(&own, &survey), wait(None));
+    survey.elapsed = WAIT_FOR_START;
+    assert_ne!(decide(&own, &survey), wait(None));
+}
+
+#[test]
+fn conversion_with_an_older_member_does_not_prefer_compared_content() {
+    let config = config(Setup::Listed, false);
+    let directory = Unbound::default();
+    let log = |member_id, content| EtcdLog {
+        cluster_id: 0xe7cd,
+        member_id,
+        last: (2, 10),
+        voters: vec![1, 2, 3],
+        content,
+        ..EtcdLog::default()
+    };
+    let unreadable = log(1, None);
+    let own = Own {
+        etcd: Some(&unreadable),
+        ..first_member(&config, &directory)
+    };
+    for (level, converts) in [(4, true), (5, false)] {
+        let report = Report {
+            id: Some(2),
+            level,
+            etcd: Some(log(2, Some(crate::snapshot::etcd::Digests::default()))),
+            ..Report::default()
+        };
+        let mut survey = survey(&first_member(&config, &directory), [Kind::Silent; 2], None, WAIT_FOR_ALL);
+        survey.peers.get_mut(URLS[1]).unwrap().response = Response::Starting(report);
+        assert_eq!(matches!(decide(&own, &survey), Decision::Convert(_)), converts, "level {level}");
+    }
+}

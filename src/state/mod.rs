@@ -205,6 +205,16 @@ impl State {
 
     /// Like [`apply`](Self::apply), but calls `pulse` before each command and within large commands, so that a watchdog can see progress in a slow batch.
     pub fn apply_watched(&mut self, entries: &[Entry], pulse: &dyn Fn()) -> Result<Vec<(ProposalId, CommandResult)>, StateError> {
+        self.apply_within(entries, usize::MAX, pulse)
+    }
+
+    /// Like [`apply_watched`](Self::apply_watched), but stops after the entry with which the batch reaches `max_records` changes of the store.
+    pub(crate) fn apply_within(
+        &mut self,
+        entries: &[Entry],
+        max_records: usize,
+        pulse: &dyn Fn(),
+    ) -> Result<Vec<(ProposalId, CommandResult)>, StateError> {
         let mut results = Vec::new();
         let mut due = None;
         let mut batch = Batch::new(&*self.store, &self.shared.counts, &mut self.core, pulse);
@@ -221,6 +231,9 @@ impl State {
             }
             batch.apply_entry(entry, &mut results)?;
             due = batch.core.pass(entry).or(due);
+            if batch.record_count() >= max_records {
+                break;
+            }
         }
         let mut gathered = batch.finish();
         self.account_changes = std::mem::take(&mut gathered.accounts);

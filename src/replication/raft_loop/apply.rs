@@ -233,7 +233,7 @@ impl ApplyThread {
                 rest = &rest[1..];
                 continue;
             }
-            let outcomes = self.applier.apply(&rest[..run], &|| self.shared.metrics.apply_turns.begin())?;
+            let (outcomes, run) = self.applier.apply_part(&rest[..run], &|| self.shared.metrics.apply_turns.begin())?;
             let applied = Instant::now();
             self.pacer.note_applied(self.applier.state.last_change_count(), applied);
             self.answer(outcomes, ApplyTimes { committed, begun, applied });

@@ -8,6 +8,9 @@ use crate::state::lease::LeaseChange;
 use crate::state::outcome::CommandResult;
 use crate::state::{ConfDecision, ProposalId, State, StateError};
 
+/// Changes of the store after which a batch takes no further entry. A put has two.
+const MAX_BATCH_RECORDS: usize = 16_384;
+
 /// The state machine for one boot of a member.
 pub struct Applier {
     /// The replicated state.
@@ -48,6 +51,15 @@ impl Applier {
     pub fn apply(&mut self, run: &[Entry], pulse: &dyn Fn()) -> Result<ApplyResults, StateError> {
         let results = self.state.apply_watched(run, pulse)?;
         Ok(self.sort_out(results))
+    }
+
+    /// Like [`apply`](Self::apply), but leaves the rest of a run that changes many records. Also returns the number of applied entries.
+    ///
+    /// A batch needs several times the memory of its records, and one run of a replay or of a lagging member can delete all keys.
+    pub(crate) fn apply_part(&mut self, run: &[Entry], pulse: &dyn Fn()) -> Result<(ApplyResults, usize), StateError> {
+        let results = self.state.apply_within(run, MAX_BATCH_RECORDS, pulse)?;
+        let applied_index = self.state.reader().applied_index();
+        Ok((self.sort_out(results), run.partition_point(|entry| entry.index <= applied_index)))
     }
 
     /// Validates a configuration change. The caller must apply the returned change to Raft immediately (rule 22) and pass the result to
@@ -97,5 +109,58 @@ impl Applier {
             answers,
             accounts: self.state.take_account_changes(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use prost::Message as _;
+
+    use super::*;
+    use crate::state::command::{Body, Command, EntryPayload, MemberRecord, Put};
+    use crate::storage::store::MemoryStore;
+
+    fn puts(index: u64, numbers: std::ops::Range<u64>) -> Entry {
+        let put = |seq: u64| Command {
+            seq,
+            body: Some(Body::Put(Put {
+                key: seq.to_string().into(),
+                ..Put::default()
+            })),
+            ..Command::default()
+        };
+        let payload = EntryPayload {
+            feature_level: 1,
+            member: 1,
+            boot: 1,
+            low_water: numbers.start,
+            commands: numbers.map(put).collect(),
+        };
+        Entry {
+            index,
+            term: 1,
+            data: payload.encode_to_vec().into(),
+            ..Entry::default()
+        }
+    }
+
+    #[test]
+    fn batch_ends_after_the_entry_that_fills_it() {
+        let mut state = State::open(Arc::new(MemoryStore::new())).unwrap();
+        let member = MemberRecord {
+            id: 1,
+            ..MemberRecord::default()
+        };
+        state.bootstrap(1, &[member]).unwrap();
+        let next = state.applied().index + 1;
+        let mut applier = Applier::new(state, 1, 1);
+        let many = MAX_BATCH_RECORDS as u64 / 2;
+        let run = [puts(next, 1..2), puts(next + 1, 2..many + 2), puts(next + 2, many + 2..many + 3)];
+        let (results, count) = applier.apply_part(&run, &|| {}).unwrap();
+        assert_eq!((results.answers.len() as u64, count), (many + 1, 2));
+        let (results, count) = applier.apply_part(&run[count..], &|| {}).unwrap();
+        assert_eq!((results.answers.len(), count), (1, 1));
     }
 }

@@ -87,6 +87,11 @@ impl<'a> Batch<'a> {
         }
     }
 
+    /// Returns the number of changes for the store so far.
+    pub(super) fn record_count(&self) -> usize {
+        self.gathered.write.ops.len()
+    }
+
     pub(super) fn finish(self) -> Gathered {
         self.gathered
     }

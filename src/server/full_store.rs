@@ -12,7 +12,7 @@ const REPEAT_AFTER: Duration = Duration::from_secs(300);
 /// The warning omits the prefixes if their scan takes longer.
 const SCAN_WITHIN: Duration = Duration::from_secs(10);
 
-/// Compares the size of the store with `limits.max_store_bytes`. A warning is repeated while it applies.
+/// Reports the state of the store relative to `limits.max_store_bytes` and the memory. A warning is repeated while it applies.
 pub(super) async fn watch(shared: Arc<NodeShared>) {
     let mut ticker = tokio::time::interval(INTERVAL);
     let (mut logged_full, mut logged_nearly_full) = (None::<Instant>, None::<Instant>);
@@ -26,7 +26,7 @@ pub(super) async fn watch(shared: Arc<NodeShared>) {
         let bytes = shared.reader.logical_bytes();
         let full = shared.quota.size_error(bytes);
         if full.is_none() && std::mem::take(&mut reports_recovery) {
-            tracing::info!(bytes, "store is below limits.max_store_bytes again, writes resume");
+            tracing::info!(bytes, "store is below its limit again, writes resume");
         }
         let (logged, event, detail) = match (&full, shared.quota.warning_for(bytes)) {
             (Some(reason), _) => (&mut logged_full, "store is full, writes fail with 507: ", reason.clone()),

@@ -21,6 +21,7 @@ mod lost_files;
 mod memory;
 mod open_ports;
 mod options;
+mod orphans;
 mod peer_port;
 mod peer_thread;
 mod peer_tls;
@@ -77,6 +78,7 @@ const HANG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs a member until `stop` resolves or the member fails.
 pub async fn run(config: Config, log: LogHandle, stop: impl Future<Output = ()>) -> Result<(), ServerError> {
+    tokio::spawn(orphans::collect());
     let drain = config.server.drain;
     // An invalid key file is reported before the member joins a cluster.
     backup_destination(&config)?;
@@ -332,6 +334,7 @@ fn spawn_maintenance(config: &Arc<Config>, data_dir: &DataDir, shared: &Arc<Node
     );
     tokio::spawn(lost_files::watch(data_dir.path(), config.as_etcd.is_some(), shared.clone()));
     tokio::spawn(free_space::watch(config.clone(), shared.clone()));
+    spawn_while_running(shared, memory::watch(config.clone(), shared.clone()));
     spawn_while_running(shared, full_store::watch(shared.clone()));
     spawn_while_running(shared, raft_loop::count_quotas(shared.clone()));
     spawn_while_running(shared, keep_addresses(shared.clone(), transport.clone()));

@@ -36,6 +36,8 @@ pub struct MemberMetrics {
     pub failed_proposals: u64,
     /// `limits.max_store_bytes`; 0 is no limit.
     pub max_store_bytes: u64,
+    /// 100 if the store has filled the memory.
+    pub(crate) store_memory_percent: u64,
     /// Writes are rejected because disk space is low.
     pub is_refusing_writes: bool,
     /// Writes that the quota of a prefix rejected.
@@ -78,6 +80,7 @@ impl Api {
             leaders_seen: metrics.leaders_seen.load(Ordering::Relaxed),
             failed_proposals: self.0.access.failed_proposals(),
             max_store_bytes: shared.quota.max_store_bytes,
+            store_memory_percent: shared.quota.memory().percent,
             is_refusing_writes: shared.quota.is_refused(),
             quota_rejections: shared.prefix_quotas.rejections.load(Ordering::Relaxed),
             idempotency_keys: node.reader().idempotency_len(),

@@ -415,6 +415,11 @@ impl Scrape {
                 metrics.max_store_bytes,
             ),
             (
+                "store_memory_percent",
+                "Use of the memory that the store can get, 100 if it is full, 0 if the store is small or on disk",
+                metrics.store_memory_percent,
+            ),
+            (
                 "disk_full",
                 "1 if writes fail with 507 because free disk space is below limits.min_free_disk",
                 u64::from(metrics.is_refusing_writes),

@@ -54,7 +54,7 @@ use apply::ApplyWork;
 use checkpoints::CheckpointWork;
 use log::LogWork;
 use renewals::{Renewal, Renewals};
-pub(crate) use shared::Published;
+pub(crate) use shared::{MemoryUse, Published};
 
 pub use crate::telemetry::{Histogram, HistogramView};
 pub use backlog::{AppliedBatch, Backlog, Dropped, Link, Predecessor};

@@ -98,12 +98,22 @@ struct Readiness {
     installing: AtomicBool,
 }
 
-/// Quota and disk space checks for commands that grow the store.
+/// Quota, memory and disk space checks for commands that grow the store.
 pub(crate) struct StorageQuota {
     /// `limits.max_store_bytes`; 0 is no limit.
     pub(crate) max_store_bytes: u64,
     /// Error message while disk space is low.
     rejection: RwLock<Option<String>>,
+    memory: RwLock<MemoryUse>,
+}
+
+/// The last comparison of the memory store with the memory of this member.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct MemoryUse {
+    /// 100 if the store has filled the memory.
+    pub(crate) percent: u64,
+    pub(crate) limit_bytes: u64,
+    pub(crate) rejects_writes: bool,
 }
 
 /// Metrics and progress counters of the worker threads.
@@ -207,6 +217,7 @@ impl NodeShared {
             quota: StorageQuota {
                 max_store_bytes: parts.max_store_bytes,
                 rejection: RwLock::new(None),
+                memory: RwLock::default(),
             },
             prefix_quotas: PrefixQuotas::default(),
             backup: OnceLock::new(),
@@ -378,6 +389,14 @@ impl StorageQuota {
         *self.rejection.write() = reason;
     }
 
+    pub(crate) fn set_memory(&self, memory: MemoryUse) {
+        *self.memory.write() = memory;
+    }
+
+    pub(crate) fn memory(&self) -> MemoryUse {
+        *self.memory.read()
+    }
+
     pub(crate) fn rejection(&self) -> Option<String> {
         self.rejection.read().clone()
     }
@@ -394,16 +413,41 @@ impl StorageQuota {
     /// Returns the error if a store of size `bytes` is full.
     pub(crate) fn size_error(&self, bytes: u64) -> Option<String> {
         let max = self.max_store_bytes;
-        (max > 0 && bytes >= max)
-            .then(|| format!("the store holds {bytes} bytes and limits.max_store_bytes is {max}: {FREE_SPACE} to write again"))
+        if max > 0 && bytes >= max {
+            return Some(format!(
+                "the store holds {bytes} bytes and limits.max_store_bytes is {max}: {FREE_SPACE} to write again"
+            ));
+        }
+        let memory = self.memory();
+        if memory.rejects_writes {
+            return Some(format!(
+                "the store has filled this member's {} MiB of memory before it reached limits.max_store_bytes: {FREE_SPACE}, or add memory",
+                memory.limit_bytes >> 20
+            ));
+        }
+        None
     }
 
     /// Returns the warning if a store of size `bytes` is nearly full, but not full.
     pub(crate) fn warning_for(&self, bytes: u64) -> Option<String> {
-        let percent = bytes.saturating_mul(100).checked_div(self.max_store_bytes)?;
-        (NEARLY_FULL_PERCENT..100)
-            .contains(&percent)
-            .then(|| format!("the store is nearly full, it uses {percent} % of limits.max_store_bytes: {FREE_SPACE}, or raise the limit"))
+        if self.size_error(bytes).is_some() {
+            return None;
+        }
+        let of_quota = bytes.saturating_mul(100).checked_div(self.max_store_bytes).unwrap_or(0);
+        let memory = self.memory();
+        let percent = of_quota.max(memory.percent);
+        if percent < NEARLY_FULL_PERCENT {
+            return None;
+        }
+        if percent == of_quota {
+            return Some(format!(
+                "the store is nearly full, it uses {percent} % of limits.max_store_bytes: {FREE_SPACE}, or raise the limit"
+            ));
+        }
+        Some(format!(
+            "the store is nearly full, it uses {percent} % of its space in this member's {} MiB of memory: {FREE_SPACE}, or add memory",
+            memory.limit_bytes >> 20
+        ))
     }
 
     /// Fails if a store of size `bytes` must not grow.

@@ -1,0 +1,142 @@
+//! Rejects writes that grow the memory store (507) before the kernel kills the member, and warns of a quota that does not fit into memory.
+//!
+//! Like the quota, the check applies only to the requests that this member receives. Apply never depends on it.
+
+mod headroom;
+mod system;
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::config::{Config, StoreBackend};
+use crate::replication::raft_loop::{MemoryUse, NodeShared};
+use headroom::{Headroom, Usage};
+use system::Limit;
+
+/// Memory per byte of the store, as in docs/sizing.md.
+const FACTOR: u64 = 2;
+const DEFAULT_QUOTA: u64 = 4 << 30;
+/// The limit of a running container can change.
+const READ_LIMIT_AFTER: Duration = Duration::from_secs(1);
+
+fn has_keys_in_memory(config: &Config) -> bool {
+    config.store.backend == StoreBackend::Memory && !config.node.witness
+}
+
+pub(super) fn warn_of_large_quota(config: &Config) {
+    if has_keys_in_memory(config)
+        && let Some(limit) = system::limit(Path::new("/"))
+        && let Some(problem) = problem(config.limits.max_store_bytes, limit, config.as_etcd.is_some())
+    {
+        tracing::warn!("{problem}");
+    }
+}
+
+/// A quota of 0 is unlimited.
+fn problem(quota: u64, limit: Limit, is_etcd: bool) -> Option<String> {
+    let fitting = limit.memory / FACTOR;
+    let mebibytes = limit.memory >> 20;
+    if quota != 0 && quota <= fitting {
+        return None;
+    }
+    // etcd keeps its values on disk, so its users can have a quota far above their memory.
+    if is_etcd {
+        return Some(format!(
+            "--quota-backend-bytes does not fit into the {mebibytes} MiB of memory, so the kernel can kill this member before its store is full: \
+             set --quota-backend-bytes={fitting} or less, or replace the member with one that has METCD__STORE__BACKEND=rocksdb"
+        ));
+    }
+    // With the default quota or none, and without a memory limit, the operator has chosen no size that could be wrong.
+    if !limit.is_of_group && (quota == 0 || quota == DEFAULT_QUOTA) {
+        return None;
+    }
+    let effect = match quota {
+        0 => "is 0, so the kernel kills this member if its store outgrows",
+        _ => "does not fit, so writes fail with 507 as soon as the store fills",
+    };
+    Some(format!(
+        "limits.max_store_bytes {effect} the {mebibytes} MiB of memory: set it to {} MiB or less, or add memory (docs/sizing.md)",
+        mebibytes / FACTOR
+    ))
+}
+
+/// Compares the memory of this process with its limit.
+pub(super) async fn watch(config: Arc<Config>, shared: Arc<NodeShared>) {
+    if !has_keys_in_memory(&config) {
+        return;
+    }
+    // etcd accepts writes up to its quota with any memory, and a quota of 0 asks for no limit. Such a member only warns.
+    let can_reject = config.as_etcd.is_none() && config.limits.max_store_bytes != 0;
+    let root = Path::new("/");
+    let mut headroom = Headroom::default();
+    let mut limit = system::limit(root);
+    let mut limit_read_at = Instant::now();
+    loop {
+        if limit_read_at.elapsed() >= READ_LIMIT_AFTER {
+            limit = system::limit(root);
+            limit_read_at = Instant::now();
+        }
+        let (Some(limit), Some(used)) = (limit, system::used(root)) else {
+            // An old verdict must not outlast its measurement.
+            shared.quota.set_memory(MemoryUse::default());
+            tokio::time::sleep(READ_LIMIT_AFTER).await;
+            continue;
+        };
+        // The replay of the log and the installation of a snapshot pass through earlier sizes.
+        if shared.serving().is_err() {
+            headroom = Headroom::default();
+        }
+        let usage = Usage {
+            limit: limit.with_swap,
+            used,
+            store: shared.store.bytes(),
+        };
+        let percent = headroom.percent_used(usage);
+        shared.quota.set_memory(MemoryUse {
+            percent,
+            limit_bytes: limit.with_swap,
+            rejects_writes: can_reject && percent == headroom::FULL,
+        });
+        tokio::time::sleep(usage.next_check()).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GIB: u64 = 1 << 30;
+
+    fn limit(memory: u64, is_of_group: bool) -> Limit {
+        Limit {
+            memory,
+            with_swap: memory,
+            is_of_group,
+        }
+    }
+
+    #[test]
+    fn suggested_quota_of_etcd_fits() {
+        let problem = |quota| problem(quota, limit(1000, false), true);
+        assert!(problem(501).unwrap().contains("--quota-backend-bytes=500 "));
+        assert!(problem(500).is_none() && problem(0).is_some());
+    }
+
+    #[test]
+    fn only_a_chosen_quota_or_memory_limit_causes_a_warning() {
+        assert_eq!(DEFAULT_QUOTA, Config::default().limits.max_store_bytes);
+        for (quota, is_of_group, warns) in [
+            (4 * GIB, true, true),
+            (0, true, true),
+            (GIB, true, false),
+            (4 * GIB, false, false),
+            (0, false, false),
+            (3 * GIB, false, true),
+        ] {
+            let problem = problem(quota, limit(2 * GIB, is_of_group), false);
+            assert_eq!(problem.is_some(), warns, "{quota} {is_of_group}");
+            assert!(problem.is_none_or(|problem| problem.contains("set it to 1024 MiB")));
+        }
+    }
+}

@@ -1,7 +1,7 @@
 //! Decides whether the store has filled the memory.
 //!
 //! The size of the store cannot decide that: a stored byte needs from a fraction of a byte (compressed) to five bytes (small values). The
-//! memory of the process cannot decide it alone: it also rises for a moment under load, and freed memory can stay with the allocator.
+//! memory of the process is not sufficient either: it also rises for a moment under load, and freed memory can stay with the allocator.
 //! So the memory determines the size at which the store is full, and deletions take the store below that size.
 
 use std::time::Duration;

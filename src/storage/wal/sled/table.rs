@@ -29,8 +29,8 @@ use crate::storage::engines;
 
 /// Records removed in one step.
 pub(super) const STEP_RECORDS: usize = 256;
-/// Inserts and removals between two flushes. With the leaves, index nodes and relocated pages that sled rewrites, a change costs up to 7 KB,
-/// so these changes cannot fill a sled segment (512 KiB).
+/// Inserts and removals between two flushes. With the leaves, index nodes and relocated pages that sled rewrites, a change costs up
+/// to 7 KB, so these changes cannot fill a sled segment (512 KiB).
 const FLUSH_CHANGES: u64 = 64;
 /// Inserts and removals between two checkpoints. sled reuses a freed segment after it has filled two more.
 const CHECKPOINT_CHANGES: u64 = 2 * FLUSH_CHANGES;
@@ -551,7 +551,6 @@ mod tests {
             let place = tempfile::tempdir().unwrap();
             let table = Table::open(place.path(), 1 << 20, false).unwrap();
             let mut before = written_bytes().unwrap();
-            let mut max = [0; 4];
             // Large records come first, so that sled relocates their leaves while it receives small ones.
             for step in 0..2 * RECORDS {
                 if step < RECORDS {
@@ -561,11 +560,9 @@ mod tests {
                     assert_eq!(table.remove_step(step - RECORDS, step - RECORDS).unwrap(), 1);
                 }
                 let after = written_bytes().unwrap();
-                max[step as usize / 3000] = max[step as usize / 3000].max(after - before); // TEMP
                 assert!(after - before < 512 << 10, "step {step} wrote {} bytes", after - before);
                 before = after;
             }
-            println!("{max:?}"); // TEMP
         });
     }
 

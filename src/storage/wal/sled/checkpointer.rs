@@ -20,6 +20,8 @@ use super::{
     table::{STEP_RECORDS, Table},
 };
 
+/// Write cost of removing a record, for which sled rewrites the leaf.
+const LEAF_BYTES: usize = 4000;
 /// Maximum backlog in journal bytes. It is smaller than a journal half, so that appends slow down gradually instead of stalling when the
 /// journal is full.
 const BACKLOG_BYTES: u64 = 4 * 1024 * 1024;
@@ -261,6 +263,7 @@ impl Worker {
             Task::RemoveLeftovers { to } => {
                 let removed = self.table.remove_step(0, to)?;
                 self.removals_due = self.removals_due.saturating_sub(STEP_RECORDS);
+                self.count(removed * LEAF_BYTES)?;
                 let mut state = self.shared.state.lock();
                 if removed == 0 && state.leftovers_to == to {
                     state.leftovers_to = 0;
@@ -273,7 +276,7 @@ impl Worker {
     fn put(&mut self, units: &[Journaled]) -> Result<(), WalError> {
         for Journaled { unit, kept, .. } in units {
             if let Some((from, to)) = removed_at_once(unit.remove) {
-                while self.table.remove_step(from, to)? > 0 {}
+                self.remove(from, to)?;
             }
             match unit.remove {
                 Remove::All => self.table.release(u64::MAX)?,
@@ -291,6 +294,16 @@ impl Worker {
         match units.last() {
             Some(newest) => self.table.put_meta(&newest.unit.meta),
             None => Ok(()),
+        }
+    }
+
+    fn remove(&mut self, from: u64, to: u64) -> Result<(), WalError> {
+        loop {
+            let removed = self.table.remove_step(from, to)?;
+            self.count(removed * LEAF_BYTES)?;
+            if removed == 0 {
+                return Ok(());
+            }
         }
     }
 

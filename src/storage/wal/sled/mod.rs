@@ -6,9 +6,9 @@
 //! 1. A unit is written to the [journal] with one fdatasync. It is then durable and `append` returns.
 //! 2. The [checkpointer] thread writes it to sled. Records above `SMALL_BYTES` are appended to a [segment](segments), and sled stores
 //!    only their location. (sled would move large items and leaves to `blobs/`, which it never syncs. That directory must stay empty.)
-//!    After every `CHECKPOINT_BYTES` or `CHECKPOINT_CHANGES`, the thread syncs the segment, flushes sled and calls fdatasync on a separate
-//!    descriptor of `sled/db`. This interval is smaller than two sled segments (512 KiB each), so a freed segment is not reused before its
-//!    replacement is synced.
+//!    After every `CHECKPOINT_BYTES`, the thread syncs the segment, flushes sled and calls fdatasync on a separate descriptor of
+//!    `sled/db`. This interval is much smaller than a sled segment (512 KiB), so a freed segment is not reused before its replacement is
+//!    synced.
 //! 3. A journal half is reused only after a checkpoint has covered all its units. A half of large units is [kept](kept_halves) as a segment.
 //! 4. On open, units that differ between the journal and sled are rewritten, followed by a checkpoint. This repairs any loss within the
 //!    last one to two halves. The log scan detects older losses, and opening fails.
@@ -17,8 +17,9 @@
 //! repair them.
 //!
 //! sled deadlocks if a writer extends the file while a truncation is queued behind writes that occupy all seven of its threads: the writer
-//! waits for the truncation, and holds a lock that each of these writes needs. A truncation leaves one free segment, which the writer must
-//! fill first. [`Table`] flushes at least once per segment, and a flush returns only after the threads have taken all earlier jobs.
+//! waits for the truncation, and holds a lock that each of these writes needs. A checkpoint waits for the queued writes, and the changes
+//! between two checkpoints fill only a few sled segments. Only threads that get no processor time after an earlier write could
+//! complete the seven. A flush for each sled segment would exclude that too, but it waits for the disk and slows down a lagging member.
 //!
 //! `flush_async` is not used, because it can hang. `apply_batch` is not used, because it writes keys in random order and seals sled's
 //! buffer twice, and the journal already makes units atomic. Records are removed in steps of [`STEP_RECORDS`](table::STEP_RECORDS). Entries

@@ -29,11 +29,6 @@ use crate::storage::engines;
 
 /// Records removed in one step.
 pub(super) const STEP_RECORDS: usize = 256;
-/// Inserts and removals between two flushes. With the leaves, index nodes and relocated pages that sled rewrites, a change costs up
-/// to 7 KB, so these changes cannot fill a sled segment (512 KiB).
-const FLUSH_CHANGES: u64 = 64;
-/// Inserts and removals between two checkpoints. sled reuses a freed segment after it has filled two more.
-const CHECKPOINT_CHANGES: u64 = 2 * FLUSH_CHANGES;
 const CACHE_BYTES: u64 = 16 * 1024 * 1024;
 const META_KEY: &[u8] = b"m";
 /// Divisor for segment bytes in the checkpoint threshold, which is sized for sled. Up to 1 MiB of segment data can be unsynced.
@@ -48,8 +43,6 @@ pub(super) struct Table {
     path: PathBuf,
     sync: bool,
     sled_syncs: Arc<AtomicU64>,
-    /// Inserts and removals since the last checkpoint.
-    changes: Arc<AtomicU64>,
 }
 
 const KEY_BYTES: usize = 13;
@@ -97,7 +90,6 @@ impl Table {
             path: dir.to_owned(),
             sync,
             sled_syncs: Arc::default(),
-            changes: Arc::default(),
         };
         table.check_blobs()?;
         Ok(table)
@@ -143,20 +135,13 @@ impl Table {
     /// Makes all writes durable. Segments are synced first, because sled references them. sled's flush needs an additional fdatasync.
     pub(super) fn checkpoint(&self) -> Result<(), WalError> {
         self.segments.sync()?;
-        self.flush()?;
-        self.sync().inspect_err(|_| self.leak_handle())?;
-        self.changes.store(0, Ordering::Relaxed);
+        let synced = self.db.flush().map_err(sled_error).and_then(|_| self.sync());
+        if synced.is_err() {
+            // Leak a handle. Dropping the last handle would make sled retry the failed sync (rule 5).
+            std::mem::forget(self.db.clone());
+        }
+        synced?;
         self.check_blobs()
-    }
-
-    /// Waits until sled's threads have written all changes.
-    fn flush(&self) -> Result<(), WalError> {
-        self.db.flush().map(drop).map_err(sled_error).inspect_err(|_| self.leak_handle())
-    }
-
-    /// Dropping the last handle would make sled retry a failed sync (rule 5).
-    fn leak_handle(&self) {
-        std::mem::forget(self.db.clone());
     }
 
     fn sync(&self) -> Result<(), WalError> {
@@ -219,29 +204,14 @@ impl Table {
             .keys()
             .take(STEP_RECORDS)
         {
-            self.remove(&key.map_err(sled_error)?)?;
+            self.db.remove(key.map_err(sled_error)?).map_err(sled_error)?;
             removed += 1;
         }
         Ok(removed)
     }
 
     fn insert(&self, key: &[u8], value: &[u8]) -> Result<(), WalError> {
-        self.db.insert(key, value).map_err(sled_error)?;
-        self.count_change()
-    }
-
-    fn remove(&self, key: &[u8]) -> Result<(), WalError> {
-        self.db.remove(key).map_err(sled_error)?;
-        self.count_change()
-    }
-
-    /// Keeps the writer from getting a whole segment ahead of sled's threads, which could deadlock them (see the [backend](super)).
-    fn count_change(&self) -> Result<(), WalError> {
-        match self.changes.fetch_add(1, Ordering::Relaxed) + 1 {
-            FLUSH_CHANGES => self.flush(),
-            CHECKPOINT_CHANGES.. => self.checkpoint(),
-            _ => Ok(()),
-        }
+        self.db.insert(key, value).map(drop).map_err(sled_error)
     }
 
     /// Whether sled has exactly `record` at `index`.
@@ -297,6 +267,8 @@ impl Table {
                     self.checkpoint()?;
                     unsynced_bytes = 0;
                 }
+            } else if restored.is_multiple_of(STEP_RECORDS as u64) {
+                self.checkpoint()?;
             }
         }
         self.put_meta(&newest)?;
@@ -312,12 +284,16 @@ impl Table {
 
     /// Removes all entries that `kept` does not name.
     fn remove_others(&self, kept: &BTreeMap<u64, Option<Bytes>>) -> Result<u64, WalError> {
-        let mut removed = 0;
+        let mut removed = 0_u64;
         for key in self.db.range(entry_key(0, 0)..=entry_key(u64::MAX, u32::MAX)).keys() {
             let key = key.map_err(sled_error)?;
             if entry_position(&key).is_some_and(|(index, _)| !kept.contains_key(&index)) {
-                self.remove(&key)?;
+                self.db.remove(key).map_err(sled_error)?;
                 removed += 1;
+                // Unflushed writes can deadlock sled (see the documentation of the backend).
+                if removed.is_multiple_of(STEP_RECORDS as u64) {
+                    self.checkpoint()?;
+                }
             }
         }
         Ok(removed)
@@ -532,38 +508,16 @@ mod tests {
         }
     }
 
-    /// Returns the bytes that all threads of this process have written.
-    fn written_bytes() -> Option<u64> {
-        let counters = std::fs::read_to_string("/proc/self/io").ok()?;
-        counters.lines().find_map(|line| line.strip_prefix("wchar: "))?.parse().ok()
-    }
-
-    /// sled writes a segment at once only if it was filled without a flush. The child process has no other writers.
     #[test]
-    fn no_segment_of_sled_is_filled_without_a_flush() {
-        if written_bytes().is_none() {
-            let notice = b"!!! NOT TESTED: the flushes of sled. They need /proc/self/io\n";
-            return std::io::Write::write_all(&mut std::io::stderr(), notice).unwrap();
+    fn replay_of_a_reset_flushes_after_each_step() {
+        let place = tempfile::tempdir().unwrap();
+        let table = Table::open(place.path(), 1 << 20, true).unwrap();
+        let records = 2 * STEP_RECORDS as u64;
+        for index in 0..records {
+            table.put(index, b"record").unwrap();
         }
-        let name = "storage::wal::sled::table::tests::no_segment_of_sled_is_filled_without_a_flush";
-        crate::testing::child::run(name, || {
-            const RECORDS: u64 = 6000;
-            let place = tempfile::tempdir().unwrap();
-            let table = Table::open(place.path(), 1 << 20, false).unwrap();
-            let mut before = written_bytes().unwrap();
-            // Large records come first, so that sled relocates their leaves while it receives small ones.
-            for step in 0..2 * RECORDS {
-                if step < RECORDS {
-                    let bytes = if step < RECORDS / 2 { SMALL_BYTES } else { 40 };
-                    table.put(step, &vec![1; bytes]).unwrap();
-                } else {
-                    assert_eq!(table.remove_step(step - RECORDS, step - RECORDS).unwrap(), 1);
-                }
-                let after = written_bytes().unwrap();
-                assert!(after - before < 512 << 10, "step {step} wrote {} bytes", after - before);
-                before = after;
-            }
-        });
+        assert_eq!(table.remove_others(&BTreeMap::new()).unwrap(), records);
+        assert_eq!(table.sled_syncs.load(Ordering::Relaxed), 2);
     }
 
     #[test]

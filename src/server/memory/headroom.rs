@@ -11,6 +11,8 @@ pub(super) const FULL: u64 = 100;
 
 const MIN_RESERVE_BYTES: u64 = 64 << 20;
 const MAX_RESERVE_BYTES: u64 = 1 << 30;
+/// The memory of a busy member without keys: the log, its caches and the writes in flight.
+const BASE_BYTES: u64 = 128 << 20;
 /// No write load takes memory faster.
 const MAX_BYTES_PER_MS: u64 = 2 << 20;
 
@@ -31,6 +33,12 @@ impl Usage {
         (self.limit / 8).clamp(MIN_RESERVE_BYTES, MAX_RESERVE_BYTES).min(self.limit / 4)
     }
 
+    /// The memory in use, as far as the store and the gaps between its allocations explain it. Lists, watches and snapshots in transit
+    /// can take more, but no deletion would free that.
+    fn used_for_store(self) -> u64 {
+        self.used.min(BASE_BYTES + self.store + self.store / 2)
+    }
+
     /// Returns a time in which writes cannot take the free memory.
     pub(super) fn next_check(self) -> Duration {
         let free = self.limit.saturating_sub(self.used);
@@ -40,40 +48,50 @@ impl Usage {
 
 #[derive(Debug, Default)]
 pub(super) struct Headroom {
-    /// The size of a full store. It is known after the process has reached the reserve.
+    /// The size of a full store. It is known while the process is in the reserve.
     capacity: Option<u64>,
+    /// The most memory in use since the capacity is known.
+    peak: u64,
+    /// The size of the store at the previous measurement.
+    store: u64,
 }
 
 impl Headroom {
     /// Returns how full the store is, from 0 to [`FULL`].
     pub(super) fn percent_used(&mut self, usage: Usage) -> u64 {
-        let Usage { limit, used, store } = usage;
+        let Usage { limit, store, .. } = usage;
+        let used = usage.used_for_store();
         let reserve = usage.reserve();
         let usable = limit - reserve;
-        // The limit has risen, or the memory has been returned.
-        if used < usable - reserve / 2 {
-            self.capacity = None;
-        }
-        // Clients, not keys, hold the memory. No deletion would end the rejection.
+        let previous_store = std::mem::replace(&mut self.store, store);
+        // No deletion would free a useful amount of memory.
         if store <= limit / 16 {
             self.capacity = None;
             return 0;
         }
-        // A store that does not grow keeps its writes, during a peak of other memory and after an upgrade.
-        if used >= usable && self.capacity.is_none() {
-            self.capacity = Some(store + reserve / 8);
+        // The rejection ends the load and frees its memory, which must not end the rejection.
+        let is_full = self.capacity.is_some_and(|capacity| store >= capacity);
+        let enough_below = if is_full { usable - reserve / 2 } else { usable };
+        if used < enough_below {
+            self.capacity = None;
+            return used * FULL / usable;
         }
-        // The deletions of the operator have taken a part of the reserve, and the allocator can keep it for the next writes.
-        let has_shrunk = self.capacity.is_some_and(|capacity| store <= capacity / 8 * 7);
-        let min_free = if has_shrunk { reserve / 4 } else { reserve / 2 };
-        // Freed memory does not fit each new value, so the process can also grow below the capacity.
-        if used >= limit - min_free {
-            return FULL;
-        }
-        match self.capacity {
-            Some(capacity) => (store * FULL / capacity).min(FULL),
-            None => used * FULL / usable,
-        }
+        // The store gets a quarter of the free memory. So a store that does not grow keeps its writes, also after an upgrade, and
+        // repeated restarts do not use up the reserve.
+        let fitting = (store + limit / 4).saturating_sub(used / 4).max(1);
+        let is_growing = used > self.peak && store > previous_store;
+        let capacity = match self.capacity {
+            // The gaps of deleted values do not fit each new value, so the process can also grow far below the capacity.
+            Some(capacity) if is_growing && store <= capacity / 8 * 7 => capacity.min(fitting),
+            Some(capacity) => capacity,
+            None => {
+                self.peak = used;
+                fitting
+            }
+        };
+        self.peak = self.peak.max(used);
+        self.capacity = Some(capacity);
+        (store * FULL / capacity).min(FULL)
     }
 }
 
@@ -94,36 +112,48 @@ mod tests {
         let mut headroom = Headroom::default();
         assert_eq!(percent(&mut headroom, 512, 360, 280), 80);
         assert!(percent(&mut headroom, 512, 448, 360) < FULL);
-        assert_eq!(percent(&mut headroom, 512, 458, 368), FULL);
-        assert_eq!(percent(&mut headroom, 512, 430, 368), FULL, "the rejection ends the load");
+        assert_eq!(percent(&mut headroom, 512, 468, 376), FULL);
+        assert_eq!(percent(&mut headroom, 512, 430, 376), FULL, "the rejection ends the load");
         headroom
     }
 
-    #[test]
-    fn deletion_resumes_writes_although_the_allocator_keeps_the_memory() {
-        let headroom = &mut full();
-        assert_eq!(percent(headroom, 512, 490, 184), 50);
-        assert_eq!(percent(headroom, 512, 496, 210), FULL, "other values do not fit into the gaps");
-    }
-
-    #[test]
-    fn changed_limit_applies_at_once() {
-        assert!(percent(&mut full(), 1024, 458, 368) < 80);
-        assert_eq!(percent(&mut Headroom::default(), 400, 380, 300), FULL);
-    }
-
-    #[test]
-    fn store_that_does_not_grow_keeps_its_writes() {
-        let headroom = &mut Headroom::default();
-        for (used, store) in [(470, 400), (475, 405), (460, 390), (479, 405)] {
-            assert!(percent(headroom, 512, used, store) < FULL, "{used}");
+    /// Each pair is the memory in use and the size of the store, under a limit of 512 MiB.
+    #[track_caller]
+    fn assert_accepts(headroom: &mut Headroom, steps: &[(u64, u64)]) {
+        for &(used, store) in steps {
+            assert!(percent(headroom, 512, used, store) < FULL, "{used} {store}");
         }
     }
 
     #[test]
-    fn memory_of_clients_does_not_fill_a_small_store() {
-        assert_eq!(percent(&mut Headroom::default(), 512, 510, 30), 0);
+    fn deletion_resumes_writes_although_the_allocator_keeps_the_memory() {
+        assert_accepts(&mut full(), &[(500, 360), (505, 300), (505, 370), (505, 100), (505, 200)]);
+    }
+
+    #[test]
+    fn values_that_do_not_fit_into_the_gaps_lower_the_capacity() {
+        let headroom = &mut full();
+        assert_accepts(headroom, &[(480, 280), (492, 290)]);
+        assert_eq!(percent(headroom, 512, 498, 296), FULL);
+    }
+
+    #[test]
+    fn higher_limit_applies_at_once() {
+        assert!(percent(&mut full(), 1024, 468, 376) < 80);
+    }
+
+    #[test]
+    fn store_that_does_not_grow_keeps_its_writes() {
+        let steps = [(470, 400), (475, 405), (460, 390), (508, 395), (479, 405), (479, 398)];
+        assert_accepts(&mut Headroom::default(), &steps);
+        assert_accepts(&mut Headroom::default(), &[(495, 400), (496, 402), (495, 400)]);
+    }
+
+    #[test]
+    fn memory_of_clients_does_not_fill_the_store() {
         assert_eq!(percent(&mut Headroom::default(), 32, 31, 1), 0);
+        assert_accepts(&mut Headroom::default(), &[(510, 30), (510, 40), (510, 200)]);
+        assert_accepts(&mut Headroom::default(), &[(430, 340), (508, 340), (430, 340), (445, 355)]);
     }
 
     #[test]

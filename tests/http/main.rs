@@ -14,6 +14,7 @@ mod support;
 mod auth;
 mod browsing;
 mod caching;
+mod container;
 mod conventions;
 mod etcd;
 mod exhausted;

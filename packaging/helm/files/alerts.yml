@@ -178,6 +178,14 @@ groups:
           summary: "the store of {{ $labels.instance }} has exceeded 80 % of limits.max_store_bytes in the last 15 minutes"
           description: "At the limit, writes fail with 507. Reduce history.retain, delete keys or increase the limit on every member."
 
+      - alert: MetcdMemoryNearLimit
+        expr: max_over_time(metcd_store_memory_percent[15m]) > 80
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has used over 80 % of the memory for its store in the last 15 minutes"
+          description: "At the limit, writes fail with 507 or the kernel kills the member. Reduce history.retain, delete keys or add memory."
+
       - alert: MetcdIdempotencyTableNearLimit
         expr: metcd_idempotency_entries > 0.8 * metcd_idempotency_limit_entries
         for: 1m

@@ -16,6 +16,11 @@
 //! Syncing sled and the durability record on each append would cost two fdatasyncs plus sled's write path, and could detect losses but not
 //! repair them.
 //!
+//! sled deadlocks if a writer extends the file while a truncation is queued behind writes that occupy all seven of its threads: the writer
+//! waits for the truncation, and holds a lock that each of these writes needs. A checkpoint waits for the queued writes, and the changes
+//! between two checkpoints fill only a few sled segments. Only threads that get no processor time after an earlier write could
+//! complete the seven. A flush for each sled segment would exclude that too, but it waits for the disk and slows down a lagging member.
+//!
 //! `flush_async` is not used, because it can hang. `apply_batch` is not used, because it writes keys in random order and seals sled's
 //! buffer twice, and the journal already makes units atomic. Records are removed in steps of [`STEP_RECORDS`](table::STEP_RECORDS). Entries
 //! that are not in sled yet are read from memory, bounded by the journal size.

@@ -267,6 +267,8 @@ impl Table {
                     self.checkpoint()?;
                     unsynced_bytes = 0;
                 }
+            } else if restored.is_multiple_of(STEP_RECORDS as u64) {
+                self.checkpoint()?;
             }
         }
         self.put_meta(&newest)?;
@@ -282,12 +284,16 @@ impl Table {
 
     /// Removes all entries that `kept` does not name.
     fn remove_others(&self, kept: &BTreeMap<u64, Option<Bytes>>) -> Result<u64, WalError> {
-        let mut removed = 0;
+        let mut removed = 0_u64;
         for key in self.db.range(entry_key(0, 0)..=entry_key(u64::MAX, u32::MAX)).keys() {
             let key = key.map_err(sled_error)?;
             if entry_position(&key).is_some_and(|(index, _)| !kept.contains_key(&index)) {
                 self.db.remove(key).map_err(sled_error)?;
                 removed += 1;
+                // Unflushed writes can deadlock sled (see the documentation of the backend).
+                if removed.is_multiple_of(STEP_RECORDS as u64) {
+                    self.checkpoint()?;
+                }
             }
         }
         Ok(removed)
@@ -500,6 +506,18 @@ mod tests {
             let log = wal::open(WalEngine::Sled, &dir, false).unwrap();
             assert_eq!(log.entries(1, 41, u64::MAX).unwrap(), expected);
         }
+    }
+
+    #[test]
+    fn replay_of_a_reset_flushes_after_each_step() {
+        let place = tempfile::tempdir().unwrap();
+        let table = Table::open(place.path(), 1 << 20, true).unwrap();
+        let records = 2 * STEP_RECORDS as u64;
+        for index in 0..records {
+            table.put(index, b"record").unwrap();
+        }
+        assert_eq!(table.remove_others(&BTreeMap::new()).unwrap(), records);
+        assert_eq!(table.sled_syncs.load(Ordering::Relaxed), 2);
     }
 
     #[test]

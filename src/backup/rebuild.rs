@@ -22,6 +22,8 @@ use crate::telemetry::Progress;
 
 /// Records per step of the garbage collection in the scratch store.
 const GARBAGE_STEP: usize = 1000;
+/// A high estimate of the bytes that one byte of changes adds to the store. Changes are compressed, and have no index.
+const GROWTH_PER_BYTE: u64 = 16;
 
 /// The start of a stored defect that only the live cluster can reveal.
 pub(super) const DIFFERS_FROM_CLUSTER: &str = "the backup has the hash";
@@ -104,7 +106,7 @@ pub(super) fn execute(
     scratch: &Path,
     pace: &mut Pace<'_>,
 ) -> Result<Rebuilt, BackupError> {
-    let mut rebuilt = load(destination, catalog, plan.full, scratch, pace)?;
+    let mut rebuilt = load(destination, catalog, plan, scratch, pace)?;
     if let Target::Revision(revision) = target {
         rebuilt.state.stop_at_revision(revision);
     }
@@ -146,7 +148,8 @@ fn recompute_hash(rebuilt: &Rebuilt, full: &FullName, pace: &mut Pace<'_>) -> Re
     ))
 }
 
-fn load(destination: &Destination, catalog: &Catalog, full: FullName, scratch: &Path, pace: &mut Pace<'_>) -> Result<Rebuilt, BackupError> {
+fn load(destination: &Destination, catalog: &Catalog, plan: &Plan, scratch: &Path, pace: &mut Pace<'_>) -> Result<Rebuilt, BackupError> {
+    let full = plan.full;
     let name = full.manifest();
     let manifest: Manifest = destination.read_record(&name)?;
     catalog.ensure_own(&name, manifest.cluster_id)?;
@@ -163,7 +166,9 @@ fn load(destination: &Destination, catalog: &Catalog, full: FullName, scratch: &
         current: io::Cursor::default(),
     })
     .map_err(of_parts)?;
-    let store = Scratch::for_size(scratch, bytes)?;
+    // Most keys can be newer than the full backup.
+    let growth = plan.changes.iter().map(|changes| changes.bytes.saturating_mul(GROWTH_PER_BYTE));
+    let store = Scratch::for_size(scratch, growth.fold(bytes, u64::saturating_add))?;
     while let Some(records) = reader.next_records().map_err(of_parts)? {
         store.write(records.into())?;
         pace()?;

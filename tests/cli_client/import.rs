@@ -53,6 +53,7 @@ fn etcdctl_output_is_decoded() {
     let server = Server::start();
     let stderr = imports(&server, &[], ETCD, 3);
     assert!(stderr.contains("leases are not imported, affected keys: 1"), "{stderr}");
+    assert!(stderr.contains("written without a lease and never expire"), "{stderr}");
     assert_eq!(server.ok(&["get", "/a"]), "one");
     assert_eq!(server.metcd(&["get", "bin"]).stdout, b"\xff\0");
     assert_eq!(server.ok(&["get", "empty"]), "");

@@ -275,21 +275,19 @@ fn deleting_all_keys_prints_an_undo_command() {
     }
     let done = server.metcd(&["del", "--prefix", ""]);
     assert_eq!((done.code, done.text().as_str()), (0, "deleted 3, revision 5\n"));
-    let undo = "metcd export --revision 4 | metcd import";
+    let undo = "metcd restore --revision 4 --prefix ''";
     assert!(done.stderr.lines().count() == 1 && done.stderr.contains(undo), "{}", done.stderr);
     // The suggested command works.
     let path = std::path::Path::new(env!("CARGO_BIN_EXE_metcd")).parent().unwrap();
     let mut shell = program("/bin/sh");
     shell.args(["-c", undo]).env("PATH", path).env("METCD_ENDPOINTS", &server.url);
     let undone = run(&mut shell, b"");
-    assert_eq!((undone.code, undone.text().as_str()), (0, "imported 3 keys\n"), "{}", undone.stderr);
+    let summary = "restored revision 4: 3 written, 0 deleted, 0 unchanged\n";
+    assert_eq!((undone.code, undone.text().as_str()), (0, summary), "{}", undone.stderr);
     assert_eq!(server.ok(&["ls"]), "a\nb/1\nb/2\n");
     // The hint repeats `--endpoints`.
     let done = run(metcd().args(TIMEOUT).args(["--endpoints", &server.url, "del", "", "--prefix"]), b"");
-    let flag = format!(
-        "metcd export --revision 6 --endpoints {0} | metcd import --endpoints {0}",
-        server.url
-    );
+    let flag = format!("metcd restore --revision 6 --prefix '' --endpoints {}", server.url);
     assert!(done.stderr.contains(&flag), "{}", done.stderr);
     // No hint if nothing was deleted.
     assert_eq!(server.ok(&["del", "--prefix", ""]), "deleted 0, revision 7\n");
@@ -311,7 +309,7 @@ fn deleting_all_keys_requires_confirmation_at_a_terminal() {
         let shown = terminal.end();
         assert_eq!(left(), keys, "{response:?}: {shown}");
         let expected = if keys == "0\n" {
-            "metcd export --revision"
+            "metcd restore --revision"
         } else {
             "nothing was deleted"
         };
@@ -327,6 +325,6 @@ fn deleting_all_keys_requires_confirmation_at_a_terminal() {
     shell.shows("metcd> ");
     assert_eq!(left(), "1\n");
     shell.types("del --prefix '' --yes\r");
-    shell.shows("metcd export --revision");
+    shell.shows("metcd restore --revision");
     assert_eq!(left(), "0\n");
 }

@@ -1,12 +1,15 @@
-//! `metcd backup restore --into` in a cluster that is in use.
+//! The online restore from the history, a snapshot file and the continuous backup, in a cluster that is in use.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::{Arc, Mutex};
+use std::process::{Command, Stdio};
+use std::sync::{Arc, Mutex, mpsc};
 
 use serde_json::Value;
 
+use crate::etcd_snapshots::download;
 use crate::import::imports;
+use crate::program::{output_of, request, signal};
 use crate::support::{Done, Server, metcd, run, until};
 
 /// A member with a continuous backup.
@@ -43,7 +46,7 @@ impl Source {
     fn frozen(&self) -> tempfile::TempDir {
         let copy = tempfile::tempdir().unwrap();
         until("a copy without a temporary file that vanishes", || {
-            let mut command = std::process::Command::new("cp");
+            let mut command = Command::new("cp");
             command.arg("-a").arg(self.backup.path().join(".")).arg(copy.path());
             command.status().unwrap().success()
         });
@@ -51,14 +54,37 @@ impl Source {
     }
 }
 
-/// Restores the prefix `app/`. Returns the result of the command and its summary.
-fn undo(backup: &tempfile::TempDir, url: &str, more: &[&str]) -> (Done, Value) {
+/// Returns the command that restores the prefix `app/`. `source` is the command up to its flags.
+fn command(source: &[&str], url: &str, more: &[&str]) -> Command {
     let mut command = metcd();
-    command.args(["backup", "restore"]).arg(backup.path());
-    command.args(["--prefix=app/", "--into", url, "--timeout=60s", "--output=json"]);
-    let done = run(command.args(more), b"");
-    let summary = serde_json::from_slice(&done.stdout).unwrap_or_else(|_| panic!("{more:?}: {}", done.stderr));
+    command
+        .args(source)
+        .args(["--prefix=app/", "--into", url, "--timeout=60s", "--output=json"]);
+    command.args(more);
+    command
+}
+
+/// Returns the result of the command, and its summary if it has one.
+fn result_of(command: &mut Command) -> (Done, Value) {
+    let done = run(command, b"");
+    let summary = serde_json::from_slice(&done.stdout).unwrap_or_default();
     (done, summary)
+}
+
+fn restore(source: &[&str], url: &str, more: &[&str]) -> (Done, Value) {
+    result_of(&mut command(source, url, more))
+}
+
+fn undo(backup: &tempfile::TempDir, url: &str, more: &[&str]) -> (Done, Value) {
+    restore(&["backup", "restore", backup.path().to_str().unwrap()], url, more)
+}
+
+fn port_of(server: &Server) -> u16 {
+    server.url.rsplit(':').next().unwrap().parse().unwrap()
+}
+
+fn revision_of(server: &Server) -> String {
+    server.json(&["ls", "--count"])["revision"].to_string()
 }
 
 #[track_caller]
@@ -149,16 +175,47 @@ fn keys_of_live_leases_are_changed_only_on_request() {
     assert_eq!(values(&source.server), "app/config=good ");
 }
 
-/// The action of a proxy at the first transaction.
+/// The action of a proxy, which happens once.
 enum Fault {
-    /// Another client sends these requests first.
-    Writes(&'static [&'static str]),
+    /// Runs before a request whose first line contains the text.
+    Before(&'static str, Box<dyn FnOnce() + Send>),
+    /// Loses the response to a transaction.
     LostResponse,
+}
+
+const TXN: &str = "POST /v1/txn";
+
+impl Fault {
+    /// Another client sends these requests, and then compacts the history if `compacts` is set.
+    fn writes(server: &Server, before: &'static str, lines: &'static [&'static str], compacts: bool) -> Fault {
+        let port = port_of(server);
+        let mut compact = server.command();
+        let mut count = server.command();
+        let send = move || {
+            lines.iter().for_each(|line| drop(request(port, line, "busy").unwrap()));
+            if compacts {
+                let revision = result_of(count.args(["ls", "--count", "--output=json"])).1["revision"].to_string();
+                assert_eq!(run(compact.args(["compact", &revision]), b"").code, 0);
+            }
+        };
+        Fault::Before(before, Box::new(send))
+    }
+
+    fn is_due(&self, chunk: &[u8]) -> bool {
+        let text = match self {
+            Fault::Before(text, _) => *text,
+            Fault::LostResponse => TXN,
+        };
+        String::from_utf8_lossy(chunk)
+            .lines()
+            .next()
+            .is_some_and(|line| line.contains(text))
+    }
 }
 
 /// Starts a proxy in front of `server`, and returns its URL.
 fn proxy(server: &Server, fault: Fault) -> String {
-    let port: u16 = server.url.rsplit(':').next().unwrap().parse().unwrap();
+    let port = port_of(server);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let fault = Arc::new(Mutex::new(Some(fault)));
@@ -182,11 +239,9 @@ fn forward(mut client: TcpStream, port: u16, fault: &Mutex<Option<Fault>>) -> st
         if count == 0 {
             return server.shutdown(Shutdown::Both);
         }
-        let fault = fault.lock().unwrap().take_if(|_| chunk.starts_with(b"POST /v1/txn"));
+        let fault = fault.lock().unwrap().take_if(|fault| fault.is_due(&chunk[..count]));
         match fault {
-            Some(Fault::Writes(lines)) => lines
-                .iter()
-                .for_each(|line| drop(crate::program::request(port, line, "busy").unwrap())),
+            Some(Fault::Before(_, action)) => action(),
             Some(Fault::LostResponse) => {
                 client.shutdown(Shutdown::Write)?;
                 server.write_all(&chunk[..count])?;
@@ -218,7 +273,12 @@ fn busy_keys_are_kept_and_a_lost_response_is_no_conflict() {
         )
     };
 
-    let result = undo(Fault::Writes(&["PUT /app/b", "PUT /app/c", "PUT /app/e"]));
+    let result = undo(Fault::writes(
+        &source.server,
+        TXN,
+        &["PUT /app/b", "PUT /app/c", "PUT /app/e"],
+        false,
+    ));
     let counts = [("written", 2), ("deleted", 1), ("kept_busy", 3)];
     assert_result(&result, 1, &counts, "(app/b, app/c, app/e) were changed by other clients");
     assert_eq!(values(&source.server), "app/a=1 app/b=busy app/c=busy app/d=1 app/e=busy ");
@@ -226,4 +286,174 @@ fn busy_keys_are_kept_and_a_lost_response_is_no_conflict() {
     assert_result(&undo(Fault::LostResponse), 0, &[("written", 2), ("deleted", 1)], "");
     assert_eq!(values(&source.server), "app/a=1 app/b=1 app/c=1 app/d=1 ");
     assert_eq!(source.server.json(&["get", "app/b"])["version"], 4, "the retry has no effect");
+
+    // The command asks for the status after it has rebuilt the backup, which can take minutes.
+    source.put("app/a", "2");
+    let result = undo(Fault::writes(&source.server, "GET /status", &["PUT /app/a"], false));
+    assert_result(&result, 1, &[("written", 0), ("kept_busy", 1)], "(app/a) were changed");
+}
+
+#[test]
+fn each_source_restores_the_same_keys_and_skips_leased_keys() {
+    let (source, files) = (Source::start(), tempfile::tempdir().unwrap());
+    let (server, url) = (&source.server, &source.server.url);
+    let send = |line: &str, body: &str| drop(request(port_of(server), line, body).unwrap());
+    for key in ["app/%00", "app/%FF", "app/changed", "app/same", "app/taken", "app/gone", "other"] {
+        send(&format!("PUT /{key}"), "old");
+    }
+    send("DELETE /app/gone", "");
+    for key in ["app/ended", "app/instance"] {
+        send(&format!("PUT /{key}?ttl=1h"), "old");
+    }
+    let revision = source.uploaded();
+    let [own, of_etcd] = ["own", "etcd"].map(|name| files.path().join(name).to_str().unwrap().to_owned());
+    server.ok(&["snapshot", "save", &own]);
+    std::fs::write(&of_etcd, download(url, "").unwrap()).unwrap();
+    send("DELETE /app/ended", "");
+    send("PUT /app/taken?ttl=1h", "held");
+    send("PUT /other", "new");
+    let untouched = || ["app/instance", "app/same", "app/taken", "other"].map(|key| server.json(&["get", key]));
+    let before = untouched();
+
+    for source in [
+        &["restore", "--revision", &revision][..],
+        &["snapshot", "restore", &own],
+        &["snapshot", "restore", &of_etcd],
+        &["backup", "restore", source.backup.path().to_str().unwrap(), "--revision", &revision],
+    ] {
+        for line in ["DELETE /app/%00", "DELETE /app/%FF", "PUT /app/changed", "PUT /app/gone"] {
+            send(line, if line.starts_with("PUT") { "new" } else { "" });
+        }
+        let start = revision_of(server);
+        let counts = [
+            ("written", 3),
+            ("unchanged", 1),
+            ("new", 1),
+            ("skipped_leased", 2),
+            ("kept_leased", 1),
+        ];
+        assert_result(&restore(source, url, &["--dry-run"]), 1, &counts, "is not atomic");
+        assert_eq!(revision_of(server), start);
+        assert_result(&restore(source, url, &[]), 1, &counts, "(app/taken) are attached to a live lease");
+        // A watch reads the same events.
+        let change = &server.json(&["log", "--prefix", "app/", "--limit=1"])["changes"][0];
+        assert_eq!(change["events"].as_array().unwrap().len(), 3, "{change}");
+        let counts = [("written", 0), ("deleted", 1), ("unchanged", 4)];
+        assert_result(&restore(source, url, &["--delete-new"]), 1, &counts, "");
+        assert_eq!(server.ok(&["get", "app/changed"]), "old");
+        assert_eq!(server.json(&["ls", "--count"])["count"], 7);
+        assert_eq!(untouched(), before, "{source:?}");
+    }
+
+    let single = server.metcd(&["restore", "app/ended", "--revision", &revision]);
+    assert!(single.code == 0 && single.stderr.contains("had a lease"), "{}", single.stderr);
+    assert!(server.fails(2, &["restore", "--revision", &revision]).contains("--prefix ''"));
+}
+
+#[test]
+fn a_moment_must_be_in_the_source_and_a_corrupted_snapshot_changes_nothing() {
+    let (server, files) = (Server::start(), tempfile::tempdir().unwrap());
+    let time_of = |key| server.json(&["log", key])["changes"][0]["time"].as_str().unwrap().to_owned();
+    server.ok(&["put", "app/a", "old"]);
+    server.ok(&["put", "other", "v"]);
+    server.ok(&["compact", "3"]);
+    let good = time_of("other");
+    until("a change in a later millisecond", || {
+        server.ok(&["put", "later", "v"]);
+        time_of("later") != good
+    });
+    server.ok(&["put", "app/a", "new"]);
+    let file = files.path().join("file").to_str().unwrap().to_owned();
+    server.ok(&["snapshot", "save", &file]);
+    let snapshot = ["snapshot", "restore", &file];
+
+    for source in [&["restore"][..], &snapshot] {
+        server.ok(&["put", "app/a", "newest"]);
+        for moment in ["--revision=2", "--revision=999999", "--at=2001-01-01T00:00:00Z"] {
+            assert_result(&restore(source, &server.url, &[moment]), 1, &[], "revision");
+        }
+        assert_eq!(server.ok(&["get", "app/a"]), "newest");
+        assert_result(&restore(source, &server.url, &["--at", &good]), 0, &[("written", 1)], "");
+        assert_eq!(server.ok(&["get", "app/a"]), "old");
+    }
+    let result = restore(&snapshot, &server.url, &["--at=2099-01-01T00:00:00Z"]);
+    assert_result(&result, 1, &[("kept_newer", 1)], "before the requested time");
+
+    // All keys precede the last byte.
+    let content = std::fs::read(&file).unwrap();
+    std::fs::write(&file, &content[..content.len() - 1]).unwrap();
+    assert_result(&restore(&snapshot, &server.url, &[]), 1, &[], "corrupted");
+    assert_eq!(server.ok(&["get", "app/a"]), "old");
+}
+
+#[test]
+fn a_long_restore_survives_concurrent_writes_a_compaction_and_an_interruption() {
+    let (server, files) = (Server::start(), tempfile::tempdir().unwrap());
+    // The last 100 keys are on a second page. A page can end with a key of the maximum length.
+    let key = |n: u32| format!("app/{n:04}{}", "k".repeat(if n == 999 { 4088 } else { 0 }));
+    let fill = |value: &str| {
+        let lines: String = (0..1100).map(|n| format!("{}={value}\n", key(n))).collect();
+        imports(&server, &["--format=env"], lines, 1100);
+        revision_of(&server)
+    };
+    let good = format!("--revision={}", fill("old"));
+    let file = files.path().join("file").to_str().unwrap().to_owned();
+    server.ok(&["snapshot", "save", &file]);
+    fill("new");
+
+    let (pid_tx, pid_rx) = mpsc::channel();
+    let stop = Fault::Before(TXN, Box::new(move || assert!(signal(pid_rx.recv().unwrap(), "TERM"))));
+    let mut stopped = command(&["restore", &good], &proxy(&server, stop), &[]);
+    let child = stopped.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    pid_tx.send(child.id()).unwrap();
+    let output = output_of(child);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(143) && stderr.contains("100 keys written"), "{stderr}");
+
+    let fault = Fault::writes(&server, TXN, &["PUT /app/1050", "DELETE /app/1051"], true);
+    let result = restore(&["restore", &good], &proxy(&server, fault), &[]);
+    assert_result(
+        &result,
+        1,
+        &[("unchanged", 100), ("written", 998)],
+        "(app/1050, app/1051) were changed",
+    );
+    assert_result(&restore(&["restore", &good], &server.url, &[]), 1, &[], "Nothing was written");
+
+    // The current keys are compacted between their pages.
+    let fault = Fault::writes(&server, "start=", &["PUT /app/1052"], true);
+    let result = restore(&["snapshot", "restore", &file], &proxy(&server, fault), &[]);
+    assert_result(&result, 1, &[("written", 2), ("kept_busy", 1)], "(app/1052) were changed");
+    let fault = Fault::writes(&server, "start=", &["DELETE /app/1052"], false);
+    let result = restore(&["snapshot", "restore", &file], &proxy(&server, fault), &[]);
+    assert_result(&result, 1, &[("written", 0), ("kept_busy", 1)], "(app/1052) were changed");
+}
+
+#[test]
+fn a_user_of_one_prefix_restores_it_within_its_quota() {
+    let server = Server::start();
+    server.ok(&["put", "app/a", &"v".repeat(2000)]);
+    let good = server.json(&["log", "app/a"])["changes"][0]["time"].as_str().unwrap().to_owned();
+    until("a change in a later millisecond", || {
+        server.ok(&["put", "app/later", "v"]);
+        server.json(&["log", "app/later"])["changes"][0]["time"] != good
+    });
+    server.ok(&["del", "app/a"]);
+    for line in [
+        "quota set app/ 3KiB",
+        "quota list",
+        "role add app",
+        "role grant app readwrite --prefix app/",
+        "user add alice --role app",
+    ] {
+        let done = server.metcd(&line.split(' ').collect::<Vec<_>>());
+        assert_eq!(done.code, 0, "{line}: {}", done.stderr);
+    }
+    let root = server.metcd(&["auth", "enable"]).text();
+    let as_root = |args: &[&str]| run(server.command().env("METCD_TOKEN", &root).args(args), b"");
+    let alice = as_root(&["token", "new", "alice"]).text();
+    let undo = || result_of(command(&["restore", "--at", &good], &server.url, &[]).env("METCD_TOKEN", &alice));
+    assert_result(&undo(), 1, &[], "stopped at the key app/a, with 0 keys written");
+    assert_eq!(as_root(&["quota", "remove", "app/"]).code, 0);
+    assert_result(&undo(), 0, &[("written", 1)], "");
 }

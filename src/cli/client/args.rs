@@ -140,6 +140,14 @@ impl ClientArgs {
         Ok(args)
     }
 
+    /// Replaces a request for credentials with the reason why `--local` has found none.
+    pub(crate) fn explain_missing_token(&self, error: CliError) -> CliError {
+        match (error, &self.token_error) {
+            (CliError::Unauthenticated(_), Some(cause)) => CliError::Unauthenticated(format!("{cause} (unauthenticated)")),
+            (error, _) => error,
+        }
+    }
+
     /// Returns a copy that connects to `endpoints`, a list with commas.
     pub(crate) fn with_endpoints(&self, endpoints: &str) -> ClientArgs {
         let endpoints = vec![endpoints.to_owned()];

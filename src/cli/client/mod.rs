@@ -11,8 +11,8 @@ pub use args::{CLIENT_OPTIONS, ClientArgs};
 pub(super) use session::{Session, runtime};
 
 use super::admin::{auth, du, member, ops, password, quota, top};
-use super::backup::continuous;
 use super::backup::snapshot::{self, SnapshotCommand};
+use super::backup::{continuous, online};
 use super::io::process;
 use super::keys::{history, kv, lease, list, lock, txn, watch};
 use super::{CliError, bench, export, import, shell};
@@ -35,7 +35,7 @@ pub enum ClientCommand {
     Log(history::LogArgs),
     /// Compare the values of a key at two revisions.
     Diff(history::DiffArgs),
-    /// Restore the value of a key from an earlier revision.
+    /// Restore a key, or all keys with a prefix, from the history.
     Restore(history::RestoreArgs),
     /// Run an atomic transaction.
     Txn(txn::TxnArgs),
@@ -153,7 +153,15 @@ pub fn run(args: &ClientArgs, command: &ClientCommand) -> Result<(), CliError> {
         return snapshot::status(file, args.format());
     }
     if let ClientCommand::Snapshot(SnapshotCommand::Restore(restore)) = command {
-        return snapshot::restore(restore, args.format());
+        return match restore.online.has_prefix() {
+            true => online::snapshot::run(args, &restore.file, &restore.online),
+            false => snapshot::restore(restore, args.format()),
+        };
+    }
+    if let ClientCommand::Restore(restore) = command
+        && restore.online.has_prefix()
+    {
+        return online::history::run(args, &restore.online);
     }
     if let ClientCommand::Backup(command) = command {
         return continuous::run(args, command);
@@ -166,10 +174,7 @@ pub fn run(args: &ClientArgs, command: &ClientCommand) -> Result<(), CliError> {
     let result = runtime.block_on(dispatch(&session, command));
     // After an interrupt, exit without waiting for blocking I/O.
     runtime.shutdown_background();
-    match (result, &args.token_error) {
-        (Err(CliError::Unauthenticated(_)), Some(cause)) => Err(CliError::Unauthenticated(format!("{cause} (unauthenticated)"))),
-        (result, _) => result.map_err(|error| advice::for_same_cluster(error, &session.flags)),
-    }
+    result.map_err(|error| advice::for_same_cluster(args.explain_missing_token(error), &session.flags))
 }
 
 pub(super) async fn dispatch(session: &Session, command: &ClientCommand) -> Result<(), CliError> {

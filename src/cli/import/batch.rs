@@ -1,4 +1,4 @@
-//! Writes many keys in transactions that fit the limits of the server. Used by both kinds of `metcd import` and by `backup restore --into`.
+//! Writes many keys in transactions that fit the limits of the server. Used by both kinds of `metcd import` and by the online restore.
 //!
 //! The limits are not published, and members can have different limits. A transaction that the server rejects for its size, or whose
 //! comparison fails, is therefore split in half. A single key is sent as a raw value, so each value that `metcd put` can write is accepted.

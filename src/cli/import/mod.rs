@@ -59,8 +59,9 @@ const READ_BYTES: usize = 1 << 20;
   metcd import --from-etcd http://10.0.0.1:2379
 
 JSON input is the output of metcd export, metcd ls, etcdctl or consul, or a sequence or array of objects like \
-{\"key\":\"a\",\"value\":\"b\",\"ttl\":\"30s\"}. Existing keys are overwritten. Leases are not restored. If the output of metcd export \
-lacks its last line, {\"end\":true}, it counts as truncated and the exit code is 1.")]
+{\"key\":\"a\",\"value\":\"b\",\"ttl\":\"30s\"}. Existing keys are overwritten and lose their lease. Keys that had a lease in the \
+input never expire, so use metcd restore --prefix to undo a mistake. If the output of metcd export lacks its last line, \
+{\"end\":true}, it counts as truncated and the exit code is 1.")]
 pub struct ImportArgs {
     /// Input file [default: standard input].
     #[arg(default_value = "-", hide_default_value = true)]
@@ -300,6 +301,10 @@ impl Lost {
             .parts()
             .map(|(what, count)| match what {
                 "locks" => format!("keys of locks and elections are not imported, because they would have no holder: {count}"),
+                "leases" => format!(
+                    "leases are not imported, affected keys: {count}. These keys are written without a lease and never expire, even after \
+                     their owner has stopped. `metcd restore --prefix` undoes a mistake and skips such keys"
+                ),
                 _ => format!("{what} are not imported, affected keys: {count}"),
             })
             .collect();

@@ -3,10 +3,11 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Arg, ArgGroup, Args};
 use similar::TextDiff;
 
 use super::kv::{shortened, similar_key_hint};
+use crate::cli::backup::online::args::OnlineArgs;
 use crate::cli::client::Session;
 use crate::cli::client::args::{Keys, PrefixFlag, bytes, key, prefix};
 use crate::cli::io::output::{self, Format, Table, visible};
@@ -47,15 +48,32 @@ pub struct DiffArgs {
 /// `metcd restore`
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  metcd log config\n  metcd restore config --revision 41\n\nThe command fails if the key is modified concurrently. \
- The restored key is not attached to a lease."
+    after_help = "Examples:
+  metcd log --prefix app/
+  metcd restore --prefix app/ --revision 41 --dry-run
+  metcd restore --prefix '' --at 2027-01-31T14:05:00Z --delete-new
+  metcd restore config --revision 41
+
+A restore never overwrites a concurrent write. With --prefix, it skips keys with a lease, is not atomic, can be repeated after an \
+interruption, and uses $TMPDIR. A single key is always written without a lease.
+
+If the revision is compacted, `metcd snapshot restore` and `metcd backup restore` accept the same flags.",
+    group(ArgGroup::new("moment").args(["revision", "at"]).required(true)),
+    mut_arg("into", |flag| flag.help("The cluster whose history is read and whose keys are written [default: --endpoints]")),
+    mut_arg("at", requires_prefix),
+    mut_arg("delete_new", requires_prefix),
+    mut_arg("include_leased", requires_prefix)
 )]
 pub struct RestoreArgs {
-    /// The key.
-    key: OsString,
-    /// Revision to restore the value from.
-    #[arg(long, value_name = "N")]
-    revision: u64,
+    /// A single key, instead of --prefix.
+    #[arg(conflicts_with = "prefix")]
+    key: Option<OsString>,
+    #[command(flatten)]
+    pub(in crate::cli) online: OnlineArgs,
+}
+
+fn requires_prefix(flag: Arg) -> Arg {
+    flag.requires("prefix")
 }
 
 pub(crate) async fn log(session: &Session, args: &LogArgs) -> Result<(), CliError> {
@@ -180,20 +198,30 @@ async fn at(session: &Session, key: &[u8], revision: Option<u64>) -> Result<Opti
     Err(failed.into())
 }
 
+/// Restores a single key.
 pub(crate) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(), CliError> {
-    let key = key(&args.key)?;
-    let Some(old) = at(session, key, Some(args.revision)).await? else {
+    let (Some(typed), Some(revision)) = (&args.key, args.online.revision) else {
+        return Err(CliError::usage(
+            "specify a key, --prefix PREFIX, or --prefix '' for every key: see --help",
+        ));
+    };
+    let key = key(typed)?;
+    let Some(old) = at(session, key, Some(revision)).await? else {
         let (typed, hint) = (session.key_as_typed(key), similar_key_hint(session, key).await);
-        return Err(CliError::NotMet(format!(
-            "{typed} did not exist at revision {}{hint}",
-            args.revision
-        )));
+        return Err(CliError::NotMet(format!("{typed} did not exist at revision {revision}{hint}")));
     };
     let now = at(session, key, None).await?;
+    let had_lease = old.lease.is_some() || now.as_ref().is_some_and(|now| now.lease.is_some());
     let options = PutOptions {
         condition: now.map_or(Condition::Absent, |now| Condition::Revision(now.mod_revision)),
         ..PutOptions::default()
     };
     let put = session.client.put_with(key, old.value, &options).await?;
+    if had_lease {
+        let typed = session.key_as_typed(key);
+        output::warn(&format!(
+            "warning: {typed} had a lease, and now does not expire: if it is a lock or a registration, delete it"
+        ));
+    }
     session.show(&put, &format!("revision {}", put.revision), [("REVISION", &put.revision)])
 }

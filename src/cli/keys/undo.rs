@@ -8,7 +8,8 @@ use rustyline::{Behavior, Config, Editor};
 
 use crate::cli::CliError;
 use crate::cli::client::Session;
-use crate::cli::io::output::{argument, hint, warn};
+use crate::cli::client::args::prefix_flag;
+use crate::cli::io::output::{hint, warn};
 use crate::client::Range;
 
 /// Prompts for confirmation at a terminal if the range contains all keys.
@@ -48,13 +49,9 @@ fn yes(question: &str) -> Result<bool, CliError> {
 
 /// Prints the command that undoes the deletion at `revision`. For a non-empty prefix, prints it only on a terminal.
 pub(crate) fn print_hint(session: &Session, prefix: &[u8], revision: u64) {
-    let dashes = if prefix.starts_with(b"-") { "-- " } else { "" };
-    let argument = match prefix {
-        b"" => String::new(),
-        prefix => format!(" {dashes}{}", argument(prefix)),
-    };
     let (before, flags) = (revision.saturating_sub(1), &session.flags);
-    let text = format!("to undo this before the next compaction: metcd export --revision {before}{flags}{argument} | metcd import{flags}");
+    let keys = prefix_flag(prefix);
+    let text = format!("to undo this before the next compaction: metcd restore --revision {before} {keys}{flags}");
     match prefix.is_empty() {
         true => warn(&text),
         false => hint(&text),

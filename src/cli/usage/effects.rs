@@ -57,7 +57,7 @@ fn why_wrong(path: &[&str], matches: &ArgMatches, words: &[OsString]) -> Option<
     if has("endpoints") && position("--endpoints") > position("--local") {
         return Some("--local cannot be used with --endpoints");
     }
-    let creates_directory = path == ["snapshot", "restore"] || (path == ["backup", "restore"] && !has("file") && !has("into"));
+    let creates_directory = !has("into") && (path == ["snapshot", "restore"] || (path == ["backup", "restore"] && !has("file")));
     if creates_directory && !has("data_dir") && !has("config") && !has("sets") && misses_local_member(matches) {
         return Some("--local does not select the directory of a restore: use --config with the file of the member");
     }
@@ -80,11 +80,11 @@ fn why_ignored(path: &[&str], flag: &str, matches: &ArgMatches) -> Option<&'stat
     let is = |id, value: &str| matches.get_raw(id).is_some_and(|mut values| values.any(|given| given == value));
     Some(match (path, flag) {
         (_, "endpoints" | "cacert") if has("local") && !has("into") => "with --local",
-        (["backup", "restore"], "endpoints") if has("into") => "with --into, which names the cluster",
+        ([.., "restore"], "endpoints") if has("into") => "with --into, which names the cluster",
         // The user can mistake this for a restore into the cluster. Commands that only read a file accept the flags silently.
         (["snapshot" | "backup", "restore"], "endpoints" | "local") if !has("into") => "here: this restore changes no running cluster",
         (
-            ["backup", "restore"],
+            ["snapshot" | "backup", "restore"],
             "id"
             | "name"
             | "listen-client"
@@ -95,8 +95,9 @@ fn why_ignored(path: &[&str], flag: &str, matches: &ArgMatches) -> Option<&'stat
             | "join"
             | "store"
             | "wal",
-        ) if has("file") || has("into") => "with --file and --into, which create no data directory",
-        (["backup", "restore"], "delete-new" | "include-leased") if !has("into") => "without --into",
+        ) if has("into") || (path[0] == "backup" && has("file")) => "here: this restore creates no data directory",
+        (["snapshot", "restore"], "config" | "set") if has("into") => "here: this restore creates no data directory",
+        (["snapshot" | "backup", "restore"], "delete-new" | "include-leased") if !has("into") => "without --into",
         (["bench", _], "theta") if !is("distribution", "zipf") => "without --distribution zipf",
         (["cert", "new"], "san") if has("clients") && !has("members") && !has("renew") => "without --member or --renew",
         (["del"], "batches") if !has("prefix") => "without --prefix",
@@ -200,6 +201,14 @@ mod tests {
             ("backup restore d --into a --prefix p", "ls", "--endpoints b"),
             ("backup restore d --data-dir n", "backup restore d --into a --prefix p", "--local"),
             ("backup restore d --file f", "backup restore d", "--member 1=a"),
+            ("snapshot restore f --into a --prefix p", "snapshot restore f", "--member 1=a"),
+            ("snapshot restore f --into a --prefix p", "snapshot restore f", "--config c"),
+            ("snapshot restore f", "snapshot restore f --into a --prefix p", "--delete-new"),
+            (
+                "restore --revision 1 --prefix p --into a",
+                "restore --revision 1 --prefix p",
+                "--endpoints b",
+            ),
             ("cert new d --client a", "cert new d --client a --renew", "--san b"),
             ("bench get", "bench get --distribution zipf", "--theta 0.5"),
             ("watch a --prev", "watch a", "-- true"),
@@ -226,6 +235,16 @@ mod tests {
             "--local ls --endpoints a",
             "backup restore d --file f --dry-run",
             "backup restore d --file f --prefix p",
+            "backup restore d --prefix p",
+            "snapshot restore f --dry-run",
+            "snapshot restore f --prefix p",
+            "snapshot restore f --revision 1",
+            "snapshot restore f --into a",
+            "snapshot restore f --into a --prefix p --data-dir d",
+            "restore k --revision 1 --dry-run",
+            "restore k --revision 1 --into a",
+            "restore k --revision 1 --prefix p",
+            "restore --prefix p",
             "import f --delete",
             &format!("snapshot restore f --local={}", member.display()),
             &format!("backup restore d --local={}", member.display()),

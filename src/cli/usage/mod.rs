@@ -247,7 +247,7 @@ fn by_position(error: &clap::Error, command: &clap::Command, place: &ErrorPositi
             return None;
         };
         // `restore` restores a backup in other tools, and an old value in metcd.
-        if place.words.first().is_some_and(|word| word == "restore") && missing.iter().any(|name| name.starts_with("--revision")) {
+        if place.words.first().is_some_and(|word| word == "restore") && missing.iter().any(|name| name.contains("--revision")) {
             return habits::command(&place.words).map(|usage| format!("did you mean '{}'? metcd {usage}", habits::name(usage)));
         }
         let from_input = match command.is_no_binary_name_set() {

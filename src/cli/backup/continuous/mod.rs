@@ -2,17 +2,14 @@
 
 mod list;
 mod restore;
-mod undo;
 mod verify;
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use clap::{Args, Subcommand};
-use signal_hook::consts::{SIGINT, SIGTERM};
 use tempfile::TempDir;
 
+use super::interrupt::Interrupt;
 use crate::backup::{BackupError, Destination};
 use crate::cli::CliError;
 use crate::cli::client::ClientArgs;
@@ -26,7 +23,7 @@ pub enum BackupCommand {
     List(list::ListArgs),
     /// Restore the newest backup into a temporary directory, and compare its hash with the cluster.
     Verify(verify::VerifyArgs),
-    /// Restore any moment into a new cluster, a snapshot file, or one prefix of a running cluster.
+    /// Restore any moment into a new cluster, a snapshot file, or the keys of a running cluster.
     Restore(Box<restore::RestoreArgs>),
 }
 
@@ -63,35 +60,6 @@ pub(crate) fn run(client: &ClientArgs, command: &BackupCommand) -> Result<(), Cl
         BackupCommand::List(args) => list::run(client, args),
         BackupCommand::Verify(args) => Interrupt::guard(|interrupt| verify::run(client, args, interrupt)),
         BackupCommand::Restore(args) => Interrupt::guard(|interrupt| restore::run(client, args, interrupt)),
-    }
-}
-
-/// Turns the first SIGINT or SIGTERM into an error, so that the temporary copy of the data is deleted. A second signal terminates the process.
-struct Interrupt {
-    signal: Arc<AtomicUsize>,
-}
-
-impl Interrupt {
-    fn guard(work: impl FnOnce(&Interrupt) -> Result<(), CliError>) -> Result<(), CliError> {
-        let (interrupt, is_repeated) = (Interrupt { signal: Arc::default() }, Arc::new(AtomicBool::new(false)));
-        for signal in [SIGINT, SIGTERM] {
-            if !crate::cli::io::signals::is_ignored(tokio::signal::unix::SignalKind::from_raw(signal)) {
-                // Without a handler, the default action applies.
-                let _ = signal_hook::flag::register_conditional_default(signal, is_repeated.clone());
-                let _ = signal_hook::flag::register(signal, is_repeated.clone());
-                let _ = signal_hook::flag::register_usize(signal, interrupt.signal.clone(), signal as usize);
-            }
-        }
-        work(&interrupt).map_err(|error| match interrupt.signal.load(Ordering::Relaxed) {
-            0 => error,
-            signal => CliError::Interrupted(signal as u8),
-        })
-    }
-
-    fn check(&self) -> Result<(), BackupError> {
-        (self.signal.load(Ordering::Relaxed) == 0)
-            .then_some(())
-            .ok_or(BackupError::Cancelled)
     }
 }
 

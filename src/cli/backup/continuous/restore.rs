@@ -1,18 +1,19 @@
 //! `metcd backup restore`
 
-use std::ffi::OsString;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use serde_json::json;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
-use super::{Interrupt, SourceArgs, in_temporary_files, temporary_directory, undo};
+use super::{Interrupt, SourceArgs, in_temporary_files, temporary_directory};
 use crate::backup::{self, BackupError, Catalog, Destination, Rebuilt, Target, format_time};
 use crate::cli::CliError;
 use crate::cli::backup::offline::{described, report_effects};
+use crate::cli::backup::online::args::{OnlineArgs, excludes_directory, requires_into};
+use crate::cli::backup::online::cluster::Cluster;
+use crate::cli::backup::online::copy::{CopyWriter, KeyCopy};
+use crate::cli::backup::online::write::{self, Coverage, OldKeys};
 use crate::cli::client::{ClientArgs, runtime};
 use crate::cli::io::atomic_file::AtomicFile;
 use crate::cli::io::output::{Format, warn};
@@ -20,9 +21,14 @@ use crate::cli::serve::ConfigArgs;
 use crate::config::Config;
 use crate::recovery;
 use crate::snapshot::{self, SnapshotWriter};
+use crate::state::StateReader;
+use crate::state::command::KeySpan;
+use crate::state::reader::RangeQuery;
 use crate::telemetry::Progress;
 
 const WRITING: &str = "writing the restored state";
+const PAGE_KEYS: usize = 1000;
+const PAGE_BYTES: usize = 4 << 20;
 
 /// `metcd backup restore`
 #[derive(Debug, Args)]
@@ -33,49 +39,23 @@ const WRITING: &str = "writing the restored state";
                         metcd backup restore /mnt/backup --revision 4711 --file backup.snap\n  \
                         # Old values of one prefix, written to the running cluster\n  \
                         metcd backup restore /mnt/backup --revision 4711 --prefix app/ --into 10.0.0.1:3379\n\n\
-                        Without --at and --revision, the command restores the end of the backup. --file and --into use $TMPDIR."
+                        Without --at and --revision, the command restores the end of the backup. --file and --into use $TMPDIR.",
+    mut_arg("prefix", requires_into),
+    mut_arg("into", excludes_directory)
 )]
 pub struct RestoreArgs {
     #[command(flatten)]
     source: SourceArgs,
-    /// Restore the state at this time, such as 2027-01-31T14:05:00Z.
-    #[arg(long, value_name = "TIME", value_parser = time_ms, conflicts_with = "revision")]
-    at: Option<u64>,
-    /// Restore the state at this revision.
-    #[arg(long, value_name = "N")]
-    revision: Option<u64>,
+    #[command(flatten)]
+    online: OnlineArgs,
     /// Write a snapshot file instead of a data directory.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["into", "drop_tokens", "data_dir"])]
     file: Option<PathBuf>,
-    /// Write the keys of --prefix to the running cluster with these client URLs.
-    #[arg(long, value_name = "URL", requires = "prefix", conflicts_with_all = ["drop_tokens", "data_dir"])]
-    into: Option<String>,
-    /// The keys for --into.
-    #[arg(long, value_name = "PREFIX", requires = "into")]
-    prefix: Option<OsString>,
-    /// With --into, also delete the keys of the prefix that did not exist at the restored moment.
-    #[arg(long)]
-    delete_new: bool,
-    /// With --into, also overwrite and delete keys that are attached to a live lease, such as held locks.
-    #[arg(long)]
-    include_leased: bool,
-    /// With --into, print the changes without writing them.
-    #[arg(long, requires = "into")]
-    dry_run: bool,
     /// Omit all tokens, which may have been revoked since the restored moment.
     #[arg(long)]
     drop_tokens: bool,
     #[command(flatten)]
     config: ConfigArgs,
-}
-
-/// Parses RFC 3339. The time zone is required, because a guess could restore the wrong hour.
-fn time_ms(text: &str) -> Result<u64, String> {
-    let time = OffsetDateTime::parse(text.trim(), &Rfc3339).ok();
-    let time_ms = time.and_then(|time| u64::try_from(time.unix_timestamp_nanos() / 1_000_000).ok());
-    time_ms.ok_or_else(|| {
-        "write the date, the time with seconds and the time zone, like 2027-01-31T14:05:00Z or 2027-01-31T15:05:00+01:00".to_owned()
-    })
 }
 
 /// A backup that covers the requested moment according to its listing.
@@ -114,11 +94,7 @@ impl Source<'_> {
 pub(super) fn run(client: &ClientArgs, args: &RestoreArgs, interrupt: &Interrupt) -> Result<(), CliError> {
     let config = args.config.load()?.config;
     let destination = args.source.open(&config.backup)?;
-    let target = args
-        .at
-        .map(Target::Time)
-        .or(args.revision.map(Target::Revision))
-        .unwrap_or(Target::Latest);
+    let target = args.online.target();
     let catalog = Catalog::load(&destination)?;
     catalog.ensure_covers(target)?;
     let mut source = Source {
@@ -127,24 +103,56 @@ pub(super) fn run(client: &ClientArgs, args: &RestoreArgs, interrupt: &Interrupt
         target,
         interrupt,
     };
-    match (&args.file, &args.into, &args.prefix) {
-        (Some(file), _, _) => to_file(&mut source, file, client.format()),
-        (None, Some(endpoints), Some(prefix)) => {
-            let session = client.with_endpoints(endpoints).session()?;
-            let options = undo::Options {
-                prefix: prefix.as_encoded_bytes(),
-                target,
-                deletes_new: args.delete_new,
-                includes_leased: args.include_leased,
-                is_dry_run: args.dry_run,
-            };
-            let (runtime, scratch) = (runtime()?, temporary_directory()?);
-            runtime.block_on(undo::check_access(&session, &options))?;
-            let rebuilt = source.rebuild(scratch.path())?;
-            let end = source.catalog.head().unwrap_or(rebuilt.point);
-            runtime.block_on(undo::run(&session, &rebuilt, end, &options, interrupt))
+    match &args.file {
+        Some(file) => to_file(&mut source, file, client.format()),
+        None if args.online.has_prefix() => to_cluster(&mut source, &Cluster::connect(client, &args.online, interrupt)?),
+        None => to_data_directory(&mut source, &config, args.drop_tokens, client.format()),
+    }
+}
+
+fn to_cluster(source: &mut Source<'_>, cluster: &Cluster<'_>) -> Result<(), CliError> {
+    let current = cluster.copy_current_keys()?;
+    write::run(cluster, old_keys(source, cluster)?, current)
+}
+
+/// Rebuilds the state, and keeps only the keys of the prefix.
+fn old_keys(source: &mut Source<'_>, cluster: &Cluster<'_>) -> Result<OldKeys, CliError> {
+    let scratch = temporary_directory()?;
+    let rebuilt = source.rebuild(scratch.path())?;
+    let reader = rebuilt.state.reader();
+    let end = source.catalog.head().unwrap_or(rebuilt.point);
+    Ok(OldKeys {
+        keys: copy_keys(&reader, cluster.prefix, source.interrupt)?,
+        revision: rebuilt.point.revision,
+        coverage: Coverage {
+            last_revision: cluster.has_id(reader.cluster_id())?.then_some(end.revision),
+            is_moment_chosen: match source.target {
+                Target::Revision(_) => true,
+                Target::Time(time_ms) => time_ms <= end.time_ms,
+                Target::Latest => false,
+            },
+        },
+    })
+}
+
+fn copy_keys(reader: &StateReader, prefix: &[u8], interrupt: &Interrupt) -> Result<KeyCopy, CliError> {
+    let mut keys = CopyWriter::new();
+    let mut progress = Progress::new("reading the restored keys", 0);
+    let mut query = RangeQuery {
+        limit: PAGE_KEYS,
+        max_bytes: PAGE_BYTES,
+        ..RangeQuery::of(KeySpan::prefix(prefix))
+    };
+    loop {
+        interrupt.check()?;
+        progress.reach(0);
+        let page = reader.range(&query);
+        let page = page.map_err(|error| CliError::Failed(format!("cannot read the restored state: {error}")))?;
+        page.kvs.iter().try_for_each(|kv| keys.push(kv))?;
+        if !page.more {
+            return keys.finish();
         }
-        (None, _, _) => to_data_directory(&mut source, &config, args.drop_tokens, client.format()),
+        query.after = page.kvs.last().map(|kv| kv.key.to_vec());
     }
 }
 
@@ -209,19 +217,4 @@ fn to_data_directory(source: &mut Source<'_>, config: &Config, drops_tokens: boo
             ("TIME", &time),
         ],
     )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_time_needs_its_zone() {
-        for text in ["2027-01-15T08:00:00Z", "2027-01-15 09:00:00+01:00", " 2027-01-15T08:00:00.0009Z\n"] {
-            assert_eq!(time_ms(text), Ok(1_800_000_000_000), "{text}");
-        }
-        for text in ["2027-01-15T08:00:00", "2027-01-15", "1969-01-01T00:00:00Z", "yesterday"] {
-            assert!(time_ms(text).unwrap_err().contains("time zone"), "{text}");
-        }
-    }
 }

@@ -1,0 +1,128 @@
+//! Reads the running cluster of an online restore.
+
+use bytes::Bytes;
+use tokio::runtime::Runtime;
+
+use super::args::OnlineArgs;
+use super::copy::{CopyWriter, KeyCopy};
+use crate::cli::CliError;
+use crate::cli::backup::interrupt::Interrupt;
+use crate::cli::client::{ClientArgs, Session, runtime};
+use crate::cli::io::output::warn;
+use crate::client::{self, ClientError, ListOptions, Page, Range};
+use crate::state::command::KeySpan;
+use crate::state::outcome::KeyValue;
+use crate::telemetry::Progress;
+
+/// The cluster that receives the keys.
+pub(in crate::cli::backup) struct Cluster<'a> {
+    pub(super) args: &'a OnlineArgs,
+    pub(super) interrupt: &'a Interrupt,
+    pub(super) session: Session,
+    pub(super) runtime: Runtime,
+    pub(in crate::cli::backup) prefix: &'a [u8],
+    /// The revision at the start of the command. Each later write is concurrent.
+    pub(super) start_revision: u64,
+}
+
+impl<'a> Cluster<'a> {
+    /// Fails if the cluster is unreachable or the caller cannot read the prefix.
+    pub(in crate::cli::backup) fn connect(
+        client: &ClientArgs,
+        args: &'a OnlineArgs,
+        interrupt: &'a Interrupt,
+    ) -> Result<Cluster<'a>, CliError> {
+        let prefix = args
+            .prefix
+            .as_ref()
+            .ok_or_else(|| CliError::usage("specify --prefix"))?
+            .as_encoded_bytes();
+        let mut session = match &args.into {
+            Some(endpoints) => client.with_endpoints(endpoints).session()?,
+            None => client.session()?,
+        };
+        // A stale read would skip a changed key.
+        session.client = session.client.with_serializable_reads(false);
+        let runtime = runtime()?;
+        let counted = runtime.block_on(session.client.count(&Range::prefix(prefix), None));
+        let start_revision = counted.map_err(|error| client.explain_missing_token(error.into()))?.revision;
+        Ok(Cluster {
+            args,
+            interrupt,
+            session,
+            runtime,
+            prefix,
+            start_revision,
+        })
+    }
+
+    pub(in crate::cli::backup) fn has_id(&self, cluster_id: u64) -> Result<bool, CliError> {
+        Ok(self.runtime.block_on(self.session.client.status())?["cluster_id"] == format!("{cluster_id:016x}"))
+    }
+
+    /// Copies the keys of the start revision, with the [`digest`] of each value.
+    pub(in crate::cli::backup) fn copy_current_keys(&self) -> Result<KeyCopy, CliError> {
+        let mut revision = Some(self.start_revision);
+        self.copy("reading the current keys", digest, |range| match self.page(range, revision) {
+            // Later puts still have a higher revision than the start.
+            Err(error) if error.code() == Some("compacted") => {
+                warn("warning: the history was compacted while the current keys were read. A key that was deleted in that time can return");
+                revision = None;
+                Ok(self.page(range, None)?)
+            }
+            page => Ok(page?),
+        })
+    }
+
+    /// Copies the keys of the prefix. `read` returns the first page of a range, and `stored` the part of a value that the copy needs.
+    pub(super) fn copy(
+        &self,
+        step: &'static str,
+        stored: fn(&[u8]) -> Bytes,
+        mut read: impl FnMut(&Range) -> Result<Page, CliError>,
+    ) -> Result<KeyCopy, CliError> {
+        let mut copy = CopyWriter::new();
+        let mut page = read(&Range::prefix(self.prefix))?;
+        let total = page.count;
+        let mut progress = Progress::new(step, total);
+        loop {
+            for kv in &page.kvs {
+                copy.push(&with_value(kv, stored(&kv.value)))?;
+            }
+            let (true, Some(last)) = (page.more, page.kvs.last()) else {
+                return copy.finish();
+            };
+            self.interrupt.check()?;
+            // A page token would be bound to one revision.
+            page = read(&Range::Between {
+                start: Some([&last.key[..], &[0]].concat()),
+                end: KeySpan::prefix(self.prefix).end.map(|end| end.to_vec()),
+            })?;
+            progress.reach(total.saturating_sub(page.count));
+        }
+    }
+
+    pub(super) fn page(&self, range: &Range, revision: Option<u64>) -> Result<Page, ClientError> {
+        let options = ListOptions {
+            revision,
+            ..ListOptions::default()
+        };
+        self.runtime.block_on(self.session.client.list(range, &options))
+    }
+}
+
+/// Stands for a current value, which is only compared.
+pub(super) fn digest(value: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(blake3::hash(value).as_bytes())
+}
+
+fn with_value(kv: &client::KeyValue, value: Bytes) -> KeyValue {
+    KeyValue {
+        key: kv.key.clone().into(),
+        value,
+        create_revision: kv.create_revision,
+        mod_revision: kv.mod_revision,
+        version: kv.version,
+        lease: kv.lease.unwrap_or(0),
+    }
+}

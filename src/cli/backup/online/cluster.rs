@@ -5,6 +5,7 @@ use tokio::runtime::Runtime;
 
 use super::args::OnlineArgs;
 use super::copy::{CopyWriter, KeyCopy};
+use crate::api::MAX_KEY_BYTES;
 use crate::cli::CliError;
 use crate::cli::backup::interrupt::Interrupt;
 use crate::cli::client::{ClientArgs, Session, runtime};
@@ -95,7 +96,7 @@ impl<'a> Cluster<'a> {
             self.interrupt.check()?;
             // A page token would be bound to one revision.
             page = read(&Range::Between {
-                start: Some([&last.key[..], &[0]].concat()),
+                start: key_after(&last.key),
                 end: KeySpan::prefix(self.prefix).end.map(|end| end.to_vec()),
             })?;
             progress.reach(total.saturating_sub(page.count));
@@ -109,6 +110,14 @@ impl<'a> Cluster<'a> {
         };
         self.runtime.block_on(self.session.client.list(range, &options))
     }
+}
+
+/// Returns the next possible key, if there is one. The server rejects a range that starts with a longer key than it can store.
+fn key_after(key: &[u8]) -> Option<Vec<u8>> {
+    if key.len() < MAX_KEY_BYTES {
+        return Some([key, &[0]].concat());
+    }
+    KeySpan::prefix(key).end.map(|end| end.to_vec())
 }
 
 /// Stands for a current value, which is only compared.

@@ -63,15 +63,18 @@ pub fn rebuild(
 ) -> Result<Rebuilt, BackupError> {
     loop {
         let plan = catalog.plan(target)?;
+        // Most keys can be newer than the full backup.
+        let growth = plan.changes.iter().map(|changes| changes.bytes.saturating_mul(GROWTH_PER_BYTE));
+        let growth_bytes = growth.fold(0, u64::saturating_add);
         let rebuilt = ensure_trusted(destination, catalog, &plan.full).and_then(|()| {
             // An object of 0.2.0 names no predecessor. Only the hash after its last entry shows that it continues this history.
             if target != Target::Latest
                 && let Some(last) = plan.changes.last()
                 && history::tip(destination, Object::Changes(*last))?.link.is_none()
             {
-                execute(destination, catalog, &plan, Target::Latest, scratch, pace)?;
+                execute(destination, catalog, &plan, Target::Latest, scratch, growth_bytes, pace)?;
             }
-            execute(destination, catalog, &plan, target, scratch, pace)
+            execute(destination, catalog, &plan, target, scratch, growth_bytes, pace)
         });
         match rebuilt {
             Ok(rebuilt) => return Ok(rebuilt),
@@ -98,15 +101,18 @@ fn ensure_trusted(destination: &Destination, catalog: &Catalog, full: &FullName)
 }
 
 /// Reads the objects of a plan, and compares the state with the hash in each of them. Then computes the hash from the restored values.
+///
+/// The size of the full backup plus `growth_bytes` selects the engine of the scratch store.
 pub(super) fn execute(
     destination: &Destination,
     catalog: &Catalog,
     plan: &Plan,
     target: Target,
     scratch: &Path,
+    growth_bytes: u64,
     pace: &mut Pace<'_>,
 ) -> Result<Rebuilt, BackupError> {
-    let mut rebuilt = load(destination, catalog, plan, scratch, pace)?;
+    let mut rebuilt = load(destination, catalog, plan.full, scratch, growth_bytes, pace)?;
     if let Target::Revision(revision) = target {
         rebuilt.state.stop_at_revision(revision);
     }
@@ -148,8 +154,14 @@ fn recompute_hash(rebuilt: &Rebuilt, full: &FullName, pace: &mut Pace<'_>) -> Re
     ))
 }
 
-fn load(destination: &Destination, catalog: &Catalog, plan: &Plan, scratch: &Path, pace: &mut Pace<'_>) -> Result<Rebuilt, BackupError> {
-    let full = plan.full;
+fn load(
+    destination: &Destination,
+    catalog: &Catalog,
+    full: FullName,
+    scratch: &Path,
+    growth_bytes: u64,
+    pace: &mut Pace<'_>,
+) -> Result<Rebuilt, BackupError> {
     let name = full.manifest();
     let manifest: Manifest = destination.read_record(&name)?;
     catalog.ensure_own(&name, manifest.cluster_id)?;
@@ -166,9 +178,7 @@ fn load(destination: &Destination, catalog: &Catalog, plan: &Plan, scratch: &Pat
         current: io::Cursor::default(),
     })
     .map_err(of_parts)?;
-    // Most keys can be newer than the full backup.
-    let growth = plan.changes.iter().map(|changes| changes.bytes.saturating_mul(GROWTH_PER_BYTE));
-    let store = Scratch::for_size(scratch, growth.fold(bytes, u64::saturating_add))?;
+    let store = Scratch::for_size(scratch, bytes.saturating_add(growth_bytes))?;
     while let Some(records) = reader.next_records().map_err(of_parts)? {
         store.write(records.into())?;
         pace()?;

@@ -38,7 +38,8 @@ pub fn verify(
         )));
     };
     let changes = catalog.chain(full.point.index).take(max_objects).collect();
-    let rebuilt = execute(destination, catalog, &Plan { full, changes }, Target::Latest, scratch, pace);
+    // This also runs in the leader, where an estimate of the growth would add the buffers of RocksDB to a small store.
+    let rebuilt = execute(destination, catalog, &Plan { full, changes }, Target::Latest, scratch, 0, pace);
     let result = rebuilt.map(|rebuilt| (rebuilt.point, rebuilt.hash));
     let sequence = catalog.checks.iter().map(|check| check.sequence + 1).max().unwrap_or(1);
     match result {

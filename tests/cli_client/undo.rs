@@ -378,6 +378,8 @@ fn a_moment_must_be_in_the_source_and_a_corrupted_snapshot_changes_nothing() {
     }
     let result = restore(&snapshot, &server.url, &["--at=2099-01-01T00:00:00Z"]);
     assert_result(&result, 1, &[("kept_newer", 1)], "before the requested time");
+    let result = restore(&["restore"], &server.url, &["--at=2099-01-01T00:00:00Z"]);
+    assert_result(&result, 0, &[("written", 0)], "is the current state");
 
     // All keys precede the last byte.
     let content = std::fs::read(&file).unwrap();

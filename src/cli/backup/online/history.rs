@@ -9,6 +9,7 @@ use crate::backup::{Target, format_time};
 use crate::cli::CliError;
 use crate::cli::backup::interrupt::Interrupt;
 use crate::cli::client::ClientArgs;
+use crate::cli::io::output::warn;
 use crate::client::{ClientError, HistoryOptions, Range};
 
 const OTHER_SOURCES: &str = "use `metcd snapshot restore` or `metcd backup restore` with --into";
@@ -21,6 +22,13 @@ pub(in crate::cli) fn run(client: &ClientArgs, args: &OnlineArgs) -> Result<(), 
             Target::Time(time_ms) => revision_at(&cluster, time_ms)?,
             Target::Latest => cluster.start_revision,
         };
+        // A wrong date or time zone would otherwise look like a successful restore.
+        if revision == cluster.start_revision {
+            let target = args.target();
+            warn(&format!(
+                "warning: {target} is the current state, so nothing is restored: `metcd log` shows the earlier revisions and their times"
+            ));
+        }
         // The next compaction can remove the old keys, so they are copied first.
         let read = |range: &Range| cluster.page(range, Some(revision)).map_err(explain);
         let old = OldKeys {

@@ -1,4 +1,4 @@
-"""The operations on a store of many gigabytes: half objects of 12 kB, half their history."""
+"""The operations on a store of many gigabytes: half objects of 12 kB, half their history. Also the online restore of many small keys."""
 
 import argparse
 import json
@@ -197,4 +197,37 @@ def run(cluster: LargeStore, _seconds: int, *, gigabytes: int) -> Result:
     return result
 
 
+def import_small_keys(cluster: LargeStore, keys: int, value: str) -> None:
+    """Streams the keys, because the peak memory of a child process includes that of this script."""
+    arguments = [cluster.options.bin, "import", "--format=env", "--timeout=60s", "--endpoints", cluster.leader()]
+    with subprocess.Popen(arguments, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, text=True) as process:
+        for number in range(keys):
+            print(f"app/{number:012}={value}{number:029}", file=process.stdin)
+    if process.returncode:
+        raise SystemExit("metcd import failed")
+
+
+def online_restore(cluster: LargeStore, _seconds: int, *, keys: int) -> Result:
+    """Overwrites all keys, and restores them from each source. The backup has them as changes after an empty full backup."""
+    destination, file = cluster.path("backup"), cluster.path("saved.snap")
+    os.mkdir(destination)
+    cluster.more_settings = [f"backup.url={destination}"]
+    cluster.restart()
+    wait_until(lambda: bool(cluster.status()["backup"]["verification"] == "passed"))
+    import_small_keys(cluster, keys, "old")
+    revision = cluster.status()["revision"]
+    command(cluster, "save", "snapshot", "save", file)
+    wait_until(lambda: bool(cluster.status()["backup"]["revision"] == revision))
+    cluster.more_settings = []
+    cluster.restart()
+    flags = [f"--revision={revision}", "--prefix=app/", f"--into={cluster.leader()}", "--timeout=60s"]
+    sources = {"history": ["restore"], "snapshot": ["snapshot", "restore", file], "backup": ["backup", "restore", destination]}
+    result: Result = {}
+    for name, source in sources.items():
+        import_small_keys(cluster, keys, "new")
+        result |= command(cluster, name, *source, *flags)
+    return result
+
+
 SCENARIOS = {f"large-store-{gigabytes}": (1, partial(run, gigabytes=gigabytes)) for gigabytes in (3, 10, 30)}
+SCENARIOS |= {f"online-restore-{keys}": (1, partial(online_restore, keys=keys)) for keys in (100_000, 1_000_000)}

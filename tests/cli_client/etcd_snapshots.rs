@@ -53,7 +53,7 @@ fn login(url: &str, name: &str, password: &str) -> String {
 }
 
 /// Downloads a snapshot over JSON. Returns the message of an error.
-fn download(url: &str, token: &str) -> Result<Vec<u8>, String> {
+pub fn download(url: &str, token: &str) -> Result<Vec<u8>, String> {
     let mut file = Vec::new();
     for message in post(url, "maintenance/snapshot", token, json!({})) {
         let blob = message["result"]["blob"].as_str().ok_or_else(|| message.to_string())?;

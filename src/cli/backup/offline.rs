@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
+use super::online::args::{OnlineArgs, excludes_directory, requires_into};
 use crate::cli::io::foreign::{self, Foreign};
 use crate::cli::io::output::warn;
 use crate::cli::serve::ConfigArgs;
@@ -24,17 +25,23 @@ const NEW_DESTINATION: &str =
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  metcd snapshot restore backup.snap --data-dir metcd-data\n  \
                         metcd snapshot restore /var/lib/etcd --data-dir metcd-data\n  \
+                        # Old values of one prefix, written to the running cluster\n  \
+                        metcd snapshot restore backup.snap --prefix app/ --into 10.0.0.1:3379\n  \
                         # Member 1 of three; repeat for each member\n  \
                         metcd snapshot restore backup.snap --config config/node1.toml\n  \
                         metcd snapshot restore backup.snap --id 1 --data-dir d1 --listen-peer 127.0.0.1:3380 \\\n      \
                         --member 1=http://127.0.0.1:3380 --member 2=http://127.0.0.1:4380 \\\n      \
                         --member 3=http://127.0.0.1:5380\n\n\
-                        Run the command for each member with the same file and member list, then start the members. The result is a new \
+                        Without --into, run the command for each member with the same file and member list, then start the members. The result is a new \
     cluster: the revision jumps beyond all earlier revisions, and watches and paginated reads of the old cluster fail with 410. A file of \
     etcd keeps its revisions and its history. A continuous backup needs a new prefix in backup.url.")]
+#[command(mut_arg("prefix", requires_into), mut_arg("into", excludes_directory))]
+#[command(mut_arg("revision", requires_into), mut_arg("at", requires_into))]
 pub struct RestoreArgs {
     /// A snapshot of metcd or etcd, the data directory of a stopped etcd, or - for standard input.
-    file: PathBuf,
+    pub(in crate::cli) file: PathBuf,
+    #[command(flatten)]
+    pub(in crate::cli) online: OnlineArgs,
     /// Omit all tokens, which may have been revoked since the backup. Create a new one with `metcd --local token new root`.
     #[arg(long)]
     drop_tokens: bool,

@@ -30,7 +30,7 @@ pub enum SnapshotCommand {
         /// A snapshot of metcd or etcd, or the data directory of a stopped etcd.
         file: PathBuf,
     },
-    /// Restore a backup into the data directory of a member of a new cluster.
+    /// Restore a backup into the data directory of a member of a new cluster, or its keys into a running cluster.
     Restore(Box<offline::RestoreArgs>),
 }
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 const BUFFER_BYTES: usize = 16 << 10;
 
 /// Collects records.
-pub(super) struct Sorter {
+pub(crate) struct Sorter {
     directory: PathBuf,
     run_bytes: usize,
     /// The records of the open run.
@@ -26,7 +26,7 @@ pub(super) struct Sorter {
 
 impl Sorter {
     /// Creates a sorter that moves each `run_bytes` of records to a file in `directory`.
-    pub(super) fn new(directory: &Path, run_bytes: usize) -> Sorter {
+    pub(crate) fn new(directory: &Path, run_bytes: usize) -> Sorter {
         Sorter {
             directory: directory.to_owned(),
             run_bytes,
@@ -37,7 +37,7 @@ impl Sorter {
         }
     }
 
-    pub(super) fn push(&mut self, record: &[u8]) -> io::Result<()> {
+    pub(crate) fn push(&mut self, record: &[u8]) -> io::Result<()> {
         self.records.push(self.data.len()..self.data.len() + record.len());
         self.data.extend_from_slice(record);
         if self.data.len() < self.run_bytes {
@@ -67,7 +67,7 @@ impl Sorter {
         run
     }
 
-    pub(super) fn finish(mut self) -> io::Result<Sorted> {
+    pub(crate) fn finish(mut self) -> io::Result<Sorted> {
         let mut runs: Vec<Box<dyn BufRead + Send>> = vec![Box::new(io::Cursor::new(self.take_run()))];
         if let Some(file) = self.file.map(Arc::new) {
             for range in self.runs {
@@ -85,18 +85,18 @@ impl Sorter {
 }
 
 /// The records in ascending order.
-pub(super) struct Sorted {
+pub(crate) struct Sorted {
     runs: Vec<Box<dyn BufRead + Send>>,
     /// The next record of each run.
     heads: BinaryHeap<Reverse<(Vec<u8>, usize)>>,
 }
 
 impl Sorted {
-    pub(super) fn peek(&self) -> Option<&[u8]> {
+    pub(crate) fn peek(&self) -> Option<&[u8]> {
         self.heads.peek().map(|Reverse((record, _))| &record[..])
     }
 
-    pub(super) fn pop(&mut self) -> io::Result<Option<Vec<u8>>> {
+    pub(crate) fn pop(&mut self) -> io::Result<Option<Vec<u8>>> {
         let Some(Reverse((record, run))) = self.heads.pop() else {
             return Ok(None);
         };

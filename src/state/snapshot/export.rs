@@ -5,11 +5,13 @@ use std::collections::VecDeque;
 use super::view::{Record, SnapshotView};
 use crate::state::auth::Accounts;
 use crate::state::error::StateError;
+use crate::state::log::level::decode_whole;
 use crate::state::log::outcome::KeyValue;
 use crate::state::mvcc::key::split_row_key;
-use crate::state::mvcc::row::{key_value, original_size, share};
+use crate::state::mvcc::row::{Row, key_value, original_size, share};
 use crate::state::mvcc::rows::corrupt_row_key;
 use crate::state::tables::lease::LeaseInfo;
+use crate::state::tables::meta::{META_KEY, MetaRecord};
 use crate::storage::store::Table;
 
 /// One version of a key.
@@ -21,6 +23,23 @@ pub struct HistoryEntry {
     pub position: u32,
     /// Whether the change deleted the key.
     pub is_deletion: bool,
+}
+
+impl Record {
+    /// Returns the version in a record of the history, with the time of the change. A deletion has the `version` 0.
+    pub(crate) fn into_change(self) -> Result<Option<(KeyValue, Option<u64>)>, StateError> {
+        if self.table != Table::Revision {
+            return Ok(None);
+        }
+        let (revision, _) = split_row_key(&self.key).ok_or_else(corrupt_row_key)?;
+        let time_ms = Row::checked(revision, &self.value)?.origin.time_ms;
+        Ok(Some((key_value(revision, &share(self.value))?, time_ms)))
+    }
+
+    /// Returns whether this is the meta record of a witness.
+    pub(crate) fn is_of_witness(&self) -> bool {
+        self.table == Table::Meta && self.key == META_KEY && decode_whole(&self.value).is_some_and(|meta: MetaRecord| meta.witness)
+    }
 }
 
 impl SnapshotView {

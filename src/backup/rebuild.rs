@@ -22,6 +22,8 @@ use crate::telemetry::Progress;
 
 /// Records per step of the garbage collection in the scratch store.
 const GARBAGE_STEP: usize = 1000;
+/// A high estimate of the bytes that one byte of changes adds to the store. Changes are compressed, and have no index.
+const GROWTH_PER_BYTE: u64 = 16;
 
 /// The start of a stored defect that only the live cluster can reveal.
 pub(super) const DIFFERS_FROM_CLUSTER: &str = "the backup has the hash";
@@ -61,15 +63,18 @@ pub fn rebuild(
 ) -> Result<Rebuilt, BackupError> {
     loop {
         let plan = catalog.plan(target)?;
+        // Most keys can be newer than the full backup.
+        let growth = plan.changes.iter().map(|changes| changes.bytes.saturating_mul(GROWTH_PER_BYTE));
+        let growth_bytes = growth.fold(0, u64::saturating_add);
         let rebuilt = ensure_trusted(destination, catalog, &plan.full).and_then(|()| {
             // An object of 0.2.0 names no predecessor. Only the hash after its last entry shows that it continues this history.
             if target != Target::Latest
                 && let Some(last) = plan.changes.last()
                 && history::tip(destination, Object::Changes(*last))?.link.is_none()
             {
-                execute(destination, catalog, &plan, Target::Latest, scratch, pace)?;
+                execute(destination, catalog, &plan, Target::Latest, scratch, growth_bytes, pace)?;
             }
-            execute(destination, catalog, &plan, target, scratch, pace)
+            execute(destination, catalog, &plan, target, scratch, growth_bytes, pace)
         });
         match rebuilt {
             Ok(rebuilt) => return Ok(rebuilt),
@@ -96,15 +101,18 @@ fn ensure_trusted(destination: &Destination, catalog: &Catalog, full: &FullName)
 }
 
 /// Reads the objects of a plan, and compares the state with the hash in each of them. Then computes the hash from the restored values.
+///
+/// The size of the full backup plus `growth_bytes` selects the engine of the scratch store.
 pub(super) fn execute(
     destination: &Destination,
     catalog: &Catalog,
     plan: &Plan,
     target: Target,
     scratch: &Path,
+    growth_bytes: u64,
     pace: &mut Pace<'_>,
 ) -> Result<Rebuilt, BackupError> {
-    let mut rebuilt = load(destination, catalog, plan.full, scratch, pace)?;
+    let mut rebuilt = load(destination, catalog, plan.full, scratch, growth_bytes, pace)?;
     if let Target::Revision(revision) = target {
         rebuilt.state.stop_at_revision(revision);
     }
@@ -146,7 +154,14 @@ fn recompute_hash(rebuilt: &Rebuilt, full: &FullName, pace: &mut Pace<'_>) -> Re
     ))
 }
 
-fn load(destination: &Destination, catalog: &Catalog, full: FullName, scratch: &Path, pace: &mut Pace<'_>) -> Result<Rebuilt, BackupError> {
+fn load(
+    destination: &Destination,
+    catalog: &Catalog,
+    full: FullName,
+    scratch: &Path,
+    growth_bytes: u64,
+    pace: &mut Pace<'_>,
+) -> Result<Rebuilt, BackupError> {
     let name = full.manifest();
     let manifest: Manifest = destination.read_record(&name)?;
     catalog.ensure_own(&name, manifest.cluster_id)?;
@@ -163,7 +178,7 @@ fn load(destination: &Destination, catalog: &Catalog, full: FullName, scratch: &
         current: io::Cursor::default(),
     })
     .map_err(of_parts)?;
-    let store = Scratch::for_size(scratch, bytes)?;
+    let store = Scratch::for_size(scratch, bytes.saturating_add(growth_bytes))?;
     while let Some(records) = reader.next_records().map_err(of_parts)? {
         store.write(records.into())?;
         pace()?;

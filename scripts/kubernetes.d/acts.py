@@ -17,21 +17,23 @@ import traceback
 from collections import defaultdict
 from pathlib import Path
 
-from api import CHART, run
-from control import API_HOST, API_HOST_IPV6, MANIFESTS, PASSWORD, USERS, Control, Real, Simulated
-from kubelet import Kubelet
+from api import CHART, NAMESPACE, run
+from control import API_HOST, API_HOST_IPV6, MANIFESTS, PASSWORD, USERS, Simulated
+from kubelet import SimulatedKubelet
 from chart_procedures import Operator
+from node_control import NodeControl, NodeKubelet
+from node_procedures import NodeOperator
 
 
 def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="scripts/kubernetes acts", description=__doc__)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--count", type=int, default=20, help="number of random acts")
-    parser.add_argument("--first", default="", metavar="ACT,...", help="acts before the random acts, from cluster.py and chart_procedures.py")
+    parser.add_argument("--first", default="", metavar="ACT,...", help="acts before the random acts, from cluster.py, chart_procedures.py and, on real nodes, node_procedures.py")
     parser.add_argument("--disasters", action="store_true", help="finally lose a majority and all volumes, and recover")
     source = parser.add_mutually_exclusive_group()
     source.add_argument("--chart", action="store_true", help="use the chart with TLS and authentication instead of kubernetes.yaml (needs helm)")
-    source.add_argument("--real", action="store_true", help="install the chart on kube-apiserver and kube-controller-manager (needs helm and kubectl)")
+    source.add_argument("--nodes", action="store_true", help=argparse.SUPPRESS)
     source.add_argument("--etcd", type=Path, metavar="DIR", help="run etcd and etcdctl from this directory, with scripted member commands")
     parser.add_argument("--upgrade", type=Path, metavar="PATH", help="start with this earlier kubernetes.yaml or chart, then upgrade")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a value of the chart")
@@ -39,32 +41,41 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--ipv6", action="store_true", help="give the pods only IPv6 addresses")
     parser.add_argument("--openshift", action="store_true", help="render the chart for OpenShift")
     options = parser.parse_args()
-    if (options.set or options.users or options.openshift) and not (options.chart or options.real):
+    if (options.set or options.users or options.openshift) and not (options.chart or options.nodes):
         parser.error("--set, --users and --openshift need the chart")
-    if options.real and (options.ipv6 or options.openshift):
+    if options.nodes and "STATE" not in os.environ:
+        parser.error("real nodes need `scripts/kubernetes nodes acts`")
+    if options.nodes and (options.ipv6 or options.openshift):
         parser.error("--ipv6 and --openshift need the simulated control plane")
     return options
 
 
-def test(options: argparse.Namespace, work: Path) -> None:
+def simulate(options: argparse.Namespace, work: Path, source: Path, values: list[str]) -> Operator:
     run("mount", "-t", "tmpfs", "run", "/run")
     host, subnet = (API_HOST_IPV6, "64 nodad") if options.ipv6 else (API_HOST, "16")
     run("ip", "-batch", "-", text=f"link set lo up\nlink add pods address 02:00:00:00:00:01 up type bridge\naddress add {host}/{subnet} dev pods\n")
     programs = {"metcd": Path(os.environ["METCD_BIN"])}
-    source = CHART if options.chart or options.real else MANIFESTS
     if options.etcd:
-        source, programs = Path(__file__).with_name("etcd.yaml"), {name: options.etcd / name for name in ["etcd", "etcdctl"]}
-    control: Control
-    if options.real:
-        control = Real(work, programs["metcd"], options.upgrade or source)
+        programs = {name: options.etcd / name for name in ["etcd", "etcdctl"]}
+    control = Simulated(work, host, source, options.openshift)
+    return Operator(control, SimulatedKubelet(work, control, programs, {"METCD__SERVER__DRAIN": "0s"}), values, options.seed)
+
+
+def test(options: argparse.Namespace, work: Path) -> None:
+    source = CHART if options.chart or options.nodes else MANIFESTS
+    if options.etcd:
+        source = Path(__file__).with_name("etcd.yaml")
+    values = options.set + USERS * options.users
+    cluster: Operator
+    if options.nodes:
+        control = NodeControl(work, options.upgrade or source)
+        cluster = NodeOperator(control, NodeKubelet(work, control), values, options.seed)
     else:
-        control = Simulated(work, host, options.upgrade or source, options.openshift)
-    kubelet = Kubelet(work, control, programs, {"METCD__SERVER__DRAIN": "0s"})
-    cluster = Operator(control, kubelet, options.set + USERS * options.users, options.seed)
+        cluster = simulate(options, work, options.upgrade or source, values)
     if options.upgrade:
         cluster.wait("three voters", cluster.is_healed)
         cluster.wait_for_write()
-        control.source = source
+        cluster.control.source = source
         cluster.change()
     else:
         cluster.assert_recorded_before_creation()
@@ -73,7 +84,7 @@ def test(options: argparse.Namespace, work: Path) -> None:
         login = f"METCD_TOKEN=$(metcd --timeout 60s login alice <<<{shlex.quote(PASSWORD)}) metcd put app/a 1"
         command = ["bash", "-ec", f"export METCD_ENDPOINTS=$CLIENT_URL METCD_CACERT=/run/metcd/tls/ca.crt; {login}"]
         # On a busy machine, one failed probe can remove the name of the Service.
-        cluster.wait("a write of alice", lambda: kubelet.members()[0].execute(command).returncode == 0)
+        cluster.wait("a write of alice", lambda: cluster.kubelet.members()[0].execute(command).returncode == 0)
     if not options.etcd:
         cluster.assert_platform()
     first = options.first.split(",") if options.first else []
@@ -100,13 +111,13 @@ def main() -> None:
     sys.stdout.reconfigure(line_buffering=True)
     os.umask(0o022)
     work = Path(os.environ["WORK"])
-    # This is the first process of its namespace, so its exit stops all pods.
+    # With simulated pods, this is the first process of its namespace, so its exit stops them.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         test(options, work)
     except BaseException:
         traceback.print_exc()
-        for log in sorted(work.glob("*.log")):
+        for log in sorted(work.glob(f"../node*/log/pods/{NAMESPACE}_*/*/*.log" if options.nodes else "*.log")):
             lines = [line for line in log.read_text().splitlines() if "slow request" not in line]
             print(f"==== {log}", *lines[-12:], sep="\n", file=sys.stderr)
         print(f"FAILED with seed {options.seed}", file=sys.stderr, flush=True)

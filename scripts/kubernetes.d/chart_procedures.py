@@ -12,8 +12,8 @@ from pathlib import Path
 from api import NAME
 from client import Writer
 from cluster import Cluster, volume_of
-from control import Real, Simulated
-from kubelet import Pod
+from control import Simulated
+from pods import Pod
 
 RESTORE = "rm -rf /data/metcd; metcd snapshot restore - --config /etc/metcd/metcd.toml </data/backup.snap; rm /data/hold /data/backup.snap"
 
@@ -29,7 +29,7 @@ class Operator(Cluster):
 
     def started(self) -> list[Pod]:
         def look() -> list[Pod]:
-            pods = [pod for pod in self.kubelet.members() if pod.process and not pod.terminating.is_set()]
+            pods = [pod for pod in self.kubelet.members() if pod.starts and not pod.terminating.is_set()]
             return pods if len(pods) == self.replicas else []
 
         return self.wait(f"{self.replicas} pods", look)
@@ -89,7 +89,7 @@ class Operator(Cluster):
         self.execute(pod, "mktemp")
         # A kernel without IPv6 could not create such a socket.
         sockets = Path(f"/proc/{pod.pid()}/net/tcp6")
-        assert pod.is_ipv6 or not sockets.exists() or len(sockets.read_text().splitlines()) == 1, "a pod with IPv4 has an IPv6 socket"
+        assert ":" in pod.ip or not sockets.exists() or len(sockets.read_text().splitlines()) == 1, "a pod with IPv4 has an IPv6 socket"
 
     # ---- members that cannot start
 
@@ -100,9 +100,9 @@ class Operator(Cluster):
         pod.signal(signal.SIGTERM)
         self.wait_for_log([pod], "/data/hold exists")
         damage(data / "metcd")
-        starts = pod.output().count("---- container")
+        starts = pod.starts
         (data / "hold").unlink()
-        self.wait("two failed starts", lambda: pod.output().count("---- container") >= starts + 2)
+        self.wait("two failed starts", lambda: pod.starts >= starts + 2)
         assert (data / "metcd/boot").exists() and not pod.is_ready, "the data of a registered member was discarded"
         self.remove(member)
 
@@ -232,16 +232,6 @@ class Operator(Cluster):
         assert self.client.context
         self.client.context.load_verify_locations(cadata=self.file("configmaps", f"{NAME}-ca", "ca.crt"))
 
-    def stateful_set_recreated(self) -> None:
-        """The procedure "Change the volumes". Only the real control plane has a garbage collector."""
-        assert isinstance(self.control, Real), "this act needs --real"
-        pods = self.started()
-        self.control.kubectl("delete", "statefulset", NAME, "--cascade=orphan")
-        self.values += ["storage.size=20Gi", "manualChanges={storage}"]
-        self.control.install(self.replicas, *self.values)
-        assert self.started() == pods
-        self.volume_deleted()
-
     def fixed_value_changed_without_lookup(self) -> None:
         """As with `helm template`, only the pod can reject the value."""
         pod = self.started()[-1]
@@ -265,9 +255,12 @@ class Operator(Cluster):
         self.execute(pod, "metcd --local snapshot save /data/backup.snap")
         return Path(shutil.move(volume_of(pod) / "backup.snap", self.kubelet.work / "backup.snap"))
 
+    def upload(self, backup: Path, pod: Pod) -> None:
+        shutil.move(backup, volume_of(pod))
+
     def restore(self, pod: Pod, backup: Path) -> Pod:
         pod = self.hold(pod)
-        shutil.move(backup, volume_of(pod))
+        self.upload(backup, pod)
         self.execute(pod, RESTORE)
         return pod
 

@@ -12,7 +12,7 @@ import threading
 import time
 
 from api import NAME, NAMESPACE, Object
-from kubelet import Kubelet, Pod
+from pods import Kubelet, Pod
 
 # After this time, the writer tries the next pod.
 WRITE_TIMEOUT = 0.5
@@ -69,11 +69,11 @@ class Writer:
     def write(self) -> None:
         cluster, revision, last = None, 0, time.monotonic()
         for number in itertools.count(max(self.acknowledged, default=-1) + 1):
-            if self.stopping.wait(WRITE_PAUSE):
+            if self.stopping.wait(WRITE_PAUSE * self.kubelet.slowness):
                 return
             pods = [pod for pod in self.kubelet.members() if pod.is_ready] + self.orphans
             pod = pods[number % len(pods)] if pods else None
-            if not (response := pod and self.client.call(pod, "kv/put", {"key": key(number), "value": "dg=="}, WRITE_TIMEOUT)):
+            if not (response := pod and self.client.call(pod, "kv/put", {"key": key(number), "value": "dg=="}, WRITE_TIMEOUT * self.kubelet.slowness)):
                 continue
             header = response["header"]
             if cluster not in (None, header["cluster_id"]) or int(header["revision"]) <= revision:

@@ -15,7 +15,7 @@ from typing import TypeVar
 from api import NAME
 from client import Client, Writer, key
 from control import Control
-from kubelet import Kubelet, Pod
+from pods import Kubelet, Pod
 
 T = TypeVar("T")
 TIMEOUT = 180
@@ -46,13 +46,14 @@ class Cluster:
         return base64.b64decode(text).decode() if kind == "secrets" else text
 
     def wait(self, event: str, look: Callable[[], T | None]) -> T:
-        deadline = time.monotonic() + TIMEOUT
+        timeout = TIMEOUT * self.kubelet.slowness
+        deadline = time.monotonic() + timeout
         while not (found := look()):
             if self.kubelet.failure:
                 raise self.kubelet.failure
             if time.monotonic() > deadline:
-                raise TimeoutError(f"waited {TIMEOUT} s for {event}")
-            time.sleep(0.1)
+                raise TimeoutError(f"waited {timeout} s for {event}")
+            time.sleep(0.1 * self.kubelet.slowness)
         return found
 
     def is_healed(self) -> bool:
@@ -116,13 +117,13 @@ class Cluster:
         return self.random.choice(self.kubelet.members())
 
     def successor(self, old: Pod) -> Pod:
-        is_new = lambda pod: pod.name == old.name and pod.uid != old.uid and pod.process
+        is_new = lambda pod: pod.name == old.name and pod.uid != old.uid and pod.starts
         return self.wait(f"a new pod {old.name}", lambda: next(filter(is_new, self.kubelet.members()), None))
 
     def kill(self, pod: Pod) -> None:
         def has_exited() -> bool:
             pod.signal(signal.SIGKILL)
-            return not pod.thread.is_alive()
+            return not pod.is_alive()
 
         self.wait(f"the exit of {pod.name}", has_exited)
 
@@ -150,7 +151,7 @@ class Cluster:
         pause = self.writer.longest_pause
         pod.connect(True)
         self.writer.orphans = [pod]
-        self.wait(f"the exit of the old {pod.name}", lambda: not pod.thread.is_alive())
+        self.wait(f"the exit of the old {pod.name}", lambda: not pod.is_alive())
         self.writer.orphans = []
         self.wait_for_write()
         # A Service would not select the deleted pod, so its timeouts are not a pause.
@@ -174,9 +175,9 @@ class Cluster:
 
     def container_killed(self) -> None:
         pod = self.any_pod()
-        process = pod.process
+        starts = pod.starts
         pod.signal(signal.SIGKILL)
-        self.wait("a new container", lambda: pod.process is not process)
+        self.wait("a new container", lambda: pod.starts > starts)
 
     def addresses_changed(self) -> None:
         self.recreate(self.kubelet.members())
@@ -234,9 +235,9 @@ class Cluster:
 
     def member_removed(self) -> None:
         pod, other = self.random.sample(self.kubelet.members(), 2)
-        process, status = pod.process, self.wait("the ID", lambda: self.client.call(pod, "maintenance/status", {}))
+        starts, status = pod.starts, self.wait("the ID", lambda: self.client.call(pod, "maintenance/status", {}))
         self.execute(other, f"metcd --local --timeout 60s member remove {status['header']['member_id']}")
-        self.wait("a new container", lambda: pod.process is not process)
+        self.wait("a new container", lambda: pod.starts > starts)
 
     def scale_to_0_and_back(self) -> None:
         self.control.scale(0)

@@ -19,10 +19,10 @@ import subprocess
 import threading
 import time
 from pathlib import Path
-from typing import Callable
 
 from api import NAME, NAMESPACE, Object, run
-from control import API_PORT, Control
+from control import API_PORT, Simulated
+from pods import Kubelet, Pod
 
 ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
 # A user namespace maps only root.
@@ -36,14 +36,10 @@ def expand(text: str, env: dict[str, str]) -> str:
     return re.sub(r"\$\$|\$\((\w+)\)", lambda found: env.get(found[1], found[0]) if found[1] else "$", text)
 
 
-class Pod:
-    """A pod with one container."""
-
-    def __init__(self, kubelet: Kubelet, manifest: Object, number: int) -> None:
-        self.kubelet, self.control, self.manifest = kubelet, kubelet.control, manifest
-        self.name: str = manifest["metadata"]["name"]
-        self.uid: str = manifest["metadata"]["uid"]
-        self.spec: Object = manifest["spec"]
+class SimulatedPod(Pod):
+    def __init__(self, kubelet: SimulatedKubelet, manifest: Object, number: int) -> None:
+        super().__init__(manifest)
+        self.kubelet, self.control = kubelet, kubelet.control
         self.container: Object = self.spec["containers"][0]
         self.link, self.is_ipv6 = f"pod{number}", ":" in self.control.host
         self.ip = f"fd00::1:{1 + number:x}" if self.is_ipv6 else f"10.0.{1 + number // 250}.{1 + number % 250}"
@@ -51,13 +47,8 @@ class Pod:
         self.log = kubelet.work / f"{self.name}.log"
         context = self.spec.get("securityContext", {})
         self.user: int = context.get("runAsUser", ASSIGNED_USER if context.get("runAsNonRoot") else 0) if HAS_USERS else 0
-        self.data: Path | None = None
         self.env: dict[str, str] = {}
         self.process: subprocess.Popen[bytes] | None = None
-        self.is_ready = False
-        # The node has lost contact with the control plane. The container keeps running, but is not restarted.
-        self.is_orphan = False
-        self.terminating = threading.Event()
         self.thread = threading.Thread(target=kubelet.guarded, args=[self.live], daemon=True)
 
     def live(self) -> None:
@@ -147,7 +138,6 @@ class Pod:
                         self.write({f"{mount['mountPath']}/{key}": content[key] for key in keys})
 
     def output(self) -> str:
-        """Returns the log of the containers of this pod."""
         return self.log.read_text().partition(f"---- container of {self.link} ")[2] if self.log.exists() else ""
 
     def chroot(self, command: list[str]) -> list[str]:
@@ -165,6 +155,7 @@ class Pod:
             log.write(f"---- container of {self.link} at {self.ip}\n".encode())
             command = [*isolate, "sh", "-ec", "\n".join(map(shlex.join, steps))]
             process = self.process = subprocess.Popen(command, env=self.env, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        self.starts += 1
         has_started = False
         while process.poll() is None and not self.terminating.wait(0.5 if self.is_ready else 0.2):
             has_started = has_started or self.probe("startupProbe")
@@ -202,19 +193,14 @@ class Pod:
             self.is_ready = is_ready
             self.control.report(self.manifest, self.ip, "Running", is_ready)
 
+    def is_alive(self) -> bool:
+        return self.thread.is_alive()
+
     def pid(self) -> int | None:
-        """Returns the first process of the container."""
         if not self.process or self.process.poll() is not None:
             return None
         found = subprocess.run(["pgrep", "-P", str(self.process.pid)], capture_output=True).stdout.split()
         return int(found[0]) if found else None
-
-    def signal(self, number: int) -> None:
-        try:
-            if pid := self.pid():
-                os.kill(pid, number)
-        except ProcessLookupError:
-            pass
 
     def execute(self, command: list[str]) -> subprocess.CompletedProcess[str]:
         enter = ["nsenter", "--target", str(self.pid()), "--net", "--mount", "--pid"]
@@ -224,38 +210,27 @@ class Pod:
         subprocess.run(["ip", "link", "set", self.link, "up" if is_connected else "down"], capture_output=True)
 
 
-class Kubelet:
+class SimulatedKubelet(Kubelet):
     """Runs the pods of the control plane. `env` overrides their environment."""
 
-    def __init__(self, work: Path, control: Control, programs: dict[str, Path], env: dict[str, str]) -> None:
-        self.work, self.control, self.env = work, control, env
-        self.pods: dict[str, Pod] = {}
-        self.failure: BaseException | None = None
+    pods: dict[str, SimulatedPod]
+
+    def __init__(self, work: Path, control: Simulated, programs: dict[str, Path], env: dict[str, str]) -> None:
+        self.control, self.env = control, env
         self.numbers = itertools.count()
         self.hosts = ""
         for directory in ["dns", "bin"]:
             (work / directory).mkdir()
         for name, program in programs.items():
             shutil.copy(program, work / "bin" / name)
-        threading.Thread(target=self.guarded, args=[self.synchronize], daemon=True).start()
-
-    def guarded(self, task: Callable[[], None]) -> None:
-        try:
-            task()
-        except Exception as error:
-            self.failure = self.failure or error
-            raise
-
-    def members(self) -> list[Pod]:
-        """Returns the pods of the StatefulSet that the control plane knows."""
-        return sorted((pod for pod in self.pods.values() if "hostname" in pod.spec and not pod.is_orphan), key=lambda pod: pod.name)
+        super().__init__(work)
 
     def synchronize(self) -> None:
         while True:
             pods = {}
             for manifest in self.control.pods():
                 uid = manifest["metadata"]["uid"]
-                pod = pods[uid] = self.pods.get(uid) or Pod(self, manifest, next(self.numbers))
+                pod = pods[uid] = self.pods.get(uid) or SimulatedPod(self, manifest, next(self.numbers))
                 if uid not in self.pods:
                     pod.thread.start()
                 if "deletionTimestamp" in manifest["metadata"] and not pod.is_orphan:

@@ -221,6 +221,14 @@ def each_pod_has_resources_labels_and_annotations(release: Release) -> None:
         assert all("memory" in pod["spec"]["containers"][0]["resources"][kind] for kind in ["requests", "limits"])
 
 
+def helm_test_retries_until_its_deadline(release: Release) -> None:
+    shell, flags, script = release.render()["pods", f"{NAME}-test"]["spec"]["containers"][0]["command"]
+    # Each pause only advances the clock of the shell.
+    pause = "sleep() { SECONDS=$((SECONDS + $1)); }"
+    run(shell, flags, f"{pause}; metcd() {{ ((SECONDS > 10)); }}\n{script}")
+    run(shell, flags, f"{pause}; metcd() {{ [[ $* != *{NAME}-2.* ]]; }}\nif ({script}); then exit 1; fi")
+
+
 def certificate_has_each_form_of_each_name(release: Release) -> None:
     release.install()
     for host in [f"{NAME}-1.{NAME}", f"{NAME}-client"]:
@@ -257,6 +265,7 @@ def main() -> None:
         for test in [invalid_values, additional_names, changes_of_other_installations, pod_fields, subcharts]:
             test(release)
         each_pod_has_resources_labels_and_annotations(release)
+        helm_test_retries_until_its_deadline(release)
         certificate_has_each_form_of_each_name(release)
         upgrades(release, CHART)
         for released in map(Path, sys.argv[1:]):

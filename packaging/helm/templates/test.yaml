@@ -1,8 +1,10 @@
 {{- /* The checks need no credentials, because the root token can be revoked. */ -}}
 {{- define "metcd.testScript" -}}
-metcd --timeout 30s health
+# The Service and the DNS names follow a new pod with a delay.
+check() { until metcd --timeout 30s "$@" health; do ((SECONDS < 90)) || exit 1; sleep 2; done; }
+check
 {{- range until (int .Values.replicas) }}
-metcd --timeout 30s --endpoints {{ include "metcd.scheme" $ }}://{{ include "metcd.name" $ }}-{{ . }}.{{ include "metcd.domain" $ }}:3379 health
+check --endpoints {{ include "metcd.scheme" $ }}://{{ include "metcd.name" $ }}-{{ . }}.{{ include "metcd.domain" $ }}:3379
 {{- end }}
 {{- end }}
 

@@ -106,7 +106,7 @@ compose_volume_lost() {
     start_compose 1
     for number in 1 3; do
         before=$(voters "${endpoints[1]}")
-        docker compose rm --stop --force "metcd$number"
+        docker compose rm --stop --force "metcd$number" >/dev/null
         docker volume rm "metcd_data$number" >/dev/null
         docker compose up -d --wait
         within 300 is_replaced "$number" "$before"

@@ -33,7 +33,7 @@ install_node() {
     create "$node"
     within 300 enter "$node" ctr version
     for file in "$TOOLS/pause.tar" "$STATE"/images/*; do enter "$node" ctr images import "$file" >/dev/null; done
-    enter "$node" ctr images tag "$(enter "$node" ctr images list --quiet 'name~=metcd-etcd:')" localhost/etcd:3.7.4-test >/dev/null
+    enter "$node" ctr images tag "$(enter "$node" ctr images list --quiet 'name~=metcd-etcd:' | sed -n 1p)" localhost/etcd:3.7.4-test >/dev/null
     render kubeadm.yaml >"$STATE/$node/kubernetes/kubeadm.yaml"
     if [ "$NUMBER" -gt 1 ]; then
         (cd "$STATE/node1/kubernetes" && cp --parents pki/ca.* pki/etcd/ca.* "$STATE/$node/kubernetes")
@@ -71,7 +71,8 @@ print_volumes() {
 }
 
 start_kubernetes() {
-    [ ! -d "$STATE/node1" ] || return 0
+    [ ! -e "$STATE/started" ] || return 0
+    [ ! -d "$STATE/node1" ] || die "an earlier start of the nodes has failed. Run scripts/kubernetes nodes down"
     say "starting $NODES nodes"
     export MEMBERS='' NUMBER VOLUME VERSION
     VERSION=$(kubeadm version -o short)
@@ -81,4 +82,5 @@ start_kubernetes() {
     print_volumes | kubectl create --validate=false -f - >/dev/null
     for NUMBER in $(seq "$NODES"); do within 600 kubectl wait --for condition=Ready "node/node$NUMBER"; done
     within 600 kubectl get serviceaccount default
+    touch "$STATE/started"
 }

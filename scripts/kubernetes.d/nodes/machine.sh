@@ -45,6 +45,7 @@ create() { # MACHINE
         join_groups "$1"
         exec "${environment[@]}" setsid unshare --cgroup --net --mount --uts --ipc --pid --fork --kill-child --mount-proc "$self" --call init "$1"
     ) </dev/null &>>"$directory/log/init" &
+    disown
     within 300 test -e "$directory/ready"
     pgrep -P $! >"$directory/pid"
     [[ $1 != node* ]] || connect_node "$1"

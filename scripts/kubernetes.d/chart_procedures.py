@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import shutil
 import signal
 import socket
@@ -284,6 +285,10 @@ class Operator(Cluster):
         """The new installation has another root token and an empty cluster, whose other volumes are deleted too late."""
         backup, headers = self.save(), self.client.headers
         self.uninstall(lost=self.replicas)
+        # The first pod would wait for the volumes of an earlier scale-down.
+        for ordinal in range(self.replicas, 5):
+            with contextlib.suppress(KeyError):
+                self.control.delete_volume(f"data-{NAME}-{ordinal}")
         if headers:
             token = "mct_1_" + self.random.randbytes(32).hex()
             self.control.set_secret(f"{NAME}-root", "token", token)

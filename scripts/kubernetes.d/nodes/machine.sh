@@ -57,7 +57,7 @@ destroy() { # MACHINE
     for group in "${groups[@]}"; do
         # The machine can have ended already, also by a restart of the host.
         [ -d "$group" ] || continue
-        # The end of a namespace's first process ends all others.
+        # The exit of a namespace's first process stops all others.
         for pid in $(<"$group/cgroup.procs"); do kill -KILL "$pid" 2>/dev/null || true; done
         within 300 find "$group" -depth -type d -delete
     done

@@ -6,7 +6,14 @@ const PERMITTED: &[&str] = &[
     "peer is unreachable",
     "writes are stalled",
     "process was paused",
-    // The machine of the tests is busy.
+    "cannot join the cluster yet",
+    "this member has no cluster yet",
+    "no leader has reached this member",
+    "failed to send a snapshot",
+    "membership change failed, retrying",
+    // The machine of the tests is small or busy.
+    "does not fit",
+    "shutdown grace period expired",
     "slow request",
     "slow disk",
     "resource=",

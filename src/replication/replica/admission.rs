@@ -34,7 +34,8 @@ use crate::state::reader::Admission;
 pub const MEMBER_REMOVED: &str = "member_removed";
 /// Error code for a sender whose ID is registered with another data directory.
 pub const REINCARNATED: &str = "member_reincarnated";
-const UNKNOWN: &str = "unknown_member";
+/// Error code for a sender that the receiver does not know, or not yet.
+pub(crate) const UNKNOWN: &str = "unknown_member";
 /// Error code for a removed sender whose vote can still be needed.
 pub(crate) const LEAVING: &str = "member_leaving";
 

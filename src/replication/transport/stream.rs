@@ -30,7 +30,7 @@ use super::{
     validate,
     wire::{self, decode_batch, encode_into},
 };
-use crate::replication::replica::admission::LEAVING;
+use crate::replication::replica::admission::{LEAVING, UNKNOWN};
 
 /// Downtime after which a warning is logged. A normal restart takes less time.
 const WARN_AFTER: Duration = Duration::from_secs(5);
@@ -387,6 +387,9 @@ impl RejectionLog {
         // A removed member learns from these rejections when it can stop.
         if code == MEMBER_REMOVED || code == LEAVING {
             tracing::info!(peer, code, detail, "request of a removed member was rejected");
+        } else if code == UNKNOWN {
+            // A member that lags behind rejects a new member until it has learned of it.
+            tracing::info!(peer, code, detail, "request between peers was rejected");
         } else {
             tracing::warn!(peer, code, detail, "request between peers was rejected");
         }

@@ -367,6 +367,17 @@ mod tests {
     }
 
     #[test]
+    fn each_stream_position_starts_a_later_epoch_for_an_older_peer() {
+        let epoch = || {
+            let position = next_stream_position(7);
+            let epoch = position.to_str().unwrap().strip_prefix("7.").unwrap().strip_suffix(".1").unwrap();
+            epoch.parse::<u64>().unwrap()
+        };
+        let earlier = epoch();
+        assert!(epoch() > earlier);
+    }
+
+    #[test]
     fn headers_round_trip() {
         let own = Identity {
             cluster_id: 0xfeed,

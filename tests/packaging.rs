@@ -136,7 +136,7 @@ fn a_secure_member_starts_as_the_service_and_in_the_image() {
     let instructions = instructions();
     let image = instructions.iter().rfind(|(name, _)| name == "CMD").expect("CMD");
     let image: Vec<String> = serde_json::from_str(&image.1).expect("the form without a shell");
-    for command in [service, image.join(" ")] {
+    for (command, is_new_machine) in [(service, false), (image.join(" "), true)] {
         assert!(command.contains(INSTALLED), "{command}");
         let dir = tempfile::tempdir().expect("a directory");
         let (files, data) = (dir.path().join("secure"), dir.path().join("data"));
@@ -175,7 +175,58 @@ fn a_secure_member_starts_as_the_service_and_in_the_image() {
         assert!(!list.status().expect("runs").success(), "{command}: credentials are required");
         assert!(list.env("METCD_TOKEN", token.trim()).status().expect("runs").success(), "{command}");
         assert!(data.join("member1-data").is_dir(), "the data directory is in the working directory");
+
+        // In another working directory, the file means the same member.
+        let other = dir.path().join("downloads");
+        std::fs::create_dir(&other).expect("a directory");
+        let elsewhere = |args: &str| metcd(args).current_dir(&other).status().expect("runs").success();
+        let local = format!("--local={INSTALLED}/metcd.toml --timeout 60s");
+        assert!(elsewhere(&format!("{local} put k v")) && elsewhere(&format!("{local} snapshot save backup.snap")));
+        member.kill();
+        let restore = format!("snapshot restore backup.snap --config {INSTALLED}/metcd.toml");
+        assert!(!elsewhere(&restore), "the member has data");
+        std::fs::remove_dir_all(data.join("member1-data")).expect("the data");
+        // A new machine has no record. The restore then selects the directory.
+        if is_new_machine {
+            std::fs::remove_file(files.join("member1/member1-data.toml")).expect("a record");
+        }
+        assert!(elsewhere(&restore));
+        assert_eq!(other.join("member1-data").exists(), is_new_machine);
+        let _member = Running(metcd(&command).spawn().expect("starts"));
+        until("the restored member is not ready", || {
+            health.output().expect("runs").status.success()
+        });
+        assert!(elsewhere(&format!("{local} get k")), "the member has the restored key");
     }
+}
+
+#[test]
+fn image_health_check_follows_the_flags_of_the_member() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (file, volume) = (dir.path().join("metcd.toml"), dir.path().join("data"));
+    std::fs::write(&file, "").expect("a file");
+    let [unused, peer] = free_ports();
+    let metcd = |args: &str| {
+        let mut command = program::program(program::METCD);
+        command.args(args.split(' ')).current_dir(&dir).env("METCD_DEFAULT_CONFIG", &file);
+        command.env("METCD__NODE__DATA_DIR", &volume);
+        // Without the flags, this address is invalid, because it cannot be advertised.
+        command.env("METCD__LISTEN__CLIENT", format!("0.0.0.0:{unused}"));
+        command
+    };
+    let check = || metcd("health --live --local --timeout 60s").output().expect("runs");
+    let flags = format!("--data-dir data/sub --listen-client 127.0.0.1:0 --advertise-client-url http://a:1 --listen-peer 127.0.0.1:{peer}");
+    let mut member = Running(metcd(&format!("serve {flags}")).stderr(Stdio::null()).spawn().expect("starts"));
+    until("the member is not healthy", || {
+        assert_eq!(member.0.try_wait().expect("a state"), None, "the member exited");
+        check().status.success()
+    });
+    // After a crash or a rollback, another program can have the recorded address.
+    member.kill();
+    assert!(volume.join("sub/local-address.toml").exists());
+    let mut stale = metcd("health --live --local");
+    let stale = stale.env("METCD__NODE__DATA_DIR", volume.join("sub")).output().expect("runs");
+    assert!(String::from_utf8_lossy(&stale.stderr).contains("cannot be advertised"), "{stale:?}");
 }
 
 #[test]
@@ -288,6 +339,7 @@ fn unit_has_all_sandbox_settings() {
         ("ProtectKernelTunables", &["yes"]),
         ("ProtectProc", &["invisible"]),
         ("ProtectSystem", &["strict"]),
+        ("ReadWritePaths", &["-/var/backups/metcd"]),
         ("RemoveIPC", &["yes"]),
         ("RestrictAddressFamilies", &["AF_INET AF_INET6 AF_UNIX"]),
         ("RestrictNamespaces", &["yes"]),

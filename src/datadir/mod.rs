@@ -11,6 +11,7 @@
 //! ├─ discarded           marker: the next start deletes this unused cluster
 //! ├─ boot                boot count
 //! ├─ advertised.toml     last published name and URLs
+//! ├─ local-address.toml  while the member runs: its address for `--local`
 //! ├─ reserve             deleted if the disk is full
 //! ├─ departed            marker: the member was removed
 //! ├─ outdated            marker: acknowledged data is missing
@@ -28,6 +29,7 @@
 //! - An empty or restored directory is [unbound](DataDir::unbound) until [`bind`](DataDir::bind), so the member checks its peers again
 //!   after a rejected or interrupted first start.
 
+pub(crate) mod address;
 pub mod advertised;
 mod boot;
 pub mod etcd;

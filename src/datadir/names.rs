@@ -6,14 +6,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::{ADMIN_TOKEN, DEPARTED_NAME, DataDirError, OUTDATED_NAME, SNAPSHOTS_NAME, STORE_NAME, WAL_NAME};
-use super::{advertised, etcd, identity, origin, replace, reserve, unbound};
+use super::{address, advertised, etcd, identity, origin, replace, reserve, unbound};
 use crate::storage::disk;
 
 /// The subdirectory for the temporary files of the continuous backup.
 pub const BACKUP_SCRATCH: &str = "backup-scratch";
 pub(super) const PARTS: [&str; 3] = [WAL_NAME, STORE_NAME, SNAPSHOTS_NAME];
 const PREFIX: &str = "metcd-";
-const OTHERS: [&str; 17] = [
+const OTHERS: [&str; 18] = [
     identity::IDENTITY_NAME,
     identity::BOOT_NAME,
     origin::ORIGIN_NAME,
@@ -30,6 +30,7 @@ const OTHERS: [&str; 17] = [
     DEPARTED_NAME,
     OUTDATED_NAME,
     ADMIN_TOKEN,
+    address::ADDRESS_NAME,
     BACKUP_SCRATCH,
 ];
 

@@ -157,3 +157,18 @@ fn an_added_member_gets_the_backup_settings_and_their_key() {
     let added = files.read("member2/metcd.toml");
     assert!(added.ends_with(backup), "{added}");
 }
+
+#[test]
+fn a_new_cluster_gets_absolute_paths_and_one_backup_key() {
+    let files = Files::new();
+    let new = "cert new new --member 1=127.0.0.1 --member 2=127.0.0.2";
+    files.expect(&format!("{new} --data-dir data"), 2, "absolute path");
+    files.expect(&format!("{new} --backup-url backups"), 2, "absolute path");
+    files.expect("cert new . --member 2=127.0.0.2 --backup-url /b", 2, "only to a new cluster");
+    files.expect(&format!("{new} --data-dir /d --backup-url /b"), 0, "new/backup.key");
+    for member in ["new/member1", "new/member2"] {
+        let text = files.read(&format!("{member}/metcd.toml"));
+        assert!(text.contains("data_dir = \"/d\"") && text.contains("url = \"/b\""), "{text}");
+        assert_eq!(files.read(&format!("{member}/backup.key")), files.read("new/backup.key"));
+    }
+}

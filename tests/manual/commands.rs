@@ -1,5 +1,6 @@
 //! Executes the shell blocks of every page.
 
+use std::collections::BTreeMap;
 use std::io::Write as _;
 
 use crate::page::{Element, Page, repository};
@@ -12,6 +13,8 @@ struct Step {
     /// Lines that the output must contain. `…` matches any text.
     expected: Vec<String>,
     background: bool,
+    /// The machines that run the command, such as `1 2 3`.
+    machines: Option<String>,
 }
 
 impl Step {
@@ -24,7 +27,11 @@ impl Step {
     }
 
     fn script(&self, page: &str) -> String {
-        let Step { line, command, .. } = self;
+        let line = self.line;
+        let command = match &self.machines {
+            Some(machines) => format!("on '{machines}' '{}'", self.command.replace('\'', r"'\''")),
+            None => shell::with_own_files(&self.command).replace("/usr/share/doc/metcd", "$REPOSITORY"),
+        };
         let (suffix, wait, extension) = if self.background {
             (" &", "eventually ", "log")
         } else {
@@ -74,10 +81,33 @@ fn report_not_tested(page: &Page, line: usize, reason: &str) {
     let _ = writeln!(std::io::stderr(), "!!! NOT TESTED: the commands at {}:{line}: {reason}", page.name);
 }
 
-fn steps(page: &Page) -> Vec<Step> {
+/// The elements of a page that run in one shell.
+struct Part<'a> {
+    page: &'a Page,
+    /// The name of the page that starts the shell.
+    shell: &'a str,
+    elements: &'a [(usize, Element)],
+}
+
+/// Splits a page at the comment `continues`.
+fn parts(page: &Page) -> Vec<Part<'_>> {
+    let part = |shell, elements| Part { page, shell, elements };
+    for (position, (_, element)) in page.elements.iter().enumerate() {
+        if let Element::Comment(comment) = element
+            && let Some(first) = comment.strip_prefix("continues: ")
+        {
+            assert!(repository().join(first).exists(), "{}: {first}", page.name);
+            let (own, rest) = page.elements.split_at(position);
+            return vec![part(page.name.as_str(), own), part(first, rest)];
+        }
+    }
+    vec![part(page.name.as_str(), page.elements.as_slice())]
+}
+
+fn steps(&Part { page, elements, .. }: &Part<'_>) -> Vec<Step> {
     let mut steps = Vec::new();
     let mut marker = ("", "");
-    for &(line, ref element) in &page.elements {
+    for &(line, ref element) in elements {
         let previous = std::mem::take(&mut marker);
         match element {
             Element::Prose(_) => {}
@@ -93,13 +123,17 @@ fn steps(page: &Page) -> Vec<Step> {
                 (("not run", reason), _) if !reason.is_empty() => report_not_tested(page, line, reason),
                 (("tested by", path), _) => assert!(repository().join(path).exists(), "{}:{line}: {path}", page.name),
                 (("file", path), _) => steps.push(Step::new(line, &format!("cat >{path} <<'END'\n{text}\nEND"))),
-                ((marker, _), "console" | "sh" | "bash" | "shell") => {
+                ((marker, value), "console" | "sh" | "bash" | "shell") => {
+                    let first = steps.len();
                     steps.extend(if language == "console" {
                         console_steps(line + 1, text)
                     } else {
                         vec![Step::new(line, text)]
                     });
                     steps.last_mut().unwrap().background = marker == "background";
+                    if marker == "on" {
+                        steps[first..].iter_mut().for_each(|step| step.machines = Some(value.to_owned()));
+                    }
                 }
                 _ => {}
             },
@@ -109,16 +143,32 @@ fn steps(page: &Page) -> Vec<Step> {
 }
 
 fn run(page: &Page) -> Result<(), String> {
-    let script: String = steps(page).iter().map(|step| step.script(&page.name)).collect();
+    run_parts(&parts(page))
+}
+
+fn run_parts(parts: &[Part<'_>]) -> Result<(), String> {
+    let mut script = String::new();
+    for part in parts {
+        script.extend(steps(part).iter().map(|step| step.script(&part.page.name)));
+    }
     if script.is_empty() { Ok(()) } else { shell::run(&script) }
 }
 
 #[test]
 fn commands_of_every_page_succeed() {
     let filter = std::env::var("PAGE").unwrap_or_default();
-    let pages: Vec<_> = Page::all().into_iter().filter(|page| page.name.contains(&filter)).collect();
-    assert!(!pages.is_empty(), "no page matches PAGE={filter}");
-    let failures: Vec<_> = pages.iter().filter_map(|page| run(page).err()).collect();
+    let pages = Page::all();
+    let mut shells: BTreeMap<&str, Vec<Part<'_>>> = BTreeMap::new();
+    for part in pages.iter().flat_map(parts) {
+        shells.entry(part.shell).or_default().push(part);
+    }
+    shells.retain(|_, parts| parts.iter().any(|part| part.page.name.contains(&filter)));
+    assert!(!shells.is_empty(), "no page matches PAGE={filter}");
+    let mut failures = Vec::new();
+    for parts in shells.values_mut() {
+        parts.sort_by_key(|part| part.page.name != part.shell);
+        failures.extend(run_parts(parts).err());
+    }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
@@ -180,4 +230,35 @@ fn secure_procfile_under_goreman_requires_credentials_and_survives_a_crashed_mem
         repository().display()
     );
     run(&Page::parse("Procfile.secure", &page)).unwrap();
+}
+
+/// Without `--data-dir`, the file has the relative directory of all earlier releases. The service cannot write beside that file.
+#[test]
+fn restore_with_a_default_generated_file_reaches_the_packaged_service_or_fails() {
+    let page = r#"<!-- needs: root -->
+<!-- on: 1 -->
+```sh
+useradd --user-group metcd
+apt install metcd
+metcd cert new secure --member 1=https://10.0.0.1:3380
+install -m 640 -g metcd secure/member1/* /etc/metcd
+start() { systemctl start metcd; until metcd --local health --ready; do test -e /var/service.pid; sleep 0.1; done; }
+restore() { sudo -u metcd metcd snapshot restore - --config /etc/metcd/metcd.toml </var/tmp/backup.snap; }
+cd /var/tmp
+start
+metcd --local put k v
+metcd --local snapshot save backup.snap
+systemctl stop metcd
+rm -r /var/lib/metcd/member1-data/*
+restore
+start
+test "$(metcd --local get k)" = v
+systemctl stop metcd
+rm -r /var/lib/metcd/member1-data
+if restore 2>error; then false; fi
+grep /var/lib/metcd/member1-data error
+test ! -e member1-data
+(cd /var/lib/metcd && restore)
+```"#;
+    run(&Page::parse("example", page)).unwrap();
 }

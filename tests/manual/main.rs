@@ -7,8 +7,10 @@
 //! |---|---|
 //! | `test: COMMAND` | Runs a hidden step. `prelude.sh` defines helper functions |
 //! | `background` | Runs the last command of the next block in the background |
+//! | `on: MACHINES` | Runs the next block on each of these machines, such as `1 2 3`. `bin/machine` describes them |
+//! | `continues: PAGE` | Runs the rest of this page after that page, in its shell |
 //! | `file: PATH` | Saves the next block as a file |
-//! | `needs: PROGRAM` | If the program is missing, reports the rest of the page as not tested |
+//! | `needs: PROGRAM` | If the program is missing, reports the rest of the page as not tested. `root` stands for the permission to create machines |
 //! | `not run: REASON` | Reports the next block as not tested |
 //! | `tested by: PATH` | Leaves the next block to another test |
 

@@ -16,9 +16,10 @@ finish() {
     set +e
     if [ "$status" -ne 0 ]; then
         echo "$step failed: $command"
-        tail -n 15 "$output" ./*.log 2>/dev/null
+        tail -n 15 "$output" ./*.log machine?/var/service.log 2>/dev/null
     fi >&3
     kill_all
+    cat machine?/var/service.pid 2>/dev/null | xargs -r kill -KILL
     [ ! -d cluster ] || scripts/cluster clean
     exit "$status"
 }
@@ -59,6 +60,18 @@ kill_all() {
         kill -KILL "$pid" || true
         wait "$pid" || true
     done 2>/dev/null
+}
+
+# Runs the commands $2 on each of the machines $1.
+on() {
+    local n
+    for n in $1; do machine "$n" "$2" || return; done
+}
+
+# Copies to the home directory on a machine: scp [-r] FILE machineN:NAME
+scp() {
+    local target=${*: -1}
+    cp "${@:1:$#-1}" "${target%%:*}/var/home/${target#*:}"
 }
 
 single_member() {

@@ -15,7 +15,7 @@ const LIMIT_SECONDS: &str = "300";
 fn with_free_ports(script: &str) -> String {
     let machines = (1..=9).map(|n| (format!("10.0.0.{n}"), 3379));
     let local = [3379, 4379, 5379, 7379].map(|port| ("127.0.0.1".to_owned(), port));
-    let mut script = script.replace("localhost:", "127.0.0.1:");
+    let mut script = script.replace("localhost:", "127.0.0.1:").replace("10.0.0.$n:", "machine$n:");
     for (host, client) in machines.chain(local).chain([("10.0.1.1".to_owned(), 2379)]) {
         for (documented, free) in (client..).zip(free_ports::<2>()) {
             script = script.replace(&format!("{host}:{documented}"), &format!("127.0.0.1:{free}"));
@@ -36,7 +36,18 @@ fn search_path() -> String {
     )
 }
 
+/// Redirects the packaged configuration to the directory of the test.
+pub fn with_own_files(script: &str) -> String {
+    script.replace("/etc/metcd", "etc/metcd")
+}
+
 pub fn is_installed(program: &str) -> bool {
+    if program == "root" {
+        let probe = Command::new("unshare")
+            .args(["--mount", "setpriv", "--reuid=3379", "true"])
+            .output();
+        return probe.is_ok_and(|probe| probe.status.success());
+    }
     std::env::split_paths(&search_path()).any(|directory| directory.join(program).is_file())
 }
 
@@ -45,8 +56,8 @@ pub fn run(script: &str) -> Result<(), String> {
     let directory = tempfile::tempdir().unwrap();
     let home = directory.path();
     symlink(repository().join("scripts"), home.join("scripts")).unwrap();
-    let script = with_free_ports(&(read("tests/manual/prelude.sh") + script));
-    std::fs::write(home.join("page.sh"), script.replace("/etc/metcd", "etc/metcd")).unwrap();
+    let script = with_free_ports(&(with_own_files(&read("tests/manual/prelude.sh")) + script));
+    std::fs::write(home.join("page.sh"), script).unwrap();
     let report = std::fs::File::create(home.join("report")).unwrap();
     let status = Command::new("timeout")
         .args(["--kill-after=30", LIMIT_SECONDS, "bash", "page.sh"])
@@ -55,6 +66,7 @@ pub fn run(script: &str) -> Result<(), String> {
         .env("PATH", search_path())
         .env("HOME", home)
         .env("METCD_BIN", PROGRAM)
+        .env("REPOSITORY", repository())
         .stdin(Stdio::null())
         .stdout(report.try_clone().unwrap())
         .stderr(report)

@@ -8,7 +8,7 @@ use crate::cli::io::foreign::{self, Foreign};
 use crate::cli::io::output::warn;
 use crate::cli::serve::ConfigArgs;
 use crate::cli::{CliError, print};
-use crate::config::{self, Flag, FlagValue, Loaded, Sources};
+use crate::config::{self, Flag, FlagValue, Sources};
 use crate::datadir::DataDir;
 use crate::recovery::{self, RecoveryError, Restored};
 use crate::snapshot::etcd::{EtcdFileError, is_etcd_file};
@@ -68,7 +68,7 @@ pub fn restore(args: &RestoreArgs) -> Result<(PathBuf, Restored), CliError> {
         // An invalid snapshot is reported before any configuration error.
         verify_file(&input.path).map_err(|error| unusable(&input, &error))?;
     }
-    let Loaded { config, .. } = args.config.load()?;
+    let config = args.config.load_for_restore()?;
     let restored = match is_from_etcd {
         true => recovery::restore_from_etcd(&input.path, &config),
         false => recovery::restore(&input.path, &config, args.drop_tokens),

@@ -27,6 +27,8 @@ const JOIN_TOKEN: &str = "join.token";
 Examples:
   metcd cert new secure --member 1=https://10.0.0.1:3380 \\
       --member 2=https://10.0.0.2:3380 --member 3=https://10.0.0.3:3380
+  metcd cert new secure --member 1=https://10.0.0.1:3380 \\
+      --data-dir /var/lib/metcd/data --backup-url s3://backups/cluster1
   metcd cert new secure --member 4=https://10.0.0.4:3380    # add a member to the cluster
   metcd cert new secure --renew                             # before the certificates expire
   metcd cert new secure --client alice                      # a client certificate
@@ -48,6 +50,12 @@ pub struct NewArgs {
     /// Validity period of the certificates.
     #[arg(long, value_name = "DAYS", default_value_t = SERVER_DAYS, value_parser = clap::value_parser!(u16).range(1..))]
     days: u16,
+    /// Absolute data directory on the machine of each member [default: memberID-data in the working directory of its first start].
+    #[arg(long, value_name = "PATH", value_parser = absolute_path)]
+    data_dir: Option<String>,
+    /// Destination of an encrypted continuous backup for a new cluster [backup.url].
+    #[arg(long, value_name = "URL")]
+    backup_url: Option<String>,
     /// Renew the certificates of the existing members, keeping their names.
     #[arg(long)]
     renew: bool,
@@ -122,6 +130,13 @@ fn alternative_name(text: &str) -> Result<String, String> {
     }
 }
 
+fn absolute_path(text: &str) -> Result<String, String> {
+    match Path::new(text).is_absolute() {
+        true => Ok(text.to_owned()),
+        false => Err("expected an absolute path, such as /var/lib/metcd/data".to_owned()),
+    }
+}
+
 pub(super) fn run(args: &NewArgs) -> Result<(), CliError> {
     if args.clients.is_empty() || !args.members.is_empty() || args.renew {
         create_members(args)?;
@@ -151,6 +166,16 @@ fn create_members(args: &NewArgs) -> Result<(), CliError> {
             &args.dir,
             "no members to renew: specify the directory that contains ca.pem and the member directories",
         ));
+    }
+    if let Some(url) = &args.backup_url
+        && !args.members.is_empty()
+    {
+        super::backup::check_url(url)?;
+        if args.dir.exists() && !members_in(&args.dir)?.is_empty() {
+            return Err(CliError::usage(
+                "--backup-url applies only to a new cluster: an added member gets the section [backup] of the existing files",
+            ));
+        }
     }
     let ca = args.dir.join("ca.pem");
     let is_new_ca = !ca.exists();
@@ -195,14 +220,23 @@ fn create_members(args: &NewArgs) -> Result<(), CliError> {
         if let Some((_, hash)) = &token {
             write_new(&directory.join(ROOT_TOKEN), &format!("{hash}\n"), PRIVATE)?;
         }
-        let backup = super::backup::inherit(there.values().map(|one| one.directory(&args.dir)), &directory)?;
+        let backup = match &args.backup_url {
+            Some(url) => super::backup::create(url, &args.dir, &directory)?,
+            None => super::backup::inherit(there.values().map(|one| one.directory(&args.dir)), &directory)?,
+        };
+        let data_dir = args.data_dir.clone().unwrap_or_else(|| format!("member{}-data", member.id));
         write_new(
             &directory.join("metcd.toml"),
-            &(configuration(member, &new, &there) + &backup),
+            &(configuration(member, &data_dir, &new, &there) + &backup),
             PUBLIC,
         )?;
     }
-    print(&what_next(&args.dir, &new, &there))
+    print(&what_next(&args.dir, &new, &there))?;
+    if args.backup_url.is_some() && !new.is_empty() {
+        let key = args.dir.join(super::backup::KEY_FILE);
+        print(&format!("Store {} outside the cluster: a restore needs it.\n", key.display()))?;
+    }
+    Ok(())
 }
 
 /// Fails if the CA is not valid now. Warns if it expires before a new certificate would.
@@ -280,7 +314,7 @@ fn renew(args: &NewArgs, authority: &Authority, member: &Member) -> Result<(), C
     print(&format!("{}: certificate and key renewed\n", directory.display()))
 }
 
-fn configuration(member: &Member, new: &BTreeMap<u64, Member>, there: &BTreeMap<u64, Member>) -> String {
+fn configuration(member: &Member, data_dir: &str, new: &BTreeMap<u64, Member>, there: &BTreeMap<u64, Member>) -> String {
     let Member { id, peer_port, .. } = member;
     let (listens_on, client_port) = (member.listens_on(), peer_port - 1);
     let (client_url, peer_url) = (member.client_url(), member.peer_url());
@@ -288,9 +322,14 @@ fn configuration(member: &Member, new: &BTreeMap<u64, Member>, there: &BTreeMap<
         let members = new
             .values()
             .map(|one| format!("    {{ id = {}, peer_url = \"{}\" }},\n", one.id, one.peer_url()));
+        let urls = new.values().map(|one| format!("\"{}\"", one.peer_url())).collect::<Vec<_>>();
         format!(
-            "members = [\n{}]\n\n[auth]\nroot_token_file = \"{ROOT_TOKEN}\"",
-            members.collect::<String>()
+            "members = [\n{}]\n\
+             # Enable this line after the first start. A member with an empty data directory then never creates a second cluster.\n\
+             # join_peers = [{}]\n\n\
+             [auth]\nroot_token_file = \"{ROOT_TOKEN}\"",
+            members.collect::<String>(),
+            urls.join(", ")
         )
     } else {
         let urls = there.values().map(|one| format!("\"{}\"", one.client_url())).collect::<Vec<_>>();
@@ -299,14 +338,18 @@ fn configuration(member: &Member, new: &BTreeMap<u64, Member>, there: &BTreeMap<
             urls.join(", ")
         )
     };
+    let comment = match Path::new(data_dir).is_relative() {
+        true => "# The data directory is relative to the working directory of the first start.\n",
+        false => "",
+    };
+    let data_dir = toml::Value::from(data_dir);
     format!(
         "\
 # Created by `metcd cert new`. Certificate, key and token paths are relative to this file.
-# The data directory is relative to the working directory.
-
+{comment}
 [node]
 id = {id}
-data_dir = \"member{id}-data\"
+data_dir = {data_dir}
 
 [listen]
 client = \"{listens_on}:{client_port}\"

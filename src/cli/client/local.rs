@@ -1,29 +1,46 @@
-//! `--local`: finds the local member from its configuration.
+//! `--local`: finds the local member from its configuration and its data directory.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use crate::cli::CliError;
-use crate::datadir::ADMIN_TOKEN;
+use crate::config::{self, Sources};
+use crate::datadir::address::LocalAddress;
+use crate::datadir::{ADMIN_TOKEN, DataDir};
 
 /// Path of the packaged configuration file.
 const INSTALLED: &str = "/etc/metcd/metcd.toml";
+/// Names the default of `--config`. The image sets it, because arguments replace its entire command.
+pub(in crate::cli) const DEFAULT_FILE_VARIABLE: &str = "METCD_DEFAULT_CONFIG";
 
 /// Connection settings for the local member.
 pub(in crate::cli) struct Local {
     pub(in crate::cli) data_dir: PathBuf,
-    pub(super) url: String,
-    /// The server certificate, if TLS is enabled.
-    pub(super) certificate: Option<PathBuf>,
+    pub(super) address: LocalAddress,
     /// The admin token from the data directory, or the reason why it cannot be read.
     pub(super) token: Result<String, String>,
 }
 
-/// Loads the configuration like `metcd serve`, from `file` or the packaged file, and the environment.
+/// Finds the data directory like `metcd serve`, from `file` or the packaged file, and the environment.
 pub(in crate::cli) fn find(file: Option<&Path>) -> Result<Local, CliError> {
     let installed = || Some(Path::new(INSTALLED)).filter(|path| path.exists());
-    let config = crate::cli::config::load(file.or_else(installed))?;
-    let data_dir = &config.node.data_dir;
+    let sources = Sources {
+        file: file.or_else(installed).map(Path::to_owned),
+        env: std::env::vars_os().collect(),
+        flags: Vec::new(),
+    };
+    let mut data_dir = config::data_dir(&sources).map_err(CliError::failed)?;
+    // A flag of the container can select a subdirectory of the volume. If the volume itself has data, a subdirectory is another cluster.
+    if file.is_none() && is_image() && !DataDir::is_bound(&data_dir) {
+        data_dir = running_inside(&data_dir).unwrap_or(data_dir);
+    }
+    let address = match LocalAddress::read(&data_dir) {
+        Some(recorded) => recorded,
+        // The member is stopped or has an earlier release, or this user cannot read its directory.
+        None => {
+            let config = config::load(&sources).map_err(CliError::failed)?.config;
+            LocalAddress::new(&config, config.listen.client)
+        }
+    };
     let token_file = data_dir.join(ADMIN_TOKEN);
     let token = crate::text::read_file(&token_file).map_err(|error| {
         format!(
@@ -32,23 +49,20 @@ pub(in crate::cli) fn find(file: Option<&Path>) -> Result<Local, CliError> {
             token_file.display()
         )
     });
-    let scheme = if config.tls_client.cert.is_some() { "https" } else { "http" };
-    let socket = config.listen.sockets.first().filter(|_| config.listen.sockets_only);
-    Ok(Local {
-        data_dir: data_dir.clone(),
-        url: socket.map_or_else(|| format!("{scheme}://{}", reachable(config.listen.client)), ToString::to_string),
-        certificate: config.tls_client.cert,
-        token,
-    })
+    Ok(Local { data_dir, address, token })
 }
 
-fn reachable(listening: SocketAddr) -> SocketAddr {
-    if !listening.ip().is_unspecified() {
-        return listening;
+/// Whether this process runs in the container image.
+pub(in crate::cli) fn is_image() -> bool {
+    std::env::var_os(DEFAULT_FILE_VARIABLE).is_some_and(|file| !file.is_empty())
+}
+
+/// Returns the only subdirectory on which a member runs.
+fn running_inside(directory: &Path) -> Option<PathBuf> {
+    let children = std::fs::read_dir(directory).ok()?.flatten().map(|entry| entry.path());
+    let running: Vec<PathBuf> = children.filter(|child| LocalAddress::read(child).is_some()).collect();
+    match running.as_slice() {
+        [only] => Some(only.clone()),
+        _ => None,
     }
-    let ip = match listening {
-        SocketAddr::V4(_) => IpAddr::from(Ipv4Addr::LOCALHOST),
-        SocketAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
-    };
-    SocketAddr::new(ip, listening.port())
 }

@@ -1,0 +1,147 @@
+//! Gives the relative data directory of `metcd cert new`, such as `member1-data`, one meaning in all working directories.
+//!
+//! The generated file cannot contain an absolute path by default: it is copied to packages, containers and scripts, whose data is in
+//! their working directory. The first use of the file therefore selects the directory, and a record beside the file leads later commands
+//! to it. With the package, the service cannot write a record, but its working directory is known.
+//!
+//! *Invariants*
+//! - Data in the working directory takes precedence, so no member changes its directory with an upgrade.
+//! - A start uses another directory only if that directory has data.
+//! - A restore fails unless the next start finds its result.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use crate::storage::disk;
+
+const INSTALLED_FILES: &str = "/etc/metcd";
+/// The working directory of the systemd unit.
+const SERVICE_DIRECTORY: &str = "/var/lib/metcd";
+
+/// The content of `member1-data.toml`.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Record {
+    /// The configuration file. A record that was copied with that file does not apply to the copy.
+    config: PathBuf,
+    data_dir: PathBuf,
+}
+
+/// A relative data directory with a generated name, and the configuration file that sets it.
+#[derive(Debug)]
+pub(crate) struct GeneratedDir {
+    file: PathBuf,
+    name: PathBuf,
+}
+
+impl GeneratedDir {
+    /// Returns `None` for other values of `node.data_dir`, and for an `origin` that is not a line of a file.
+    pub(crate) fn new(data_dir: &Path, origin: &str) -> Option<GeneratedDir> {
+        let id = data_dir.to_str()?.strip_prefix("member")?.strip_suffix("-data")?;
+        id.parse::<u64>().ok()?;
+        let (file, _line) = origin.rsplit_once(':')?;
+        let file = super::home::find_home(Path::new(file)).ok()?;
+        // The file itself can be a link whose target changes, as in a Kubernetes volume.
+        let directory = disk::parent_of(&file).canonicalize().ok()?;
+        Some(GeneratedDir {
+            file: directory.join(file.file_name()?),
+            name: data_dir.to_owned(),
+        })
+    }
+
+    /// Returns the directory with the data of the member, unless the working directory has data.
+    pub(super) fn elsewhere(&self) -> Option<PathBuf> {
+        if self.name.join("identity.toml").exists() {
+            return None;
+        }
+        self.other_data()
+    }
+
+    /// Returns a directory outside the working directory that has data of this file.
+    pub(crate) fn other_data(&self) -> Option<PathBuf> {
+        let known = self.known()?;
+        if is_working_directory(disk::parent_of(&known)) {
+            return None;
+        }
+        // A recorded directory that this user cannot read must cause an error, not an empty cluster.
+        let has_data = known.join("identity.toml").try_exists().unwrap_or(!self.is_packaged());
+        has_data.then_some(known)
+    }
+
+    /// Returns the path of the record, or `None` with the package.
+    pub(super) fn record_file(&self) -> Option<PathBuf> {
+        if self.is_packaged() {
+            return None;
+        }
+        Some(self.file.with_file_name(self.name.with_extension("toml")))
+    }
+
+    /// Records that the data is in the working directory.
+    pub(crate) fn record(&self) -> io::Result<()> {
+        let Some(file) = self.record_file() else { return Ok(()) };
+        let record = Record {
+            config: self.file.clone(),
+            data_dir: std::path::absolute(&self.name)?,
+        };
+        if self.known().as_ref() == Some(&record.data_dir) {
+            return Ok(());
+        }
+        let body = toml::to_string(&record).map_err(io::Error::other)?;
+        let text = format!("# The location of the relative node.data_dir. Written by metcd.\n{body}");
+        disk::write_atomically(&file, text.as_bytes())
+    }
+
+    /// Returns the directory in which the next start finds a restore. All commands of the image have the same working directory.
+    ///
+    /// # Errors
+    /// The working directory of the member is unknown.
+    pub(crate) fn for_restore(&self, is_image: bool) -> Result<PathBuf, String> {
+        // The data was moved away, but the member has run there. The directory of the package also exists if the member runs elsewhere.
+        if let Some(known) = self.known()
+            && (known.is_dir() || (!self.is_packaged() && disk::parent_of(&known).is_dir()))
+            && !self.name.join("identity.toml").exists()
+        {
+            return Ok(known);
+        }
+        if self.name.is_dir() || is_image || is_working_directory(Path::new(SERVICE_DIRECTORY)) {
+            // The member starts here, so it needs no record.
+            let _ = self.record();
+            return Ok(self.name.clone());
+        }
+        // The sandbox of a service can hide a recorded directory, such as /tmp.
+        if !self.is_installed() && self.record().is_ok() {
+            return Ok(self.name.clone());
+        }
+        let (file, name) = (self.file.display(), self.name.display());
+        Err(format!(
+            "{file}: node.data_dir = \"{name}\" is relative to the working directory of the member, which is unknown here. Add --data-dir \
+             with the absolute path, which is {SERVICE_DIRECTORY}/{name} with the package"
+        ))
+    }
+
+    /// Returns the directory that earlier commands or the service have used.
+    fn known(&self) -> Option<PathBuf> {
+        let Some(file) = self.record_file() else {
+            return Some(Path::new(SERVICE_DIRECTORY).join(&self.name));
+        };
+        let record: Record = toml::from_str(&std::fs::read_to_string(file).ok()?).ok()?;
+        (record.config == self.file).then_some(record.data_dir)
+    }
+
+    fn is_installed(&self) -> bool {
+        let installed = Path::new(INSTALLED_FILES).canonicalize();
+        installed.is_ok_and(|installed| self.file.starts_with(installed))
+    }
+
+    fn is_packaged(&self) -> bool {
+        self.is_installed() && Path::new(SERVICE_DIRECTORY).is_dir()
+    }
+}
+
+fn is_working_directory(path: &Path) -> bool {
+    match (path.canonicalize(), std::env::current_dir()) {
+        (Ok(path), Ok(current)) => path == current,
+        _ => false,
+    }
+}

@@ -1,0 +1,97 @@
+//! The address at which `metcd --local` reaches the running member. Flags can set it, so other processes cannot derive it.
+//!
+//! The member locks the file while it listens. A file without a lock is stale: it remains from a crash, from before a rollback, or is a
+//! copy. Earlier releases ignore the file.
+
+use std::fs::{self, File, TryLockError};
+use std::io::{self, Write as _};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use crate::config::Config;
+use crate::socket_url::SocketUrl;
+use crate::storage::disk::{Locked, temporary_name};
+
+pub(super) const ADDRESS_NAME: &str = "local-address.toml";
+
+/// The first client listener of a member.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LocalAddress {
+    pub(crate) url: String,
+    /// The server certificate, if TLS is enabled.
+    pub(crate) certificate: Option<PathBuf>,
+}
+
+/// The recorded address, which is deleted on drop.
+#[derive(Debug)]
+pub(crate) struct RecordedAddress {
+    path: PathBuf,
+    _lock: Locked,
+}
+
+impl LocalAddress {
+    /// Returns the address of a member that has bound `listen.client` as `listening`.
+    pub(crate) fn new(config: &Config, listening: SocketAddr) -> LocalAddress {
+        let certificate = config.tls_client.cert.as_deref().map(absolute);
+        let scheme = if certificate.is_some() { "https" } else { "http" };
+        let url = match config.listen.sockets.first() {
+            Some(socket) if config.listen.sockets_only => socket_url(socket),
+            Some(_) | None => format!("{scheme}://{}", reachable(listening)),
+        };
+        LocalAddress { url, certificate }
+    }
+
+    /// Returns the address of the member that runs on a directory, if it has recorded one.
+    pub(crate) fn read(data_dir: &Path) -> Option<LocalAddress> {
+        let file = File::open(data_dir.join(ADDRESS_NAME)).ok()?;
+        // Another program can have the address of a member that has exited.
+        if !matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)) {
+            return None;
+        }
+        toml::from_str(&io::read_to_string(file).ok()?).ok()
+    }
+
+    /// Writes and locks the file. It needs no sync, because it is stale after a crash.
+    pub(crate) fn record(&self, data_dir: &Path) -> io::Result<RecordedAddress> {
+        let text = toml::to_string(self).map_err(io::Error::other)?;
+        let path = data_dir.join(ADDRESS_NAME);
+        let temporary = temporary_name(&path);
+        let mut file = File::create(&temporary)?;
+        file.try_lock()?;
+        file.write_all(text.as_bytes())?;
+        fs::rename(&temporary, &path)?;
+        Ok(RecordedAddress { path, _lock: Locked(file) })
+    }
+}
+
+impl Drop for RecordedAddress {
+    fn drop(&mut self) {
+        // A remaining file is stale.
+        let _ = fs::remove_file(&self.path);
+    }
+}
+
+fn absolute(path: &Path) -> PathBuf {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
+}
+
+/// Returns the URL with an absolute path, unless that exceeds the length limit of a socket.
+fn socket_url(socket: &SocketUrl) -> String {
+    let path = absolute(Path::new(&socket.path)).display().to_string();
+    let url = SocketUrl { path, ..*socket }.to_string();
+    match SocketUrl::parse(&url) {
+        Some(Ok(_)) => url,
+        Some(Err(_)) | None => socket.to_string(),
+    }
+}
+
+/// Replaces a wildcard address with the loopback address.
+fn reachable(listening: SocketAddr) -> SocketAddr {
+    match listening.ip().to_canonical() {
+        IpAddr::V4(ip) if ip.is_unspecified() => (Ipv4Addr::LOCALHOST, listening.port()).into(),
+        IpAddr::V6(ip) if ip.is_unspecified() => (Ipv6Addr::LOCALHOST, listening.port()).into(),
+        IpAddr::V4(_) | IpAddr::V6(_) => listening,
+    }
+}

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::Config;
 use crate::socket_url::SocketUrl;
-use crate::storage::disk::{Locked, temporary_name};
+use crate::storage::disk::{Locked, sync_dir, temporary_name};
 
 pub(super) const ADDRESS_NAME: &str = "local-address.toml";
 
@@ -53,7 +53,7 @@ impl LocalAddress {
         toml::from_str(&io::read_to_string(file).ok()?).ok()
     }
 
-    /// Writes and locks the file. It needs no sync, because it is stale after a crash.
+    /// Writes and locks the file. The lock precedes the name, so that a reader cannot prevent it.
     pub(crate) fn record(&self, data_dir: &Path) -> io::Result<RecordedAddress> {
         let text = toml::to_string(self).map_err(io::Error::other)?;
         let path = data_dir.join(ADDRESS_NAME);
@@ -61,7 +61,9 @@ impl LocalAddress {
         let mut file = File::create(&temporary)?;
         file.try_lock()?;
         file.write_all(text.as_bytes())?;
+        file.sync_all()?;
         fs::rename(&temporary, &path)?;
+        sync_dir(data_dir)?;
         Ok(RecordedAddress { path, _lock: Locked(file) })
     }
 }

@@ -201,6 +201,45 @@ fn a_secure_member_starts_as_the_service_and_in_the_image() {
 }
 
 #[test]
+fn only_a_restore_redirects_a_generated_file_of_an_earlier_release() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("metcd.toml");
+    let [client, peer] = free_ports();
+    let text = format!("[node]\ndata_dir = 'member1-data'\n[listen]\nclient = '127.0.0.1:{client}'\npeer = '127.0.0.1:{peer}'\n");
+    std::fs::write(&file, &text).expect("a file");
+    let metcd = |directory: &str, args: &str| {
+        let directory = dir.path().join(directory);
+        std::fs::create_dir_all(&directory).expect("a directory");
+        let mut command = program::program(program::METCD);
+        command.args(args.split(' ')).current_dir(directory).stderr(Stdio::null());
+        command
+    };
+    let succeeds = |directory: &str, args: &str| metcd(directory, args).output().expect("runs").status.success();
+    let ask = |args: &str| succeeds(".", &format!("--endpoints http://127.0.0.1:{client} --timeout 60s {args}"));
+    let start = |directory: &str| {
+        let member = Running(metcd(directory, "serve --config ../metcd.toml").spawn().expect("starts"));
+        until("the member is not ready", || ask("health --ready"));
+        member
+    };
+    let restore = "snapshot restore ../backup.snap --config ../metcd.toml";
+
+    let mut member = start("first");
+    assert!(ask("put k v") && ask("snapshot save backup.snap"));
+    member.kill();
+    assert!(!succeeds("second", restore), "the member has data");
+    start("second").kill();
+    assert!(dir.path().join("second/member1-data").exists(), "each directory has its own data");
+
+    // The restore reaches the directory of the last start, and a start in its own directory.
+    std::fs::remove_dir_all(dir.path().join("second/member1-data")).expect("the data");
+    assert!(!succeeds("first", restore), "the directory has data");
+    assert!(succeeds("third", restore));
+    assert!(dir.path().join("second/member1-data").exists());
+    let _member = start("third");
+    assert!(ask("get k"));
+}
+
+#[test]
 fn image_health_check_follows_the_flags_of_the_member() {
     let dir = tempfile::tempdir().expect("a directory");
     let (file, volume) = (dir.path().join("metcd.toml"), dir.path().join("data"));

@@ -7,18 +7,25 @@
 //! *Invariants*
 //! - Data in the working directory takes precedence, so no member changes its directory with an upgrade.
 //! - A start uses another directory only if that directory has data.
+//! - A file of an earlier release can serve several working directories. Outside the package, only a restore redirects its start.
 //! - A restore fails unless the next start finds its result.
 
+use std::fs::{self, Permissions};
 use std::io;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
 use crate::storage::disk;
 
+/// Distinguishes a file of this release. It is a comment, because earlier releases reject an unknown key.
+pub(crate) const FIRST_START_LINE: &str = "# With this line, the data directory stays in the working directory of the first start.\n";
 const INSTALLED_FILES: &str = "/etc/metcd";
 /// The working directory of the systemd unit.
 const SERVICE_DIRECTORY: &str = "/var/lib/metcd";
+/// Each data directory of a member has this file.
+const IDENTITY: &str = "identity.toml";
 
 /// The content of `member1-data.toml`.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,6 +33,8 @@ struct Record {
     /// The configuration file. A record that was copied with that file does not apply to the copy.
     config: PathBuf,
     data_dir: PathBuf,
+    /// Whether a start in another working directory uses `data_dir`. A restore always does.
+    redirects_start: bool,
 }
 
 /// A relative data directory with a generated name, and the configuration file that sets it.
@@ -52,7 +61,8 @@ impl GeneratedDir {
 
     /// Returns the directory with the data of the member, unless the working directory has data.
     pub(super) fn elsewhere(&self) -> Option<PathBuf> {
-        if self.name.join("identity.toml").exists() {
+        let redirects_start = self.is_packaged() || self.read_record().is_some_and(|record| record.redirects_start);
+        if !redirects_start || has_data(&self.name) {
             return None;
         }
         self.other_data()
@@ -65,8 +75,8 @@ impl GeneratedDir {
             return None;
         }
         // A recorded directory that this user cannot read must cause an error, not an empty cluster.
-        let has_data = known.join("identity.toml").try_exists().unwrap_or(!self.is_packaged());
-        has_data.then_some(known)
+        let exists = known.join(IDENTITY).try_exists().unwrap_or(!self.is_packaged());
+        exists.then_some(known)
     }
 
     /// Returns the path of the record, or `None` with the package.
@@ -77,19 +87,35 @@ impl GeneratedDir {
         Some(self.file.with_file_name(self.name.with_extension("toml")))
     }
 
-    /// Records that the data is in the working directory.
-    pub(crate) fn record(&self) -> io::Result<()> {
+    /// Records that the member starts on the data in the working directory.
+    pub(crate) fn record_start(&self) -> io::Result<()> {
+        let redirects_start = fs::read_to_string(&self.file)?.contains(FIRST_START_LINE);
+        self.record(&self.name, redirects_start)
+    }
+
+    /// Records the target of a restore, unless it has data: the restore then fails, and must not redirect a member to that data.
+    fn record_restore(&self, data_dir: &Path) -> io::Result<()> {
+        if has_data(data_dir) {
+            return Ok(());
+        }
+        self.record(data_dir, true)
+    }
+
+    fn record(&self, data_dir: &Path, redirects_start: bool) -> io::Result<()> {
         let Some(file) = self.record_file() else { return Ok(()) };
         let record = Record {
             config: self.file.clone(),
-            data_dir: std::path::absolute(&self.name)?,
+            data_dir: std::path::absolute(data_dir)?,
+            redirects_start,
         };
-        if self.known().as_ref() == Some(&record.data_dir) {
+        if self.read_record().as_ref() == Some(&record) {
             return Ok(());
         }
         let body = toml::to_string(&record).map_err(io::Error::other)?;
         let text = format!("# The location of the relative node.data_dir. Written by metcd.\n{body}");
-        disk::write_atomically(&file, text.as_bytes())
+        disk::write_atomically(&file, text.as_bytes())?;
+        // A service that cannot read the record of another user would start empty.
+        fs::set_permissions(&file, Permissions::from_mode(0o644))
     }
 
     /// Returns the directory in which the next start finds a restore. All commands of the image have the same working directory.
@@ -100,17 +126,19 @@ impl GeneratedDir {
         // The data was moved away, but the member has run there. The directory of the package also exists if the member runs elsewhere.
         if let Some(known) = self.known()
             && (known.is_dir() || (!self.is_packaged() && disk::parent_of(&known).is_dir()))
-            && !self.name.join("identity.toml").exists()
+            && !has_data(&self.name)
         {
+            // The member has run there, so it needs no record.
+            let _ = self.record_restore(&known);
             return Ok(known);
         }
         if self.name.is_dir() || is_image || is_working_directory(Path::new(SERVICE_DIRECTORY)) {
             // The member starts here, so it needs no record.
-            let _ = self.record();
+            let _ = self.record_restore(&self.name);
             return Ok(self.name.clone());
         }
         // The sandbox of a service can hide a recorded directory, such as /tmp.
-        if !self.is_installed() && self.record().is_ok() {
+        if !self.is_installed() && self.record_restore(&self.name).is_ok() {
             return Ok(self.name.clone());
         }
         let (file, name) = (self.file.display(), self.name.display());
@@ -122,11 +150,15 @@ impl GeneratedDir {
 
     /// Returns the directory that earlier commands or the service have used.
     fn known(&self) -> Option<PathBuf> {
-        let Some(file) = self.record_file() else {
+        if self.is_packaged() {
             return Some(Path::new(SERVICE_DIRECTORY).join(&self.name));
-        };
-        let record: Record = toml::from_str(&std::fs::read_to_string(file).ok()?).ok()?;
-        (record.config == self.file).then_some(record.data_dir)
+        }
+        Some(self.read_record()?.data_dir)
+    }
+
+    fn read_record(&self) -> Option<Record> {
+        let record: Record = toml::from_str(&fs::read_to_string(self.record_file()?).ok()?).ok()?;
+        (record.config == self.file).then_some(record)
     }
 
     fn is_installed(&self) -> bool {
@@ -137,6 +169,10 @@ impl GeneratedDir {
     fn is_packaged(&self) -> bool {
         self.is_installed() && Path::new(SERVICE_DIRECTORY).is_dir()
     }
+}
+
+fn has_data(data_dir: &Path) -> bool {
+    data_dir.join(IDENTITY).exists()
 }
 
 fn is_working_directory(path: &Path) -> bool {

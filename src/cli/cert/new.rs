@@ -339,7 +339,7 @@ fn configuration(member: &Member, data_dir: &str, new: &BTreeMap<u64, Member>, t
         )
     };
     let comment = match Path::new(data_dir).is_relative() {
-        true => "# The data directory is relative to the working directory of the first start.\n",
+        true => crate::config::generated::FIRST_START_LINE,
         false => "",
     };
     let data_dir = toml::Value::from(data_dir);

@@ -13,14 +13,13 @@ use super::io::signals::{has_terminal, is_ignored};
 use crate::storage::linux;
 
 use super::CliError;
+use super::client::local::{DEFAULT_FILE_VARIABLE, is_image};
+use crate::config::generated::GeneratedDir;
 use crate::config::{self, Config, ConfigError, Flag, FlagValue, Loaded, Sources, StoreBackend, WalEngine};
 use crate::datadir::{DataDir, file_system, nearby};
 use crate::server::{self, ServerError, descriptors};
 use crate::socket_url::SocketUrl;
 use crate::telemetry::{self, LogHandle};
-
-/// Names the default of `--config`. The image sets it, because arguments replace its entire command.
-const DEFAULT_FILE_VARIABLE: &str = "METCD_DEFAULT_CONFIG";
 
 const EXAMPLES: &str = "\
 Examples:
@@ -131,6 +130,22 @@ impl ConfigArgs {
         self.load_with(None)
     }
 
+    /// Loads the configuration for a restore, with the data directory that the next start uses.
+    pub(super) fn load_for_restore(&self) -> Result<Config, CliError> {
+        let Loaded { mut config, origins, .. } = self.load()?;
+        let origin = origins.get("node.data_dir").map_or("", String::as_str);
+        if let Some(generated) = GeneratedDir::new(&config.node.data_dir, origin) {
+            config.node.data_dir = generated.for_restore(is_image()).map_err(CliError::Failed)?;
+        } else if config.node.data_dir.is_relative() && self.config.is_some() && self.data_dir.is_none() {
+            let absolute = std::path::absolute(&config.node.data_dir).map_err(CliError::failed)?;
+            super::io::output::warn(&format!(
+                "warning: node.data_dir is relative: a member finds the restore in {} only if it starts in this working directory",
+                absolute.display()
+            ));
+        }
+        Ok(config)
+    }
+
     fn load_with(&self, extra: Option<Flag>) -> Result<Loaded, CliError> {
         let sources = Sources {
             file: self.config.clone(),
@@ -233,7 +248,9 @@ pub fn run_witness(args: &ConfigArgs) -> Result<(), CliError> {
 }
 
 /// Like [`run`], with a loaded configuration. `notes` are logged at startup.
-pub(super) fn run_with(Loaded { config, mut warnings, .. }: Loaded, notes: &[String]) -> Result<(), CliError> {
+pub(super) fn run_with(mut loaded: Loaded, notes: &[String]) -> Result<(), CliError> {
+    record_generated(&mut loaded);
+    let Loaded { config, mut warnings, .. } = loaded;
     let name = config.name().unwrap_or_else(|| "joining".to_owned());
     let has_log_file = !telemetry::writes_to_stderr(&config.log);
     let log = telemetry::init(&config.log, &name).map_err(CliError::usage)?;
@@ -256,6 +273,22 @@ pub(super) fn run_with(Loaded { config, mut warnings, .. }: Loaded, notes: &[Str
     }
     log.close();
     result
+}
+
+/// Lets commands in other working directories find the data directory of a generated file.
+fn record_generated(loaded: &mut Loaded) {
+    let origin = loaded.origins.get("node.data_dir").map_or("", String::as_str);
+    let Some(generated) = GeneratedDir::new(&loaded.config.node.data_dir, origin) else {
+        return;
+    };
+    if let Some(other) = generated.other_data() {
+        loaded.warnings.push(format!(
+            "this member serves the data in its working directory, and not the data in {}: if keys are missing, check node.data_dir",
+            other.display()
+        ));
+    }
+    // The directory of the file can be read-only. A restore in another working directory then fails.
+    let _ = generated.record_start();
 }
 
 /// Logs startup warnings. Also prints them on stderr if the log is a file or filters out warnings.

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::as_etcd::{AsEtcd, wider_kind};
 use super::error::{ConfigError, Problem};
+use super::generated::GeneratedDir;
 use super::keys::KEYS;
 use super::layer::{Flag, Layer};
 use super::settings::Settings;
@@ -39,11 +40,38 @@ pub struct Loaded {
 /// # Errors
 /// Returns all problems of the first invalid layer, each with its origin. If all layers are valid, returns conflicts between settings.
 pub fn load(sources: &Sources) -> Result<Loaded, ConfigError> {
-    let file = sources.file.as_deref().map(read_file).transpose()?;
-    let above = [Layer::from_env(&sources.env)?, Layer::from_flags(&sources.flags)?];
-    let mut loaded = merge(file.into_iter().chain(above))?;
+    let (layers, warning) = read_layers(sources)?;
+    let mut loaded = merge(layers)?;
+    loaded.warnings.extend(warning);
     loaded.warnings.extend(environment::ignored_variables(&sources.env));
     Ok(loaded)
+}
+
+/// Returns `node.data_dir`. Unlike [`load`], it accepts settings that are valid only with the flags of another process.
+pub(crate) fn data_dir(sources: &Sources) -> Result<PathBuf, ConfigError> {
+    let (layers, _warning) = read_layers(sources)?;
+    let (config, _settings) = build(layers)?;
+    Ok(config.node.data_dir)
+}
+
+/// Returns the layers above the defaults, and a warning about the data directory.
+fn read_layers(sources: &Sources) -> Result<(Vec<Layer>, Option<String>), ConfigError> {
+    let mut layers = Vec::from_iter(sources.file.as_deref().map(read_file).transpose()?);
+    layers.extend([Layer::from_env(&sources.env)?, Layer::from_flags(&sources.flags)?]);
+    let warning = locate_generated(&mut layers);
+    Ok((layers, warning))
+}
+
+/// Replaces a generated data directory with the location of its data. Returns a warning if a record has decided.
+fn locate_generated(layers: &mut [Layer]) -> Option<String> {
+    let setting = layers.iter_mut().rev().find_map(|layer| layer.get_mut("node.data_dir"))?;
+    let generated = GeneratedDir::new(Path::new(setting.value.as_str()?), &setting.origin)?;
+    let found = generated.elsewhere()?.display().to_string();
+    setting.value = found.clone().into();
+    Some(format!(
+        "node.data_dir is relative, and means {found} as at its first use: set it to that path. For a new directory, delete {}",
+        generated.record_file()?.display()
+    ))
 }
 
 /// Like [`load`], for the translated flags of etcd.
@@ -68,12 +96,18 @@ pub(super) fn merge(layers: impl IntoIterator<Item = Layer>) -> Result<Loaded, C
     merge_as(layers, None)
 }
 
-fn merge_as(layers: impl IntoIterator<Item = Layer>, as_etcd: Option<AsEtcd>) -> Result<Loaded, ConfigError> {
+/// Applies the layers to the defaults, without derived defaults and checks.
+fn build(layers: impl IntoIterator<Item = Layer>) -> Result<(Config, Settings), ConfigError> {
     let mut settings = Settings([Layer::defaults()?].into_iter().chain(layers).collect());
     settings.expand_paths()?;
-    let mut config = settings
+    let config = settings
         .build()
         .map_err(|error| ConfigError::one("configuration", error.to_string()))?;
+    Ok((config, settings))
+}
+
+fn merge_as(layers: impl IntoIterator<Item = Layer>, as_etcd: Option<AsEtcd>) -> Result<Loaded, ConfigError> {
+    let (mut config, settings) = build(layers)?;
     config.as_etcd = as_etcd;
     complete(&mut config, &settings)?;
     let warnings = check::between_values(&config, &settings)?;

@@ -1,5 +1,6 @@
 //! The client and metrics listeners. They accept requests during startup and report a failed start: see [`router::ClientService`].
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -12,6 +13,7 @@ use tokio::time::timeout;
 use super::{Descriptors, ServerError, bind, certificate, serve_limits};
 use crate::api::router;
 use crate::config::{Config, ListenUrl};
+use crate::datadir::address::{LocalAddress, RecordedAddress};
 use crate::listener::{self, Listener, Listening, ServeLimits, ServeStats, SocketFile};
 use crate::replication::raft_loop::{NodeShared, Phase};
 use crate::socket_url::SocketUrl;
@@ -28,6 +30,8 @@ pub(super) struct Clients {
     stats: Arc<ServeStats>,
     running: oneshot::Sender<Arc<NodeShared>>,
     server: JoinHandle<()>,
+    /// The bound address of `listen.client`, whose port can be 0.
+    address: SocketAddr,
 }
 
 impl Clients {
@@ -51,6 +55,10 @@ impl Clients {
                 });
             }
         }
+        let address = match listeners.first().map(|first| &first.socket) {
+            Some(Listening::Tcp(socket)) if config.listen.client.port() == 0 => socket.local_addr()?,
+            Some(_) | None => config.listen.client,
+        };
         for url in &config.listen.sockets {
             listeners.push(socket_listener(url).await?);
         }
@@ -110,7 +118,16 @@ impl Clients {
             stats,
             running,
             server,
+            address,
         })
+    }
+
+    /// Records the address for `metcd --local` until the result is dropped.
+    pub(super) fn record_address(&self, config: &Config) -> Option<RecordedAddress> {
+        let recorded = LocalAddress::new(config, self.address).record(&config.node.data_dir);
+        recorded
+            .inspect_err(|error| tracing::warn!(%error, "cannot record the client address: `metcd --local` uses the configuration file"))
+            .ok()
     }
 
     /// Sets the member ID once it is assigned.

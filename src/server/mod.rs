@@ -92,6 +92,7 @@ pub async fn run(config: Config, log: LogHandle, stop: impl Future<Output = ()>)
     recovery::check_formats(&config, &data_dir)?;
     free_space::check_witness_disk(&config, data_dir.is_new())?;
     let clients = Clients::listen(&config, data_dir.node_id()).await?;
+    let _address = clients.record_address(&config);
     let (config, signals) = (Arc::new(config), Arc::new(cluster_check::Signals::default()));
     if config.tls_client.ca.is_some() || config.tls_peer.ca.is_some() {
         tokio::spawn(files::watch_trust(config.clone()));

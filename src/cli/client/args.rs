@@ -135,7 +135,9 @@ impl ClientArgs {
         if let Some(file) = &self.local {
             let local = local::find(file.as_deref())?;
             args.token_error = local.token.clone().err();
-            (args.endpoints, args.certificate, args.token) = (vec![local.url], local.certificate, local.token.ok());
+            args.endpoints = vec![local.address.url];
+            args.certificate = local.address.certificate;
+            args.token = local.token.ok();
         }
         Ok(args)
     }

@@ -144,7 +144,7 @@ pub(super) fn run(client: &ClientArgs, args: &RestoreArgs, interrupt: &Interrupt
             let end = source.catalog.head().unwrap_or(rebuilt.point);
             runtime.block_on(undo::run(&session, &rebuilt, end, &options, interrupt))
         }
-        (None, _, _) => to_data_directory(&mut source, &config, args.drop_tokens, client.format()),
+        (None, _, _) => to_data_directory(&mut source, &args.config.load_for_restore()?, args.drop_tokens, client.format()),
     }
 }
 
@@ -197,7 +197,12 @@ fn to_data_directory(source: &mut Source<'_>, config: &Config, drops_tokens: boo
         "data_dir": dir, "id": id, "cluster_id": cluster, "revision": restored.revision,
         "restored_revision": revision, "time": time, "hash": hash,
     });
-    let text = format!("restored {point}, hash {hash}\n{dir} is member {id} of {}", described(&restored));
+    let absolute = std::path::absolute(&config.node.data_dir).map_err(CliError::failed)?;
+    let text = format!(
+        "restored {point}, hash {hash}\n{} is member {id} of {}",
+        absolute.display(),
+        described(&restored)
+    );
     format.show(
         &json,
         &text,

@@ -106,7 +106,7 @@ pub(super) fn run(client: &ClientArgs, args: &RestoreArgs, interrupt: &Interrupt
     match &args.file {
         Some(file) => to_file(&mut source, file, client.format()),
         None if args.online.has_prefix() => to_cluster(&mut source, &Cluster::connect(client, &args.online, interrupt)?),
-        None => to_data_directory(&mut source, &config, args.drop_tokens, client.format()),
+        None => to_data_directory(&mut source, &args.config.load_for_restore()?, args.drop_tokens, client.format()),
     }
 }
 
@@ -205,7 +205,12 @@ fn to_data_directory(source: &mut Source<'_>, config: &Config, drops_tokens: boo
         "data_dir": dir, "id": id, "cluster_id": cluster, "revision": restored.revision,
         "restored_revision": revision, "time": time, "hash": hash,
     });
-    let text = format!("restored {point}, hash {hash}\n{dir} is member {id} of {}", described(&restored));
+    let absolute = std::path::absolute(&config.node.data_dir).map_err(CliError::failed)?;
+    let text = format!(
+        "restored {point}, hash {hash}\n{} is member {id} of {}",
+        absolute.display(),
+        described(&restored)
+    );
     format.show(
         &json,
         &text,

@@ -12,6 +12,7 @@
 //! - Blocks are checksummed (XXH3) and verified on every read. With paranoid checks, corruption causes an error instead of missing data
 //!   (rule 8).
 
+mod range_cache;
 mod sweeper;
 
 use std::{ops::Bound, path::Path, sync::Arc};
@@ -21,6 +22,7 @@ use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, FlushOptions, LruCacheOptions, Options, ReadOptions, WriteOptions,
 };
 
+use self::range_cache::{Change, RangeCache};
 use self::sweeper::{FEW_TOMBSTONES, Sweeper, passed_tombstones};
 use super::files::{StoreDir, io_error};
 use super::{KeyRange, KvStore, Op, Order, StoreError, Table, Visitor, WriteBatch, check_keys};
@@ -38,6 +40,8 @@ pub struct RocksDbStore {
     files: StoreDir,
     /// Replaced when the store is cleared.
     db: Arc<RwLock<DB>>,
+    /// Its lock precedes the other locks.
+    cache: Arc<RangeCache>,
     sweeper: Sweeper,
     /// Serialises writers.
     batches: Mutex<BatchNumbers>,
@@ -58,10 +62,13 @@ impl RocksDbStore {
         let batch = newest_batch(&db)?;
         files.check_durability_record(batch)?;
         let db = Arc::new(RwLock::new(db));
+        let cache = Arc::new(RangeCache::default());
+        let sweeper = Sweeper::start(db.clone(), cache.clone(), dir.to_owned());
         Ok(RocksDbStore {
             files,
-            sweeper: Sweeper::start(db.clone(), dir.to_owned()).map_err(|error| io_error("starting a thread for", dir, error))?,
+            sweeper: sweeper.map_err(|error| io_error("starting a thread for", dir, error))?,
             db,
+            cache,
             batches: Mutex::new(BatchNumbers {
                 newest: batch,
                 stored: batch,
@@ -81,6 +88,18 @@ impl RocksDbStore {
         let stored = if stores_number { newest } else { batches.stored };
         *batches = BatchNumbers { newest, stored };
         Ok(())
+    }
+
+    fn replace_database(&self) -> Result<(), StoreError> {
+        let mut batches = self.batches.lock();
+        let next = open_db(&self.files.prepare_next()?)?;
+        self.files.switch_to_next()?;
+        // A compaction of the sweeper would keep the lock until its end.
+        self.db.read().cancel_all_background_work(false);
+        let mut db = self.db.write();
+        drop(std::mem::replace(&mut *db, next));
+        *batches = BatchNumbers::default();
+        self.files.remove_other_generations()
     }
 
     /// Flushes the memtable, and updates the durability record. Returns whether the record covers all earlier batches.
@@ -159,13 +178,15 @@ impl KvStore for RocksDbStore {
     }
 
     fn scan(&self, table: Table, range: KeyRange<'_>, order: Order, visit: Visitor<'_>) -> Result<(), StoreError> {
-        let (low, high) = (lower_bound(table, range.0), upper_bound(table, range.1));
-        if low >= high {
+        let mut rest = lower_bound(table, range.0)..upper_bound(table, range.1);
+        if rest.is_empty() {
+            return Ok(());
+        }
+        if self.cache.scan(&mut rest, order, visit).is_break() || rest.is_empty() {
             return Ok(());
         }
         let mut read = ReadOptions::default();
-        read.set_iterate_lower_bound(low);
-        read.set_iterate_upper_bound(high);
+        read.set_iterate_range(rest.clone());
         let db = self.db.read();
         let passed_before = passed_tombstones();
         let mut visited = 0;
@@ -187,10 +208,10 @@ impl KvStore for RocksDbStore {
         let passed = passed_tombstones() - passed_before;
         // The history is large, and is deleted in write order, which RocksDB compacts automatically.
         if passed > FEW_TOMBSTONES + visited && table != Table::Revision {
-            let mut scanned = [lower_bound(table, range.0), upper_bound(table, range.1)];
+            let mut scanned = rest;
             match (records.key(), order) {
-                (Some(last), Order::Asc) => scanned[1] = last.to_vec(),
-                (Some(last), Order::Desc) => scanned[0] = last.to_vec(),
+                (Some(last), Order::Asc) => scanned.end = [last, &[0]].concat(),
+                (Some(last), Order::Desc) => scanned.start = last.to_vec(),
                 (None, _) => {}
             }
             self.sweeper.note_slow_scan(scanned, passed);
@@ -200,15 +221,17 @@ impl KvStore for RocksDbStore {
 
     fn write(&self, batch: WriteBatch) -> Result<(), StoreError> {
         check_keys(&batch)?;
-        let mut changes = rocksdb::WriteBatch::default();
-        for op in &batch.ops {
-            match op {
-                Op::Put { table, key, value } => changes.put(tagged(*table, key), value),
-                Op::Delete { table, key } => changes.delete(tagged(*table, key)),
+        let changes = Vec::from_iter(batch.ops.iter().map(change_of));
+        let mut encoded = rocksdb::WriteBatch::default();
+        for Change { key, value } in &changes {
+            match value {
+                Some(value) => encoded.put(key, value),
+                None => encoded.delete(key),
             }
         }
         self.sweeper.note_deletes(&batch);
-        self.write_numbered(changes, batch.ops.iter().any(|op| op.table() == Table::Meta))
+        let stores_number = batch.ops.iter().any(|op| op.table() == Table::Meta);
+        self.cache.write(changes, || self.write_numbered(encoded, stores_number))
     }
 
     fn sync(&self) -> Result<(), StoreError> {
@@ -228,15 +251,7 @@ impl KvStore for RocksDbStore {
     }
 
     fn clear(&self) -> Result<(), StoreError> {
-        let mut batches = self.batches.lock();
-        let next = open_db(&self.files.prepare_next()?)?;
-        self.files.switch_to_next()?;
-        // A compaction of the sweeper would keep the lock until its end.
-        self.db.read().cancel_all_background_work(false);
-        let mut db = self.db.write();
-        drop(std::mem::replace(&mut *db, next));
-        *batches = BatchNumbers::default();
-        self.files.remove_other_generations()
+        self.cache.clear(|| self.replace_database())
     }
 
     fn bytes(&self) -> u64 {
@@ -247,6 +262,19 @@ impl KvStore for RocksDbStore {
 
     fn backend(&self) -> &'static str {
         "rocksdb"
+    }
+}
+
+fn change_of(op: &Op) -> Change {
+    match op {
+        Op::Put { table, key, value } => Change {
+            key: tagged(*table, key),
+            value: Some(value.clone()),
+        },
+        Op::Delete { table, key } => Change {
+            key: tagged(*table, key),
+            value: None,
+        },
     }
 }
 
@@ -287,6 +315,8 @@ fn failed(error: rocksdb::Error) -> StoreError {
 
 #[cfg(test)]
 mod tests {
+    use std::ops::ControlFlow;
+
     use super::*;
 
     fn write(store: &RocksDbStore, table: Table) {
@@ -320,26 +350,68 @@ mod tests {
         }
     }
 
+    /// Returns the keys of the index in the order of the scan.
+    fn list(store: &RocksDbStore, order: Order, limit: usize) -> Vec<u32> {
+        let mut keys = Vec::new();
+        let visit = &mut |key: &[u8], _: &[u8]| {
+            keys.push(u32::from_be_bytes(key.try_into().unwrap()));
+            if keys.len() < limit {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        };
+        store
+            .scan(Table::Index, (Bound::Unbounded, Bound::Unbounded), order, visit)
+            .unwrap();
+        keys
+    }
+
+    fn put(store: &RocksDbStore, key: u32, bytes: usize) {
+        let mut batch = WriteBatch::default();
+        batch.put(Table::Index, key.to_be_bytes().to_vec(), vec![7; bytes]);
+        store.write(batch).unwrap();
+    }
+
     #[test]
-    fn scans_stay_cheap_under_continuous_small_deletes() {
+    fn list_passes_no_tombstones_under_continuous_deletes_and_causes_no_compaction() {
         let dir = tempfile::tempdir().unwrap();
         let store = RocksDbStore::open(dir.path()).unwrap();
-        write(&store, Table::Index);
-        for (round, order) in (0..4).zip([Order::Asc, Order::Desc].into_iter().cycle()) {
-            put_and_delete(&store, round * 900..(round + 1) * 900);
+        let mut live = Vec::from_iter((0..100).map(|number| number * 401));
+        live.iter().for_each(|key| put(&store, *key, 1));
+        let churn = |gap: u32| put_and_delete(&store, gap * 401 + 1..(gap + 1) * 401);
+        (0..5).for_each(churn);
+        // Limited lists copy both ends of the range first.
+        for (order, limit) in [(Order::Asc, 3), (Order::Desc, 97)] {
+            becomes_cheap(|| assert_eq!(list(&store, order, limit).len(), limit));
+        }
+        for gap in 5..50 {
+            churn(gap);
+            becomes_cheap(|| assert_eq!(list(&store, Order::Asc, usize::MAX), live));
+        }
+        put(&store, 1, 1);
+        live.insert(1, 1);
+        live.reverse();
+        becomes_cheap(|| assert_eq!(list(&store, Order::Desc, usize::MAX), live));
+        assert!(passed_tombstones() > 1000, "RocksDB counts tombstones");
+        assert!(store.db.read().live_files().unwrap().is_empty(), "the memtable was flushed");
+        store.clear().unwrap();
+        assert!(list(&store, Order::Asc, usize::MAX).is_empty());
+    }
+
+    #[test]
+    fn range_that_exceeds_the_cache_is_compacted() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = RocksDbStore::open(dir.path()).unwrap();
+        put(&store, 0, range_cache::MAX_BYTES);
+        for (round, order) in [(0, Order::Asc), (1, Order::Desc)] {
+            put_and_delete(&store, round * 2000 + 1..(round + 1) * 2000);
             // Tombstones are in the memtable or in a file.
-            if round >= 2 {
+            if round == 1 {
                 store.sync().unwrap();
             }
-            let all = (Bound::Unbounded, Bound::Unbounded);
-            becomes_cheap(|| {
-                store
-                    .scan(Table::Index, all, order, &mut |_, _| std::ops::ControlFlow::Continue(()))
-                    .unwrap()
-            });
+            becomes_cheap(|| assert_eq!(list(&store, order, usize::MAX), [0]));
         }
-        assert!(passed_tombstones() > 1800, "RocksDB counts tombstones");
-        assert!(store.get(Table::Index, b"k").unwrap().is_some());
     }
 
     #[test]

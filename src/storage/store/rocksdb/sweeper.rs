@@ -1,9 +1,10 @@
-//! Removes the tombstones that slow scans down.
+//! Keeps tombstones from slowing scans down.
 //!
 //! An iterator passes each tombstone in its range, and RocksDB drops tombstones only when further writes cause a compaction. A thread
-//! therefore compacts a range in two cases:
+//! therefore copies the range of a slow scan to the [`RangeCache`]. It compacts a range in two cases:
 //! - A burst of deletes has left many adjacent tombstones.
-//! - Scans have spent about as much time on tombstones as the last compaction took, which bounds the cost of both.
+//! - The cache is too small, and scans have spent about as much time on tombstones as the last compaction took, which bounds the cost of
+//!   both.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use parking_lot::{Mutex, RwLock};
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 use rocksdb::{BottommostLevelCompaction, CompactOptions, DB, ReadOptions};
 
+use super::range_cache::{Change, MAX_BYTES, RangeCache, Span};
 use crate::storage::disk;
 use crate::storage::store::{Op, Table, WriteBatch};
 
@@ -24,6 +26,8 @@ pub(super) const FEW_TOMBSTONES: u64 = 128;
 const TOMBSTONE_NANOS: u64 = 400;
 /// Slow scans pass at least this many tombstones between two compactions.
 const MIN_PASSED: u64 = 50_000;
+/// Number of ranges that can wait for the thread. A further range is added by a later scan.
+const MAX_UNCACHED: usize = 64;
 /// Number of deletes that count as a burst.
 const MANY_DELETES: u64 = 8192;
 /// A burst has ended after this time without deletes.
@@ -50,6 +54,7 @@ pub(super) struct Sweeper {
 
 struct Work {
     db: Arc<RwLock<DB>>,
+    cache: Arc<RangeCache>,
     dir: PathBuf,
     burst: Mutex<Burst>,
     slow: Mutex<SlowScans>,
@@ -69,13 +74,16 @@ struct SlowScans {
     /// The cost of the last compaction, in tombstones.
     cost: u64,
     /// The range of the scan that has exceeded that cost.
-    due: Option<[Vec<u8>; 2]>,
+    due: Option<Span>,
+    /// The ranges to copy to the cache.
+    uncached: Vec<Span>,
 }
 
 impl Sweeper {
-    pub(super) fn start(db: Arc<RwLock<DB>>, dir: PathBuf) -> std::io::Result<Sweeper> {
+    pub(super) fn start(db: Arc<RwLock<DB>>, cache: Arc<RangeCache>, dir: PathBuf) -> std::io::Result<Sweeper> {
         let work = Arc::new(Work {
             db,
+            cache,
             dir,
             burst: Mutex::default(),
             slow: Mutex::default(),
@@ -108,13 +116,16 @@ impl Sweeper {
     }
 
     /// Records that a scan between two engine keys has passed many tombstones.
-    pub(super) fn note_slow_scan(&self, range: [Vec<u8>; 2], passed: u64) {
+    pub(super) fn note_slow_scan(&self, range: Span, passed: u64) {
         let mut slow = self.work.slow.lock();
         slow.passed += passed;
         if slow.passed >= slow.cost.max(MIN_PASSED) && slow.due.is_none() {
-            slow.due = Some(range);
-            self.wake();
+            slow.due = Some(range.clone());
         }
+        if slow.uncached.len() < MAX_UNCACHED {
+            slow.uncached.push(range);
+        }
+        self.wake();
     }
 
     fn wake(&self) {
@@ -141,11 +152,50 @@ impl Work {
         loop {
             let timeout = if self.burst.lock().sample.is_some() { QUIET } else { Duration::MAX };
             match woken.recv_timeout(timeout) {
-                Ok(()) => self.compact(),
+                Ok(()) => self.handle_slow_scans(),
                 Err(RecvTimeoutError::Timeout) => self.end_burst(),
                 Err(RecvTimeoutError::Disconnected) => return,
             }
         }
+    }
+
+    fn handle_slow_scans(&self) {
+        let uncached = std::mem::take(&mut self.slow.lock().uncached);
+        for span in uncached {
+            self.cache.load(&span, || self.read(&span));
+        }
+        let Some(due) = self.slow.lock().due.take() else { return };
+        if self.cache.take_overflow() {
+            self.compact(due);
+        }
+        let mut slow = self.slow.lock();
+        slow.passed = 0;
+        slow.due = None;
+    }
+
+    /// Returns `None` if the records exceed the cache, or after an error, which the next scan reports.
+    fn read(&self, span: &Span) -> Option<Vec<Change>> {
+        let mut read = ReadOptions::default();
+        read.set_iterate_range(span.clone());
+        let db = self.db.read();
+        let mut records = db.raw_iterator_opt(read);
+        let mut copied = Vec::new();
+        let mut bytes = 0;
+        records.seek_to_first();
+        while let Some((key, value)) = records.item() {
+            let record = Change {
+                key: key.to_vec(),
+                value: Some(value.into()),
+            };
+            bytes += record.bytes();
+            if bytes > MAX_BYTES {
+                return None;
+            }
+            copied.push(record);
+            records.next();
+        }
+        records.status().ok()?;
+        Some(copied)
     }
 
     /// Compacts the range between the two records around the sample, if it has many tombstones.
@@ -156,12 +206,11 @@ impl Work {
         let before = passed_tombstones();
         let gap = self.gap_around(&sample);
         if passed_tombstones() - before >= MANY_DELETES / 2 {
-            self.slow.lock().due = Some(gap);
-            self.compact();
+            self.compact(gap);
         }
     }
 
-    fn gap_around(&self, key: &[u8]) -> [Vec<u8>; 2] {
+    fn gap_around(&self, key: &[u8]) -> Span {
         let [low, high] = [[Table::Index as u8], [Table::Index as u8 + 1]];
         let mut read = ReadOptions::default();
         read.set_iterate_range(low..high);
@@ -170,11 +219,10 @@ impl Work {
         records.seek_for_prev(key);
         let previous = records.key().unwrap_or(&low).to_vec();
         records.seek(key);
-        [previous, records.key().unwrap_or(&high).to_vec()]
+        previous..records.key().unwrap_or(&high).to_vec()
     }
 
-    fn compact(&self) {
-        let Some([low, high]) = self.slow.lock().due.clone() else { return };
+    fn compact(&self, span: Span) {
         let begun = Instant::now();
         if self.has_space() {
             let mut options = CompactOptions::default();
@@ -182,13 +230,9 @@ impl Work {
             // A file that is only moved to the last level keeps its tombstones.
             options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
             // RocksDB keeps an error, and returns it to the next write.
-            self.db.read().compact_range_opt(Some(low), Some(high), &options);
+            self.db.read().compact_range_opt(Some(span.start), Some(span.end), &options);
         }
-        let cost = begun.elapsed().as_nanos() as u64 / TOMBSTONE_NANOS;
-        *self.slow.lock() = SlowScans {
-            cost,
-            ..SlowScans::default()
-        };
+        self.slow.lock().cost = begun.elapsed().as_nanos() as u64 / TOMBSTONE_NANOS;
     }
 
     fn has_space(&self) -> bool {

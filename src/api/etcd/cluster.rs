@@ -103,15 +103,16 @@ fn listed(member: api::Member) -> Member {
     }
 }
 
-/// Requires exactly one valid peer URL.
+/// Selects the smallest of several peer URLs, as the member does in its `--initial-cluster`. All of them must be valid.
 fn peer_url(config: &Config, urls: &[String]) -> Result<String, Status> {
     let parse = if config.as_etcd.is_some() {
         parse_etcd_peer_url
     } else {
         parse_peer_url
     };
-    match urls {
-        [url] => parse(url).map_err(|_| error::invalid("given member URLs are invalid")),
-        _ => Err(error::invalid("given member URLs are invalid")),
+    let invalid = || error::invalid("given member URLs are invalid");
+    if urls.iter().any(|url| parse(url).is_err()) {
+        return Err(invalid());
     }
+    parse(urls.iter().min().ok_or_else(invalid)?).map_err(|_| invalid())
 }

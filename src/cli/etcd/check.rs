@@ -2,12 +2,12 @@
 
 use std::ffi::OsString;
 use std::net::TcpStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::input::{self, Input, Request};
 use super::{load, translate};
-use crate::cli::io::output::size;
+use crate::cli::io::output::{hint, size};
 use crate::cli::{CliError, print};
 use crate::config::{Config, StoreBackend};
 use crate::datadir::{DataDir, etcd};
@@ -22,6 +22,7 @@ Report the flags, certificates and keys of an etcd member that metcd cannot use,
 Usage: metcd etcd check [FLAGS OF ETCD]
 
 Use the flags, ETCD_* variables, user and working directory of etcd. etcd can be running, and nothing is changed.
+The command tries the import, with temporary files in $TMPDIR.
 The exit code is 1 if a problem would prevent the start or lose data.
 
 Example:
@@ -52,6 +53,7 @@ pub(super) fn run(args: &[OsString], env: Vec<(OsString, OsString)>) -> Result<(
     let Request::Serve(input) = input::read(args, &env)? else {
         return print(HELP);
     };
+    crate::telemetry::print_progress_with(hint);
     let mut report = Report::default();
     let config = report.settings(&input, env);
     report.data(&input, config.as_ref());
@@ -100,8 +102,9 @@ impl Report {
                 .problems
                 .push(format!("cannot read {name}: {error}: run the command as the user of etcd"));
         }
-        let member = etcd::files_of_etcd(path).filter(|member| member.join("snap/db").exists());
-        let Some(member) = member else {
+        let wal_dir = translate::wal_dir(input);
+        let has_data = |member: &PathBuf| member.join("snap/db").exists() || recovery::has_log_of_etcd(member, wal_dir.as_deref());
+        let Some(member) = etcd::files_of_etcd(path).filter(has_data) else {
             return self.warnings.push(match DataDir::is_bound(path) {
                 true => format!("{name} already belongs to metcd, so no keys were checked"),
                 false => format!("{name} has no data of etcd, so no keys were checked: for an existing member, check --data-dir"),
@@ -110,8 +113,14 @@ impl Report {
         if let Err(error) = etcd::obstacle(path) {
             self.problems.push(error.to_string());
         }
-        match Survey::with_directory(&member, translate::wal_dir(input).as_deref()) {
+        // The check itself can run on a read-only mount of the directory.
+        if let Err(error) = rustix::fs::access(path, rustix::fs::Access::WRITE_OK) {
+            self.warnings
+                .push(format!("cannot write to {name}: {error}: start the member with write access"));
+        }
+        match Survey::with_directory(&member, wal_dir.as_deref()) {
             Ok((survey, directory)) => {
+                self.problems.extend(recovery::competing_data(path, &directory));
                 if let Some(config) = config {
                     self.problems.extend(recovery::conversion_obstacle(config, &directory));
                     self.addresses(config, &directory);

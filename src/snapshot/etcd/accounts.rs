@@ -20,7 +20,7 @@ const ZERO: Bytes = Bytes::from_static(b"\0");
 const LISTED_NAMES: usize = 20;
 
 /// The content of etcd's authentication buckets. Users and roles are sorted by name.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct EtcdAccounts {
     pub(super) is_enabled: bool,
     pub(super) revision: u64,

@@ -7,7 +7,7 @@ use prost::Message;
 
 use super::accounts::EtcdAccounts;
 use super::bbolt::{Cursor, Database};
-use super::live::{LiveCursor, key_bucket};
+use super::live::{LiveCursor, consistent, key_bucket};
 use super::schema::{self, AlarmRecord, LeaseRecord, RoleRecord, UserRecord};
 use super::{EtcdFileError, corrupt};
 use crate::state::HistoryEntry;
@@ -20,6 +20,8 @@ const NEWEST_MINOR: u32 = 7;
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Meta {
     pub(super) compacted_revision: u64,
+    /// The revision up to which etcd has deleted the compacted records.
+    finished_revision: u64,
     /// metcd or etcd 3.6 or later wrote the file. Some earlier releases discard the deletions of the compacted revision.
     pub(super) has_version: bool,
     /// The oldest release among the members, such as 5 for etcd 3.5. 0 until a leader has determined it.
@@ -42,8 +44,12 @@ impl Meta {
             };
             match &key[..] {
                 // After an interrupted compaction, the history is incomplete up to the scheduled revision.
-                schema::FINISHED_COMPACTION | schema::SCHEDULED_COMPACTION => {
+                schema::SCHEDULED_COMPACTION => {
                     meta.compacted_revision = schema::split_revision_key(&value)?.0.max(meta.compacted_revision);
+                }
+                schema::FINISHED_COMPACTION => {
+                    meta.finished_revision = schema::split_revision_key(&value)?.0;
+                    meta.compacted_revision = meta.finished_revision.max(meta.compacted_revision);
                 }
                 schema::STORAGE_VERSION => {
                     check_version(&String::from_utf8_lossy(&value))?;
@@ -80,6 +86,7 @@ fn check_version(version: &str) -> Result<(), EtcdFileError> {
 }
 
 /// A database, and the changes of the entries that were replayed on it.
+#[derive(Clone)]
 pub(super) struct Content {
     database: Database,
     /// Set if etcd can be running. It replaces the history in `database`.
@@ -105,6 +112,15 @@ impl Content {
             alarms: read_alarms(database)?,
             later: Vec::new(),
         })
+    }
+
+    /// Returns whether a running etcd can have deleted versions since [`read`](Self::read).
+    pub(super) fn was_compacted(&self) -> Result<bool, EtcdFileError> {
+        let Some(live) = &self.live else { return Ok(false) };
+        if self.database.is_newest()? {
+            return Ok(false);
+        }
+        Ok(consistent(&live.source, Meta::read)?.compacted_revision > self.meta.finished_revision)
     }
 
     /// Returns all versions in revision order. `step` names the pass in progress reports.

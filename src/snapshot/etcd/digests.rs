@@ -75,7 +75,7 @@ impl Digests {
     /// See [`EtcdFileError`].
     pub fn of(directory: &Directory, scratch: &Path) -> Result<Digests, EtcdFileError> {
         let file = directory.file_through(directory.last.index)?;
-        let mut content = Content::read(&file.database)?;
+        let mut content = file.content()?;
         let changes = replay(&mut content, file.requests.as_deref().unwrap_or_default())?;
         let compacted_revision = content.meta.compacted_revision;
         let failed = scratch_error(scratch);

@@ -4,16 +4,19 @@
 //! entries after [`Directory::commit`] can be acknowledged too.
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::bbolt::Database;
-use super::content::{Meta, read_alarms};
+use super::bbolt::{Database, PAGE_BYTES, Source, Writer};
+use super::content::{self, Meta, read_alarms};
+use super::live::{LiveCursor, consistent};
 use super::log::{self, Content, Log, Position};
 use super::members::{Change, EtcdMember, Members};
 use super::replay::replay_alarms;
-use super::{EtcdFile, EtcdFileError, corrupt, schema};
+use super::{EtcdFile, EtcdFileError, corrupt, file, schema};
 use crate::storage::disk::parent_of;
 
 /// A data directory of etcd. It holds a shared lock, so etcd cannot start on it.
@@ -36,8 +39,9 @@ pub struct Directory {
 }
 
 /// Returns the directory that contains `snap` and, by default, `wal`.
-pub(super) fn member_directory(data_dir: &Path) -> PathBuf {
-    match !data_dir.join("member").is_dir() && data_dir.join("snap").is_dir() {
+fn member_directory(data_dir: &Path) -> PathBuf {
+    let has = |name: &str| data_dir.join(name).is_dir();
+    match !has("member") && (has("snap") || has("wal")) {
         true => data_dir.to_owned(),
         false => data_dir.join("member"),
     }
@@ -50,18 +54,37 @@ impl Directory {
     /// # Errors
     /// See [`EtcdFileError`].
     pub fn open(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Directory, EtcdFileError> {
+        Directory::open_with(data_dir, wal_dir, open_locked)
+    }
+
+    /// Like [`open`](Self::open), for an etcd that can be running. It takes no lock.
+    pub(super) fn open_live(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Directory, EtcdFileError> {
+        Directory::open_with(data_dir, wal_dir, open_unlocked)
+    }
+
+    fn open_with(data_dir: &Path, wal_dir: Option<&Path>, open_database: OpenDatabase) -> Result<Directory, EtcdFileError> {
         let member = member_directory(data_dir);
-        let (snap, files) = (member.join("snap"), log_files(&member, wal_dir)?);
-        let mut file = EtcdFile::open_file(&snap.join("db"))?;
-        let mut log = Log::read(&files, Meta::read(&file.database)?.applied)?;
+        let snap = member.join("snap");
+        // A running etcd can start another file of the log, so the list is read after the database.
+        let read_log = |stored: &Stored| Log::read(&log_files(&member, wal_dir)?, stored.meta.applied);
+        let path = snap.join("db");
+        let lacks_database = !log_files(&member, wal_dir)?.is_empty() && is_missing_or_empty(&path);
+        let (mut file, mut stored) = if lacks_database { empty_database()? } else { open_database(&path)? };
+        let mut log = read_log(&stored)?;
         // etcd stopped before it renamed a database that it had received from the leader.
         let received = snap.join(format!("{:016x}.snap.db", log.snapshot().index));
-        if log.snapshot().index > Meta::read(&file.database)?.applied && received.exists() {
-            let old = std::mem::replace(&mut file, EtcdFile::open_file(&received)?);
-            file._replaced = Some(old.database);
-            log = Log::read(&files, Meta::read(&file.database)?.applied)?;
+        if log.snapshot().index > stored.meta.applied && received.exists() {
+            let replaced = file.database;
+            (file, stored) = open_database(&received)?;
+            file._replaced = Some(replaced);
+            log = read_log(&stored)?;
+        } else if lacks_database && log.snapshot().index > 0 {
+            // etcd rebuilds its database only from a log without a snapshot. After a restore, the keys are in no entry.
+            return Err(corrupt(format!(
+                "{} is missing or empty, and the log does not have all writes",
+                path.display()
+            )));
         }
-        let stored = Stored::read(&file.database)?;
         Directory::new(file, stored, log, &snap)
     }
 
@@ -170,10 +193,45 @@ impl Directory {
         }
         Ok(EtcdFile {
             requests: Some(self.requests(through)),
-            warnings: Vec::from_iter(self.loss_of_v2_keys(through)),
+            warnings: self.file.warnings.iter().cloned().chain(self.loss_of_v2_keys(through)).collect(),
             ..self.file.clone()
         })
     }
+}
+
+type OpenDatabase = fn(&Path) -> Result<(EtcdFile, Stored), EtcdFileError>;
+
+fn is_missing_or_empty(path: &Path) -> bool {
+    match path.metadata() {
+        Ok(metadata) => metadata.len() == 0,
+        Err(error) => error.kind() == ErrorKind::NotFound,
+    }
+}
+
+fn empty_database() -> Result<(EtcdFile, Stored), EtcdFileError> {
+    let mut writer = Writer::new(PAGE_BYTES);
+    writer.end_bucket(schema::KEYS);
+    let pages = [writer.finish().meta_pages(), writer.take_pages()].concat();
+    let file = EtcdFile::unverified(Database::open(Arc::new(pages))?);
+    let stored = Stored::read(&file.database)?;
+    Ok((file, stored))
+}
+
+fn open_locked(path: &Path) -> Result<(EtcdFile, Stored), EtcdFileError> {
+    let file = EtcdFile::open_in_directory(path)?;
+    let stored = Stored::read(&file.database)?;
+    Ok((file, stored))
+}
+
+fn open_unlocked(path: &Path) -> Result<(EtcdFile, Stored), EtcdFileError> {
+    let source: Arc<dyn Source> = Arc::new(file::open(path)?);
+    consistent(&source, |database| {
+        let mut content = content::Content::read(database)?;
+        content.live = Some(LiveCursor::new(source.clone(), database)?);
+        let mut file = EtcdFile::unverified(database.clone());
+        file.live = Some(Arc::new(content));
+        Ok((file, Stored::read(database)?))
+    })
 }
 
 /// Returns the rest of a path that is inside `data_dir/member`, which need not exist.
@@ -195,7 +253,7 @@ pub(crate) fn log_directory(member: &Path, wal_dir: Option<&Path>) -> PathBuf {
 }
 
 /// Returns the files of the log, of which there is at least one.
-pub(super) fn log_files(member: &Path, wal_dir: Option<&Path>) -> Result<Vec<PathBuf>, EtcdFileError> {
+fn log_files(member: &Path, wal_dir: Option<&Path>) -> Result<Vec<PathBuf>, EtcdFileError> {
     let wal = log_directory(member, wal_dir);
     let files = log::files(&wal)?;
     if files.is_empty() && member.join("snap/db").exists() {
@@ -212,7 +270,7 @@ pub(super) fn log_files(member: &Path, wal_dir: Option<&Path>) -> Result<Vec<Pat
 
 /// The parts of a database that describe its cluster.
 pub(super) struct Stored {
-    pub(super) meta: Meta,
+    meta: Meta,
     members: Members,
     alarms: BTreeSet<(i32, u64)>,
 }

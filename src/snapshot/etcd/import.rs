@@ -71,7 +71,7 @@ impl Import {
     /// # Errors
     /// See [`EtcdFileError`].
     pub fn read(file: EtcdFile, scratch: &Path) -> Result<Import, EtcdFileError> {
-        let mut content = Content::read(&file.database)?;
+        let mut content = file.content()?;
         replay(&mut content, file.requests.as_deref().unwrap_or_default())?;
         let (compacted_revision, keeps_compacted) = (content.meta.compacted_revision, content.meta.has_version);
         let mut digest = blake3::Hasher::new();
@@ -132,6 +132,17 @@ impl Import {
             noted.map_err(ImportError::from)?;
         }
         Ok(tally.finish())
+    }
+
+    /// Produces the state and the records of a cluster with one member, and discards them.
+    pub(super) fn discard(self) -> Result<(), EtcdFileError> {
+        let member = MemberRecord {
+            id: 1,
+            ..MemberRecord::default()
+        };
+        let (_, mut records) = self.into_cluster(1, &[member]).map_err(ImportError::from)?;
+        while records.next_record()?.is_some() {}
+        Ok(())
     }
 
     /// Returns the state of a new cluster without its keys, and the records of the keys.

@@ -38,7 +38,7 @@ pub(super) fn key_bucket(database: &Database) -> Result<Cursor, EtcdFileError> {
 /// The history of one transaction, except for the records that etcd compacts in the meantime.
 #[derive(Clone)]
 pub(super) struct LiveCursor {
-    source: Arc<dyn Source>,
+    pub(super) source: Arc<dyn Source>,
     /// The key of the last returned record.
     last: Bytes,
     /// The key of the last record of the transaction.

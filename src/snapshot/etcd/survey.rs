@@ -1,18 +1,21 @@
-//! Inspects the data directory of an etcd that can be running. It takes no lock and changes nothing.
+//! Inspects the data directory of an etcd that can be running, and tries its import. It takes no lock and changes nothing.
+//!
+//! The records of the import are discarded, so only its sorted runs need space. Their files have no name, and end with the process.
 
-use std::fs::File;
+use std::io;
 use std::path::Path;
-use std::sync::Arc;
 
-use super::bbolt::Source;
 use super::content::Content;
-use super::directory::{Stored, log_files, member_directory};
-use super::import::MAX_KEY_BYTES;
-use super::live::{LiveCursor, consistent};
-use super::log::Log;
+use super::import::{MAX_KEY_BYTES, RUN_BYTES, scratch_error};
 use super::replay::replay;
-use super::{Directory, EtcdFile, EtcdFileError, EtcdMember, accounts};
+use super::{Directory, EtcdFileError, EtcdMember, Import, accounts};
 use crate::state::{HistoryEntry, ImportError, StateImport};
+use crate::storage::disk;
+
+/// The number of imports that a compaction in etcd can interrupt.
+const ATTEMPTS: usize = 3;
+/// The temporary files of an import need this space per version, and twice the size of its key.
+const SCRATCH_BYTES_PER_VERSION: u64 = 100;
 
 /// What a conversion of a data directory would find.
 #[derive(Debug, Default)]
@@ -28,10 +31,12 @@ pub struct Survey {
     pub problems: Vec<String>,
     /// Content that is missing or has another meaning in metcd.
     pub warnings: Vec<String>,
+    /// The size of the temporary files of the import.
+    scratch_bytes: u64,
 }
 
 impl Survey {
-    /// Reads a directory. The arguments are those of [`Directory::open`].
+    /// Reads a directory. The arguments are those of [`Directory::open`]. Temporary files use `$TMPDIR`.
     ///
     /// # Errors
     /// See [`EtcdFileError`].
@@ -41,24 +46,71 @@ impl Survey {
 
     /// Also returns the directory for its members. It has no lock, so its database can change.
     pub(crate) fn with_directory(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(Survey, Directory), EtcdFileError> {
-        let member = member_directory(data_dir);
-        let path = member.join("snap/db");
-        let source: Arc<dyn Source> = Arc::new(File::open(&path).map_err(|source| EtcdFileError::Open { path, source })?);
-        let mut survey = Survey::default();
+        let directory = Directory::open_live(data_dir, wal_dir)?;
+        let mut survey = Survey::read(&directory)?;
+        survey.try_import(data_dir, wal_dir, &std::env::temp_dir())?;
+        Ok((survey, directory))
+    }
 
-        let (database, stored, mut content) = consistent(&source, |database| {
-            let mut content = Content::read(database)?;
-            content.live = Some(LiveCursor::new(source.clone(), database)?);
-            Ok((database.clone(), Stored::read(database)?, content))
-        })?;
-        let log = Log::read(&log_files(&member, wal_dir)?, stored.meta.applied)?;
-        let directory = Directory::new(EtcdFile::unverified(database), stored, log, &member.join("snap"))?;
+    /// Adds the error of the import, which stops at the first problem. An obstacle that the conversion would not meet is a warning.
+    fn try_import(&mut self, data_dir: &Path, wal_dir: Option<&Path>, scratch: &Path) -> Result<(), EtcdFileError> {
+        for _ in 0..ATTEMPTS {
+            let directory = Directory::open_live(data_dir, wal_dir)?;
+            let last = directory.last.index;
+            let import = || Import::replay(&directory, last, scratch)?.discard();
+            let Err(error) = self.check_space(scratch).and_then(|()| import()) else {
+                return Ok(());
+            };
+            if let EtcdFileError::Scratch { source, .. } = &error {
+                self.warnings.push(format!(
+                    "the import was not tried, because {} cannot hold its temporary files ({source}): set TMPDIR to a directory with {} MiB \
+                     free",
+                    scratch.display(),
+                    self.wanted_bytes().div_ceil(1 << 20)
+                ));
+                return Ok(());
+            }
+            let problem = error.to_string();
+            if self.problems.contains(&problem) {
+                return Ok(());
+            }
+            // A compaction deletes versions during the import, which then finds gaps in an intact history.
+            if !directory.file_through(last)?.content()?.was_compacted()? {
+                self.problems.push(problem);
+                return Ok(());
+            }
+        }
+        self.warnings.push(format!(
+            "the import was not completed, because etcd compacted its history during each of {ATTEMPTS} attempts: repeat the command \
+             between two compactions, or when etcd has stopped"
+        ));
+        Ok(())
+    }
+
+    /// Half of the free space stays for other programs, because etcd can use the same disk.
+    fn wanted_bytes(&self) -> u64 {
+        2 * self.scratch_bytes
+    }
+
+    fn check_space(&self, scratch: &Path) -> Result<(), EtcdFileError> {
+        let failed = scratch_error(scratch);
+        let needs_files = self.scratch_bytes >= RUN_BYTES as u64;
+        if needs_files && disk::free_bytes(scratch).map_err(&failed)? < self.wanted_bytes() {
+            return Err(failed(io::ErrorKind::StorageFull.into()));
+        }
+        Ok(())
+    }
+
+    /// Finds the size of the data, and all problems that an operator must correct in etcd.
+    fn read(directory: &Directory) -> Result<Survey, EtcdFileError> {
+        let file = directory.file_through(directory.last.index)?;
+        let mut content = file.content()?;
+        let mut survey = Survey::default();
         survey.member_id = directory.member_id;
         survey.members = directory.members(directory.last.index);
         survey.problems.extend(directory.loss_of_v2_keys(directory.last.index));
         survey.warnings.extend(directory.disagreement.clone());
-        let requests = directory.file_through(directory.last.index)?.requests;
-        if let Err(error) = replay(&mut content, &requests.unwrap_or_default()) {
+        if let Err(error) = replay(&mut content, &file.requests.unwrap_or_default()) {
             survey.problems.push(error.to_string());
         }
 
@@ -78,7 +130,7 @@ impl Survey {
             ));
         }
         survey.read_history(&content)?;
-        Ok((survey, directory))
+        Ok(survey)
     }
 
     fn read_history(&mut self, content: &Content) -> Result<(), EtcdFileError> {
@@ -87,6 +139,7 @@ impl Survey {
         while let Some(HistoryEntry { kv, .. }) = history.next_entry()? {
             self.versions += 1;
             self.bytes += (kv.key.len() + kv.value.len()) as u64;
+            self.scratch_bytes += SCRATCH_BYTES_PER_VERSION + 2 * kv.key.len() as u64;
             if kv.key.len() > MAX_KEY_BYTES && long_keys.insert(*blake3::hash(&kv.key).as_bytes()) {
                 self.problems.push(super::import::long_key(&kv).to_string());
             }

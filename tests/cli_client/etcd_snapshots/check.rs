@@ -171,6 +171,43 @@ fn edit_database(data_dir: &str, changes: &[(&str, &str, &str)]) {
 }
 
 #[test]
+fn check_runs_the_import_without_leaving_files() {
+    if !has_etcd("the import of metcd etcd check") {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let [data_dir, scratch] = ["etcd", "scratch"].map(|name| path(dir.path(), name));
+    let etcd = Etcd::start_with(data_dir.as_ref(), None, &["--snapshot-count=1"]);
+    ok(&etcd.url, "put key 1");
+    ok(&etcd.url, "put key 2");
+    // These keys exceed the memory of the sorter.
+    for batch in 0..9 {
+        let put = |number| json!({"request_put": {"key": BASE64_STANDARD.encode(format!("{batch}{number:4000}"))}});
+        post(&etcd.url, "kv/txn", "", json!({"success": Vec::from_iter((0..128).map(put))}));
+    }
+    let check = || {
+        run(
+            metcd().args(["etcd", "check", "--data-dir", &data_dir]).env("TMPDIR", &scratch),
+            b"",
+        )
+    };
+    let done = check();
+    assert!(done.code == 0 && done.text().contains("set TMPDIR"), "{}", done.text());
+    std::fs::create_dir(&scratch).unwrap();
+    let done = check();
+    assert!(done.code == 0 && !done.text().contains("the import"), "{}", done.text());
+    assert_eq!((entries(&scratch).len(), entries(&data_dir).len()), (0, 1));
+    etcd.stop();
+
+    edit_database(&data_dir, &[("key", "\0\0\0\0\0\0\0\x02_\0\0\0\0\0\0\0\0", "")]);
+    let done = check();
+    assert!(done.code == 1 && done.text().contains("does not follow"), "{}", done.text());
+    std::fs::remove_file(format!("{data_dir}/member/snap/db")).unwrap();
+    let done = check();
+    assert!(done.code == 1 && done.text().contains("db is missing or empty"), "{}", done.text());
+}
+
+#[test]
 fn voters_come_from_the_source_that_the_release_of_etcd_uses() {
     if !has_etcd("outdated member records") {
         return;

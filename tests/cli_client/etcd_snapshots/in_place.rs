@@ -899,6 +899,33 @@ fn scripts_can_test_and_delete_the_directory_member() {
 }
 
 #[test]
+fn check_and_start_accept_the_databases_on_which_etcd_runs() {
+    if !has_etcd("the conversion of unusual databases") {
+        return;
+    }
+    let root = tempfile::tempdir().unwrap();
+    let shell = |script: &str| {
+        let done = run(program("sh").args(["-ec", script]).current_dir(root.path()), b"");
+        assert_eq!(done.code, 0, "{script}: {}", done.stderr);
+    };
+    let mut a = Member::new(root.path(), "a");
+    a.start(Etcd).put("first");
+    a.kill();
+    shell("mv a original");
+    // The first size is that of a snapshot on which etcd has run.
+    for change in ["printf %32s >> db", "printf x >> db", "rm -r ../snap", ": > db"] {
+        shell(&format!("rm -rf a; cp -a original a; cd a/member/snap; {change}"));
+        a.check(0, "\npause ");
+        assert_eq!(a.start(Metcd).keys(), "first", "{change}");
+        a.kill();
+    }
+
+    shell("rm -r a/member; cp -a original/member a");
+    a.check(1, "contains a member of metcd");
+    a.start(Metcd).exits("contains a member of metcd");
+}
+
+#[test]
 fn uncommitted_writes_pass_the_initial_corruption_check_of_etcd() {
     if !has_etcd("the corruption check after a revert") {
         return;

@@ -105,9 +105,11 @@ impl Survey {
     fn read(directory: &Directory) -> Result<Survey, EtcdFileError> {
         let file = directory.file_through(directory.last.index)?;
         let mut content = file.content()?;
-        let mut survey = Survey::default();
-        survey.member_id = directory.member_id;
-        survey.members = directory.members(directory.last.index);
+        let mut survey = Survey {
+            member_id: directory.member_id,
+            members: directory.members(directory.last.index),
+            ..Survey::default()
+        };
         survey.problems.extend(directory.loss_of_v2_keys(directory.last.index));
         survey.warnings.extend(directory.disagreement.clone());
         if let Err(error) = replay(&mut content, &file.requests.unwrap_or_default()) {

@@ -116,7 +116,7 @@ fn members_join_as_with_kubeadm_and_restart_with_their_first_flags() {
         nodes[number - 1].flags.extend(flags);
         let (first, node) = (&nodes[0], &nodes[number - 1]);
         let added = (number > 1).then(|| {
-            let urls = ["http://localhost:1", &node.peer_url];
+            let urls = ["https://localhost:1", &node.peer_url];
             let added = first.call(dir, "cluster/member/add", &json!({"peerURLs": urls, "isLearner": true}));
             added.unwrap()["member"].clone()
         });

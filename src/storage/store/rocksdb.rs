@@ -182,7 +182,9 @@ impl KvStore for RocksDbStore {
         if rest.is_empty() {
             return Ok(());
         }
-        if self.cache.scan(&mut rest, order, visit).is_break() || rest.is_empty() {
+        // The history is large, and is deleted in write order, which RocksDB compacts automatically.
+        let is_swept = table != Table::Revision;
+        if is_swept && (self.cache.scan(&mut rest, order, visit).is_break() || rest.is_empty()) {
             return Ok(());
         }
         let mut read = ReadOptions::default();
@@ -206,8 +208,7 @@ impl KvStore for RocksDbStore {
             }
         }
         let passed = passed_tombstones() - passed_before;
-        // The history is large, and is deleted in write order, which RocksDB compacts automatically.
-        if passed > FEW_TOMBSTONES + visited && table != Table::Revision {
+        if is_swept && passed > FEW_TOMBSTONES + visited {
             let mut scanned = rest;
             match (records.key(), order) {
                 (Some(last), Order::Asc) => scanned.end = [last, &[0]].concat(),
@@ -334,19 +335,21 @@ mod tests {
         store.write(batch).unwrap();
     }
 
-    /// Repeats a read until it passes few tombstones.
+    /// Repeats a read until it passes few tombstones. Returns whether the first read did.
     #[expect(clippy::disallowed_methods, reason = "a thread is polled, with a deadline")]
-    fn becomes_cheap(read: impl Fn()) {
+    fn becomes_cheap(mut read: impl FnMut()) -> bool {
         let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
-        for attempt in 0.. {
+        let mut attempt = 0;
+        loop {
             let before = passed_tombstones();
             read();
             let passed = passed_tombstones() - before;
             if passed <= FEW_TOMBSTONES {
-                return;
+                return attempt == 0;
             }
             assert!(std::time::Instant::now() < deadline, "read {attempt} passes {passed} tombstones");
             std::thread::sleep(std::time::Duration::from_millis(1));
+            attempt += 1;
         }
     }
 
@@ -374,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn list_passes_no_tombstones_under_continuous_deletes_and_causes_no_compaction() {
+    fn list_passes_no_tombstones_under_continuous_deletes() {
         let dir = tempfile::tempdir().unwrap();
         let store = RocksDbStore::open(dir.path()).unwrap();
         let mut live = Vec::from_iter((0..100).map(|number| number * 401));
@@ -385,16 +388,17 @@ mod tests {
         for (order, limit) in [(Order::Asc, 3), (Order::Desc, 97)] {
             becomes_cheap(|| assert_eq!(list(&store, order, limit).len(), limit));
         }
+        let mut was_cached = false;
         for gap in 5..50 {
             churn(gap);
-            becomes_cheap(|| assert_eq!(list(&store, Order::Asc, usize::MAX), live));
+            was_cached |= becomes_cheap(|| assert_eq!(list(&store, Order::Asc, usize::MAX), live));
         }
+        assert!(was_cached, "each first list has passed the new tombstones");
         put(&store, 1, 1);
         live.insert(1, 1);
         live.reverse();
         becomes_cheap(|| assert_eq!(list(&store, Order::Desc, usize::MAX), live));
         assert!(passed_tombstones() > 1000, "RocksDB counts tombstones");
-        assert!(store.db.read().live_files().unwrap().is_empty(), "the memtable was flushed");
         store.clear().unwrap();
         assert!(list(&store, Order::Asc, usize::MAX).is_empty());
     }
@@ -412,6 +416,23 @@ mod tests {
             }
             becomes_cheap(|| assert_eq!(list(&store, order, usize::MAX), [0]));
         }
+    }
+
+    /// The lookup of a key begins at the current revision, and the index has the newest revision first.
+    #[test]
+    fn range_whose_scans_begin_ever_earlier_is_compacted() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = RocksDbStore::open(dir.path()).unwrap();
+        let mut start: u32 = 1_000_000;
+        put_and_delete(&store, start..start + 2000);
+        becomes_cheap(|| {
+            start -= 1;
+            let key = start.to_be_bytes();
+            let range = (Bound::Included(&key[..]), Bound::Unbounded);
+            store
+                .scan(Table::Index, range, Order::Asc, &mut |_, _| ControlFlow::Break(()))
+                .unwrap();
+        });
     }
 
     #[test]

@@ -55,7 +55,6 @@ struct Copies {
     records: BTreeMap<Vec<u8>, Arc<[u8]>>,
     bytes: usize,
     loading: Option<Loading>,
-    has_overflowed: bool,
 }
 
 /// A range that is being read from the database, and the writes since the start of that read.
@@ -73,9 +72,7 @@ impl RangeCache {
         };
         let found = match order {
             Order::Asc => copies.range_with(&rest.start),
-            Order::Desc => copies
-                .last_range(Bound::Excluded(&rest.end[..]))
-                .filter(|range| *range.end >= rest.end),
+            Order::Desc => copies.range_before(&rest.end),
         };
         let Some(range) = found else { return ControlFlow::Continue(()) };
         let start = range.start.max(&rest.start);
@@ -119,10 +116,17 @@ impl RangeCache {
         Ok(())
     }
 
-    /// Adds a range. `read` returns its records in the database, or `None` if they cannot be cached. Only one thread calls this.
-    pub(super) fn load(&self, span: &Span, read: impl FnOnce() -> Option<Vec<Change>>) {
+    /// Adds a range. `read` returns the records of a span in the database, or `None` if they cannot be cached. Only one thread calls this.
+    pub(super) fn load(&self, mut span: Span, read: impl FnOnce(&Span) -> Option<Vec<Change>>) {
         let mut copies = self.0.write();
-        if copies.range_with(&span.start).is_some_and(|range| *range.end >= span.end) {
+        // Reading a cached part would pass its tombstones again.
+        if let Some(range) = copies.range_with(&span.start) {
+            span.start.clone_from(range.end);
+        }
+        if let Some(range) = copies.range_before(&span.end) {
+            span.end.clone_from(range.start);
+        }
+        if span.is_empty() {
             return;
         }
         copies.loading = Some(Loading {
@@ -131,14 +135,11 @@ impl RangeCache {
             bytes: 0,
         });
         drop(copies);
-        let records = read();
+        let records = read(&span);
         let mut copies = self.0.write();
         // The cache was discarded in the meantime, so the later writes are unknown.
         let Some(loading) = copies.loading.take() else { return };
-        let Some(records) = records else {
-            copies.has_overflowed = true;
-            return;
-        };
+        let Some(records) = records else { return };
         for change in records.into_iter().chain(loading.changes) {
             copies.apply(change);
         }
@@ -152,11 +153,6 @@ impl RangeCache {
         *copies = Copies::default();
         replace()
     }
-
-    /// Returns whether the cache was too small since the previous call.
-    pub(super) fn take_overflow(&self) -> bool {
-        std::mem::take(&mut self.0.write().has_overflowed)
-    }
 }
 
 impl Copies {
@@ -168,6 +164,11 @@ impl Copies {
 
     fn range_with(&self, key: &[u8]) -> Option<Range<&Vec<u8>>> {
         self.last_range(Bound::Included(key)).filter(|range| key < &range.end[..])
+    }
+
+    /// Returns the range with the keys directly before `end`.
+    fn range_before(&self, end: &[u8]) -> Option<Range<&Vec<u8>>> {
+        self.last_range(Bound::Excluded(end)).filter(|range| end <= &range.end[..])
     }
 
     fn is_affected_by(&self, Change { key, .. }: &Change) -> bool {
@@ -200,10 +201,7 @@ impl Copies {
 
     fn enforce_limit(&mut self) {
         if self.bytes + self.loading.as_ref().map_or(0, |loading| loading.bytes) > MAX_BYTES {
-            *self = Copies {
-                has_overflowed: true,
-                ..Copies::default()
-            };
+            *self = Copies::default();
         }
     }
 }
@@ -237,12 +235,18 @@ mod tests {
     #[test]
     fn scans_equal_the_database_after_writes_during_loads() {
         let (cache, mut database, mut random) = (RangeCache::default(), Database::new(), StdRng::seed_from_u64(1));
-        let (mut cached, mut overflows) = (0, 0);
+        let mut cached = 0;
         for step in 0..3000 {
             write(&cache, &mut database, &mut random);
+            let rejected = Change {
+                key: span(&mut random).start,
+                value: None,
+            };
+            cache.write(vec![rejected], || Err(StoreError::Engine("full".into()))).unwrap_err();
             if step % 5 == 0 {
-                let loaded = span(&mut random);
-                cache.load(&loaded, || {
+                cache.load(span(&mut random), |loaded| {
+                    assert!(cache.0.read().range_with(&loaded.start).is_none(), "step {step}");
+                    assert!(cache.0.read().range_before(&loaded.end).is_none(), "step {step}");
                     write(&cache, &mut database, &mut random);
                     let records = database.range(loaded.clone()).map(|(key, value)| Change {
                         key: key.clone(),
@@ -274,8 +278,9 @@ mod tests {
                 }
                 assert_eq!(found, stored(&whole), "step {step}");
             }
-            overflows += u32::from(cache.take_overflow());
+            let bytes: usize = cache.0.read().records.values().map(|value| value.len()).sum();
+            assert!(bytes < MAX_BYTES, "step {step}");
         }
-        assert!(cached > 1000 && overflows > 0, "{cached} cached records, {overflows} overflows");
+        assert!(cached > 500, "{cached} cached records");
     }
 }

@@ -3,8 +3,8 @@
 //! An iterator passes each tombstone in its range, and RocksDB drops tombstones only when further writes cause a compaction. A thread
 //! therefore copies the range of a slow scan to the [`RangeCache`]. It compacts a range in two cases:
 //! - A burst of deletes has left many adjacent tombstones.
-//! - The cache is too small, and scans have spent about as much time on tombstones as the last compaction took, which bounds the cost of
-//!   both.
+//! - Scans have spent about as much time on tombstones as the last compaction took, which bounds the cost of both. The cache does not serve
+//!   a range that is too large, or scans that begin before the cached range, such as the lookups of a key at a growing revision.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -162,15 +162,10 @@ impl Work {
     fn handle_slow_scans(&self) {
         let uncached = std::mem::take(&mut self.slow.lock().uncached);
         for span in uncached {
-            self.cache.load(&span, || self.read(&span));
+            self.cache.load(span, |missing| self.read(missing));
         }
-        let Some(due) = self.slow.lock().due.take() else { return };
-        if self.cache.take_overflow() {
-            self.compact(due);
-        }
-        let mut slow = self.slow.lock();
-        slow.passed = 0;
-        slow.due = None;
+        let Some(due) = self.slow.lock().due.clone() else { return };
+        self.compact(due);
     }
 
     /// Returns `None` if the records exceed the cache, or after an error, which the next scan reports.
@@ -232,7 +227,10 @@ impl Work {
             // RocksDB keeps an error, and returns it to the next write.
             self.db.read().compact_range_opt(Some(span.start), Some(span.end), &options);
         }
-        self.slow.lock().cost = begun.elapsed().as_nanos() as u64 / TOMBSTONE_NANOS;
+        let mut slow = self.slow.lock();
+        slow.cost = begun.elapsed().as_nanos() as u64 / TOMBSTONE_NANOS;
+        slow.passed = 0;
+        slow.due = None;
     }
 
     fn has_space(&self) -> bool {

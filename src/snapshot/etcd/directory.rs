@@ -19,6 +19,9 @@ use super::replay::replay_alarms;
 use super::{EtcdFile, EtcdFileError, corrupt, file, schema};
 use crate::storage::disk::parent_of;
 
+const REBUILT: &str = "snap/db is missing or empty, so the keys come only from the log, as in etcd. If a snapshot was copied to that \
+                       file, its keys are missing: restore it again";
+
 /// A data directory of etcd. It holds a shared lock, so etcd cannot start on it.
 pub struct Directory {
     pub member_id: u64,
@@ -156,6 +159,11 @@ impl Directory {
         self.log.term_at(index).or(is_last.then_some(self.last.term))
     }
 
+    /// Returns the warnings about the database.
+    pub(super) fn warnings(&self) -> &[String] {
+        &self.file.warnings
+    }
+
     /// Describes the keys of the v2 API that exist after the entry `through`.
     pub(super) fn loss_of_v2_keys(&self, through: u64) -> Option<String> {
         let key = self.members_through(through).v2_keys.pop_first()?;
@@ -212,7 +220,8 @@ fn empty_database() -> Result<(EtcdFile, Stored), EtcdFileError> {
     let mut writer = Writer::new(PAGE_BYTES);
     writer.end_bucket(schema::KEYS);
     let pages = [writer.finish().meta_pages(), writer.take_pages()].concat();
-    let file = EtcdFile::unverified(Database::open(Arc::new(pages))?);
+    let mut file = EtcdFile::unverified(Database::open(Arc::new(pages))?);
+    file.warnings.push(REBUILT.to_owned());
     let stored = Stored::read(&file.database)?;
     Ok((file, stored))
 }

@@ -112,6 +112,7 @@ impl Survey {
         };
         survey.problems.extend(directory.loss_of_v2_keys(directory.last.index));
         survey.warnings.extend(directory.disagreement.clone());
+        survey.warnings.extend_from_slice(directory.warnings());
         if let Err(error) = replay(&mut content, &file.requests.unwrap_or_default()) {
             survey.problems.push(error.to_string());
         }

@@ -913,14 +913,26 @@ fn check_and_start_accept_the_databases_on_which_etcd_runs() {
     a.kill();
     shell("mv a original");
     // The first size is that of a snapshot on which etcd has run.
-    for change in ["printf %32s >> db", "printf x >> db", "rm -r ../snap", ": > db"] {
+    for (change, report) in [
+        ("printf %32s >> db", "\npause "),
+        ("printf x >> db", "\npause "),
+        ("rm -r ../snap", "only from the log"),
+        (": > db", "only from the log"),
+    ] {
         shell(&format!("rm -rf a; cp -a original a; cd a/member/snap; {change}"));
-        a.check(0, "\npause ");
+        a.check(0, report);
         assert_eq!(a.start(Metcd).keys(), "first", "{change}");
         a.kill();
     }
 
-    shell("rm -r a/member; cp -a original/member a");
+    // The keys of a revert are in no entry.
+    shell("cp -a a converted");
+    a.revert(&[]);
+    shell(": > a/member/snap/db");
+    a.check(1, "the log does not have all writes");
+    a.start(Metcd).exits("the log does not have all writes");
+
+    shell("rm -r a converted/member; mv converted a; cp -a original/member a");
     a.check(1, "contains a member of metcd");
     a.start(Metcd).exits("contains a member of metcd");
 }

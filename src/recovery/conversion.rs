@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::RecoveryError;
 use crate::config::{Config, parse_etcd_peer_url};
-use crate::datadir::etcd::{self, Reverted};
+use crate::datadir::etcd::{self, Marker, Reverted};
 use crate::datadir::{DataDir, origin};
 use crate::member_url::MemberUrl;
 use crate::snapshot::etcd::{Directory, EtcdFile, EtcdFileError, EtcdMember, Import, log_directory};
@@ -78,11 +78,7 @@ pub fn find_data_of_etcd(config: &Config) -> Result<Option<Directory>, RecoveryE
         (None, Some(directory)) if !is_restored_snapshot(directory, path)? => {
             // The first remedy must not empty the member.
             etcd::detach_marker(path)?;
-            let path = path.display();
-            return Err(RecoveryError::Refused(format!(
-                "{path} contains a member of metcd, and data that etcd has written without `metcd etcd revert`. To keep the data of metcd, \
-                 move {path}/member away. To keep the data of etcd, move all other files away"
-            )));
+            return Err(RecoveryError::Refused(data_of_both(path)));
         }
         (Some(_), _) | (None, Some(_)) => {}
     }
@@ -92,6 +88,23 @@ pub fn find_data_of_etcd(config: &Config) -> Result<Option<Directory>, RecoveryE
     let kept = data_dir.finish_next()?;
     tracing::warn!(kept = %kept.display(), "the earlier data of metcd is outdated and was moved; it can be deleted");
     Ok(found)
+}
+
+fn data_of_both(path: &Path) -> String {
+    let path = path.display();
+    format!(
+        "{path} contains a member of metcd, and data that etcd has written without `metcd etcd revert`. To keep the data of metcd, move \
+         {path}/member away. To keep the data of etcd, move all other files away"
+    )
+}
+
+/// Returns the error of [`find_data_of_etcd`] if etcd has run next to a member of metcd. Changes nothing.
+pub(crate) fn competing_data(path: &Path, directory: &Directory) -> Option<String> {
+    let has_both = DataDir::is_bound(path) && etcd::is_owned_by_etcd(path);
+    if has_both && directory.last.term > FIRST_TERM && Marker::before_revert(path).is_none() {
+        return Some(data_of_both(path));
+    }
+    None
 }
 
 /// Returns the reason why this member cannot take part in a conversion, with the remedy.

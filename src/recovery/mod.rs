@@ -23,7 +23,7 @@ mod survivor;
 use std::io;
 use std::path::PathBuf;
 
-pub(crate) use conversion::{conversion_obstacle, other_registered_url};
+pub(crate) use conversion::{competing_data, conversion_obstacle, other_registered_url};
 pub use conversion::{convert, digest_of_restored, find_data_of_etcd, has_log_of_etcd, peer_url_of};
 pub use forced::keep_only_member;
 pub use from_etcd::restore_from_etcd;

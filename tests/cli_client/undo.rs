@@ -403,7 +403,7 @@ fn a_long_restore_survives_concurrent_writes_a_compaction_and_an_interruption() 
     server.ok(&["snapshot", "save", &file]);
     fill("new");
 
-    let (pid_tx, pid_rx) = mpsc::channel();
+    let (pid_tx, pid_rx) = mpsc::sync_channel(1);
     let stop = Fault::Before(TXN, Box::new(move || assert!(signal(pid_rx.recv().unwrap(), "TERM"))));
     let mut stopped = command(&["restore", &good], &proxy(&server, stop), &[]);
     let child = stopped.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();

@@ -37,6 +37,7 @@ const NEW_DESTINATION: &str =
     etcd keeps its revisions and its history. A continuous backup needs a new prefix in backup.url.")]
 #[command(mut_arg("prefix", requires_into), mut_arg("into", excludes_directory))]
 #[command(mut_arg("revision", requires_into), mut_arg("at", requires_into))]
+#[allow(clippy::duplicated_attributes, reason = "each `mut_arg` changes another argument")]
 pub struct RestoreArgs {
     /// A snapshot of metcd or etcd, the data directory of a stopped etcd, or - for standard input.
     pub(in crate::cli) file: PathBuf,

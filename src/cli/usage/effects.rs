@@ -135,7 +135,7 @@ mod tests {
         let mut values = listed
             .iter()
             .map(|value| value.get_name())
-            .chain(["1", "0.5", ";", "a", "1=a:2", "2027-01-31T14:05:00Z"]);
+            .chain(["1", "0.5", ";", "a", "/a", "1=a:2", "2027-01-31T14:05:00Z"]);
         let value = values.find(|value| parser.clone().try_get_matches_from(["value", value]).is_ok());
         let value = value.unwrap_or_else(|| panic!("no valid value for {}", argument.get_id()));
         match flag {

@@ -43,7 +43,8 @@ class Trial:
         store = ["env", f"METCD__STORE__BACKEND={self.options.store}", f"METCD__WAL__ENGINE={self.options.wal}"]
         if self.schedule.has_etcd_flags:
             return [*store, *etcd_command([self.options.metcd, "etcd"], host, hosts)]
-        return [*store, *serve_command(self.options.metcd, host, hosts)]
+        # Without bcrypt hashes, `etcdctl snapshot save` is rejected. Its retries would delay the later operations.
+        return [*store, "METCD__AUTH__STORE_BCRYPT=true", *serve_command(self.options.metcd, host, hosts)]
 
     def start(self, hosts: list[Host]) -> list[str]:
         for host in hosts:

@@ -50,12 +50,6 @@ def outlasts_leases_in_turn(schedule: Schedule) -> bool:
 
 EXEMPTIONS = [
     Exemption(
-        reason="etcd verifies only bcrypt hashes",
-        control=ETCD,
-        kinds="snapshot operations",
-        applies_to=lambda schedule: schedule.has_users() and not schedule.has_etcd_flags,
-    ),
-    Exemption(
         reason="A lease that gets no renewal for its whole TTL",
         control=ETCD,
         kinds="leases renewed in turn",

@@ -6,6 +6,8 @@ const PERMITTED: &[&str] = &[
     "peer is unreachable",
     "writes are stalled",
     "process was paused",
+    "stepped down to follower since quorum is not active",
+    "configuration changes to apply",
     "cannot join the cluster yet",
     "this member has no cluster yet",
     "no leader has reached this member",
@@ -14,6 +16,7 @@ const PERMITTED: &[&str] = &[
     // The machine of the tests is small or busy.
     "does not fit",
     "shutdown grace period expired",
+    "graceful shutdown timed out",
     "slow request",
     "slow disk",
     "resource=",

@@ -31,6 +31,7 @@ class Operator:
         self.hosts, self.note = hosts, note
         self.ids = {host: int(member_id) for host, member_id in zip(hosts, member_ids, strict=True)}
         self.leader = hosts[0]
+        self.restarting: Host | None = None
         self.login: list[str] = []
         self.failed_at = dict.fromkeys(hosts, 0.0)
 
@@ -61,7 +62,9 @@ class Operator:
 
     def target(self, role: str) -> Host:
         leader = self.find_leader()
-        return leader if role == "leader" else self.hosts[leader.number % len(self.hosts)]
+        followers = self.hosts[leader.number :] + self.hosts[: leader.number - 1]
+        # A member that restarts has no clients. Its selection would spare a server by the luck of its elections.
+        return leader if role == "leader" else next(host for host in followers if host is not self.restarting)
 
     def add_users(self) -> bool:
         return (
@@ -109,11 +112,14 @@ class Operator:
     def restart_all(self) -> bool:
         """An impaired member is first, because the restart of another one would cost the quorum."""
         for host in reversed(self.healthy_first()):
+            self.restarting = host
             host.process.terminate()
             try:
                 host.process.wait(STOP_SECONDS)
             except subprocess.TimeoutExpired:
                 host.kill()
-            if not self.start_again(host):
+            is_serving = self.start_again(host)
+            self.restarting = None
+            if not is_serving:
                 return False
         return True

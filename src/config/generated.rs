@@ -8,7 +8,9 @@
 //! - Data in the working directory takes precedence, so no member changes its directory with an upgrade.
 //! - A start uses another directory only if that directory has data.
 //! - A file of an earlier release can serve several working directories. Outside the package, only a restore redirects its start.
-//! - A restore fails unless the next start finds its result.
+//! - A restore uses a known directory of the member, or records its target. Otherwise it fails.
+//! - A restore cannot find the data of a custom service that has no record. That service keeps its own data, and warns at its start if
+//!   the record or the directory of the package leads to the restored data.
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -118,7 +120,7 @@ impl GeneratedDir {
         fs::set_permissions(&file, Permissions::from_mode(0o644))
     }
 
-    /// Returns the directory in which the next start finds a restore. All commands of the image have the same working directory.
+    /// Returns the target directory of a restore. All commands of the image have the same working directory.
     ///
     /// # Errors
     /// The working directory of the member is unknown.

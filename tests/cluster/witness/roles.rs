@@ -6,10 +6,28 @@ use serde_json::{Value, json};
 use super::{AS_WITNESS, WITNESS, assert_error, command, start_pair, wait_for_log};
 use crate::harness::{Cluster, SOON, Setup, eventually};
 use crate::membership::voters_are;
+use crate::program::{METCD, program};
 use crate::small_disk::SmallDisk;
 
+/// Changes the keys of a prefix, and reverts the changes with `metcd restore` through the members `ids`.
+async fn assert_online_restore(cluster: &Cluster, ids: &[u64]) {
+    let client = metcd::client::Client::new([cluster.url(1)]).unwrap().with_timeout(SOON);
+    let revision = client.put(b"app/changed", "old").await.unwrap().revision.to_string();
+    client.put(b"app/changed", "new").await.unwrap();
+    client.put(b"app/created", "new").await.unwrap();
+    let endpoints = Vec::from_iter(ids.iter().map(|&id| cluster.url(id))).join(",");
+    let mut restore = program(METCD);
+    restore.args(["--endpoints", &endpoints, "restore", "--revision", &revision]);
+    let output = restore.args(["--prefix=app/", "--delete-new", "--timeout=60s"]).output().unwrap();
+    assert!(output.status.success(), "{ids:?}: {}", String::from_utf8_lossy(&output.stderr));
+    for id in [1, 2] {
+        assert_eq!(cluster.get(id, "app/changed").await, (200, "old".to_owned()), "{ids:?}");
+        assert_eq!(cluster.get(id, "app/created").await.0, 404, "{ids:?}");
+    }
+}
+
 #[tokio::test]
-async fn commands_mark_the_witness() {
+async fn commands_mark_the_witness_and_a_restore_skips_it() {
     let mut cluster = start_pair(Setup::default()).await;
     let marked = |table: String| -> Vec<bool> { table.lines().skip(1).map(|row| row.contains("witness")).collect() };
     assert_eq!(marked(command(&cluster, 1, &["member", "list"]).0), [false, false, true]);
@@ -18,6 +36,8 @@ async fn commands_mark_the_witness() {
     let client = metcd::client::Client::new([cluster.url(1)]).unwrap().with_timeout(SOON);
     let members = client.membership().await.unwrap().members;
     assert_eq!(Vec::from_iter(members.iter().map(|member| member.witness)), [false, false, true]);
+    assert_online_restore(&cluster, &[2]).await;
+    assert_online_restore(&cluster, &[WITNESS, 1, 2]).await;
     cluster.node(WITNESS).kill();
     let table = command(&cluster, 1, &["status", "--timeout", "30s"]).0;
     assert!(table.contains("witness, unreachable"), "{table}");

@@ -64,6 +64,24 @@ fn outdated_directory_is_rejected() {
 }
 
 #[test]
+fn restored_directory_is_bound_after_an_older_release_has_started_it() {
+    let root = tempfile::tempdir().expect("tempdir");
+    let mut opened = DataDir::open(&config(root.path())).expect("open");
+    let restored = Some(unbound::RestoredState {
+        fingerprint: 17,
+        members: Vec::new(),
+        jumps: true,
+        etcd: None,
+    });
+    opened.write_unbound(&unbound::Unbound { restored, votes: None }).expect("written");
+    opened.set_cluster(17, 1).expect("set_cluster");
+    assert!(opened.unbound().expect("read").is_some());
+    // That release creates the log, and leaves `first-start.toml`.
+    opened.note_log().expect("noted");
+    assert_eq!(opened.unbound().expect("read"), None);
+}
+
+#[test]
 fn two_directories_have_different_incarnations() {
     let (a, b) = (tempfile::tempdir().expect("tempdir"), tempfile::tempdir().expect("tempdir"));
     let draw = |path: &Path| DataDir::open(&config(path)).expect("open").identity().incarnation;

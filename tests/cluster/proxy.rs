@@ -27,6 +27,8 @@ pub struct Links {
     remote_site: Mutex<(Vec<u64>, Duration)>,
     /// Members that receive no appends, but all other messages.
     starved: Mutex<HashSet<u64>>,
+    /// The forwarded bytes of all links, during [`Links::record`].
+    recording: Mutex<Option<Vec<u8>>>,
     ports: Mutex<HashMap<u64, u16>>,
     tls: Option<(TlsAcceptor, TlsConnector)>,
 }
@@ -44,6 +46,7 @@ impl Links {
             slow: Mutex::default(),
             remote_site: Mutex::default(),
             starved: Mutex::default(),
+            recording: Mutex::default(),
             ports: Mutex::default(),
         })
     }
@@ -111,6 +114,20 @@ impl Links {
         *self.starved.lock() = ids.iter().copied().collect();
     }
 
+    /// Returns the traffic of all links during `action`. The chunks of different connections are interleaved.
+    pub async fn record(&self, action: impl Future<Output = ()>) -> String {
+        *self.recording.lock() = Some(Vec::new());
+        action.await;
+        let bytes = self.recording.lock().take().unwrap();
+        String::from_utf8_lossy(&bytes).into_owned()
+    }
+
+    fn note_traffic(&self, chunk: &[u8]) {
+        if let Some(bytes) = self.recording.lock().as_mut() {
+            bytes.extend_from_slice(chunk);
+        }
+    }
+
     fn is_starved(&self, to: u64) -> bool {
         self.starved.lock().contains(&to)
     }
@@ -151,6 +168,7 @@ impl Links {
             if has_appends && self.is_starved(link.1) {
                 break;
             }
+            self.note_traffic(&chunk[..count]);
             let delay = self.delay(link);
             if !delay.is_zero() {
                 tokio::time::sleep(delay).await;
@@ -203,6 +221,7 @@ impl Links {
         }
         wait_until(self.arrival((from, to))).await;
         let Ok(mut outbound) = self.connected(target).await else { return };
+        self.note_traffic(&head);
         if outbound.write_all(&head).await.is_err() || outbound.flush().await.is_err() {
             return;
         }

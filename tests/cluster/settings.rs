@@ -87,6 +87,34 @@ async fn write_that_an_older_member_could_reject_waits_for_the_upgrade() {
     follower.revoke_lease(&id).await.unwrap();
 }
 
+/// A leader of this build accepts both forms, so only the traffic shows the difference.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn follower_does_not_batch_renewals_while_an_older_leader_is_possible() {
+    for (level, expects_batch) in [(4_u64, false), (5, true)] {
+        let cluster = Cluster::start(Setup::of(2).proxied().set(&format!("cluster.feature_level={level}"))).await;
+        for id in [1, 2] {
+            eventually("the feature level", SOON, async || {
+                (cluster.status(id).await["feature_level"] == level).then_some(())
+            })
+            .await;
+        }
+        let clients = [1, 2].map(|id| metcd::client::Client::new([cluster.url(id)]).unwrap().with_timeout(SOON));
+        let lease = clients[0].grant_lease(Duration::from_secs(3600)).await.unwrap().id;
+        let has_batch = eventually("a relayed renewal", SOON, async || {
+            let renew_on_both = async {
+                for client in &clients {
+                    client.keep_lease_alive(&lease).await.unwrap();
+                }
+            };
+            let traffic = cluster.links.record(renew_on_both).await;
+            let has_batch = traffic.contains("[{\"keep_alive\"");
+            (has_batch || traffic.contains("\r\n{\"keep_alive\"")).then_some(has_batch)
+        })
+        .await;
+        assert_eq!(has_batch, expects_batch, "level {level}");
+    }
+}
+
 /// The transfer takes at least 4.8 s, which exceeds the timeout of an append.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_write_passes_a_slow_link() {

@@ -342,3 +342,18 @@ pub(crate) async fn hash(State(api): State<Api>, caller: Reader, Query(HashOptio
     let body = serde_json::json!({"revision": revision, "hash": format!("{hash:032x}")});
     Ok(respond::at_revision(Json(body), revision))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn range_is_counted_if_the_token_of_an_older_member_has_no_count() {
+        for (count, counted) in [(0, None), (5, Some(5))] {
+            let mut query = RangeQuery::of(KeySpan::prefix(b"a/"));
+            let token = token_after(&query, b"a/1", 7, count);
+            assert_eq!(continue_after(&mut query, token.as_bytes()), Ok(counted));
+            assert_eq!(query.with_count, counted.is_none());
+        }
+    }
+}

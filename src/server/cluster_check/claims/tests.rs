@@ -76,8 +76,12 @@ impl Setup {
         self.at(&url(id)).report.reached_by.insert(OTHER);
     }
 
-    /// Returns the result of the first check after a start.
     fn action(&self) -> Action {
+        self.check().0
+    }
+
+    /// Returns the result of the first check after a start, and the report for the peers.
+    fn check(&self) -> (Action, CheckReport) {
         let founding = Founding {
             fingerprint: 1,
             level: 5,
@@ -116,7 +120,8 @@ impl Setup {
             listing: listing.as_ref(),
             ..local
         };
-        local.conflict(&seen).expect("each conflict is reported").0
+        let action = local.conflict(&seen).expect("each conflict is reported").0;
+        (action, local.report(&seen, CheckState::Starting, false))
     }
 }
 
@@ -170,6 +175,16 @@ fn a_member_with_writes_follows_only_the_stored_claim_of_a_peer() {
     assert_eq!(setup.action(), Action::Warn);
     setup.at(&url(2)).report.has_stored_claim = true;
     assert_eq!(setup.action(), Action::Block);
+}
+
+#[test]
+fn a_member_that_yields_makes_an_older_peer_yield() {
+    let flag_of_0_4_0 = |setup: &Setup| serde_json::to_value(setup.check().1).unwrap()["is_majority_listed"].as_bool();
+    let mut setup = Setup::of(5);
+    setup.reach(2);
+    assert_eq!(flag_of_0_4_0(&setup), Some(false));
+    setup.reach(3);
+    assert_eq!(flag_of_0_4_0(&setup), Some(true));
 }
 
 #[test]

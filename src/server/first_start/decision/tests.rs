@@ -444,6 +444,35 @@ fn restored_cluster_allows_for_an_absent_older_member() {
 }
 
 #[test]
+fn cluster_of_an_older_member_is_recognized_by_its_id() {
+    let config = config(Setup::Listed, false);
+    let directory = Unbound::default();
+    let own = first_member(&config, &directory);
+    let creator = Kind::Member {
+        has_fingerprint: true,
+        record: Record::Unused,
+        is_led: true,
+    };
+    let fingerprint = own.fingerprint().unwrap();
+    for (cluster_id, follows) in [(fingerprint, true), (CLUSTER, false)] {
+        let mut survey = survey(&own, [creator; 2], None, WAIT_FOR_START);
+        for peer in survey.peers.values_mut() {
+            let Response::Member(remote) = &mut peer.response else {
+                unreachable!()
+            };
+            remote.cluster_id = cluster_id;
+            remote.report.founding = None;
+        }
+        let decision = decide(&own, &survey);
+        let create = Decision::Create {
+            cluster_id,
+            founding: None,
+        };
+        assert_eq!(decision == create, follows, "{decision:?}");
+    }
+}
+
+#[test]
 fn majority_waits_longer_for_an_older_member_that_probes_before_it_listens() {
     let config = config(Setup::Listed, false);
     let directory = Unbound::default();

@@ -221,9 +221,9 @@ impl PeerService for Service {
         self.intake.step(messages)
     }
 
-    fn call(&self, request: LeaderRequest, deadline: Duration) -> BoxFuture<'static, Result<LeaderReply, LeaderError>> {
+    fn call(&self, from: u64, request: LeaderRequest, deadline: Duration) -> BoxFuture<'static, Result<LeaderReply, LeaderError>> {
         let node = self.node.clone();
-        async move { node.execute_relayed(request, Instant::now() + deadline).await }.boxed()
+        async move { node.execute_relayed(from, request, Instant::now() + deadline).await }.boxed()
     }
 
     fn members(&self) -> serde_json::Value {

@@ -131,7 +131,7 @@ impl Running {
                 return;
             };
             tokio::select! {
-                result = self.node.execute_relayed(LeaderRequest::Transfer { to }, deadline) => return match result {
+                result = self.node.execute_relayed(self.shared.id, LeaderRequest::Transfer { to }, deadline) => return match result {
                     Ok(_) => tracing::info!("transferred leadership"),
                     Err(error) => tracing::info!(%error, "leadership transfer failed; the remaining members will elect a leader"),
                 },

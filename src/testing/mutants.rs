@@ -52,6 +52,8 @@ mod switch {
         ReadBeforeApplied,
         /// A read is served without confirmation from a quorum.
         ReadWithoutQuorum,
+        /// The confirmation of a read round also completes the rounds that started later.
+        ConfirmLaterRounds,
         /// A new leader serves reads before it has committed an entry in its term.
         ReadInAnyTerm,
         /// A retried proposal gets a new sequence number.
@@ -96,6 +98,8 @@ mod switch {
         WithdrawEachRecord,
         /// A lease is renewed after its expiry was proposed.
         RenewExpiring,
+        /// The follower that relays a renewal confirms the leader, although both are no quorum.
+        RenewWithoutQuorum,
         /// A renewal is acknowledged but has no effect.
         RenewNothing,
         /// A configuration change takes effect when it is appended.

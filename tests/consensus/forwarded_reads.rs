@@ -14,7 +14,11 @@ fn rule_27_former_leader_drops_a_late_read_index_request() {
     cluster.member(1).core.step(Input::TransferLeader(2));
     cluster.tick(2);
     assert_eq!(cluster.view(1).leader, Some(2));
-    assert!(cluster.member(3).core.can_begin_read(), "member 3 has repeated its request");
+    assert_eq!(
+        cluster.sent_by(2, MessageType::MsgReadIndexResp).len(),
+        1,
+        "member 3 has repeated its request"
+    );
 
     cluster.member(1).core.step(Input::Message(late.unwrap()));
     assert_eq!(cluster.member(1).core.drain().messages, []);

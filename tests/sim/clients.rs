@@ -2,6 +2,7 @@
 
 mod holders;
 mod judging;
+mod round_trips;
 
 use std::collections::BTreeMap;
 

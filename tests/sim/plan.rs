@@ -125,6 +125,8 @@ pub struct Plan {
     pub witness_keeps_all: bool,
     /// All members run the newest release from the start. Only this release puts a witness on standby.
     pub starts_upgraded: bool,
+    /// A quarter of the machines is behind a proxy without duplex requests.
+    pub has_proxies: bool,
     /// Runs before the safety phase.
     pub schedule: Option<Schedule>,
     pub clients: usize,
@@ -135,6 +137,8 @@ pub struct Plan {
     pub heartbeat_ticks: usize,
     pub max_inflight: usize,
     pub batch_delay_ms: u64,
+    /// The members periodically report busy processors, so that they collect batches.
+    pub has_busy_periods: bool,
     pub applies_unsynced: bool,
     pub max_message_bytes: u64,
     pub snapshot_entries: u64,
@@ -218,6 +222,7 @@ impl Plan {
                 initial_members
             },
             has_witness,
+            has_proxies: true,
             starts_upgraded: matches!(class, 2 | 5 | 10),
             replaces_lost,
             witness_keeps_all: matches!(class, 2 | 10),
@@ -227,6 +232,7 @@ impl Plan {
             heartbeat_ticks: rng.range(1, 4) as usize,
             max_inflight: [1, 4, 64][rng.range(0, 3) as usize],
             batch_delay_ms: [5, 0, 5, 50][(settings.seed / 16 % 4) as usize],
+            has_busy_periods: true,
             applies_unsynced: settings.seed % 5 != 4,
             max_message_bytes: [0, 200, 1 << 20][rng.range(0, 3) as usize],
             snapshot_entries: [5, 20, 100][rng.range(0, 3) as usize],
@@ -251,6 +257,8 @@ impl Plan {
             plan.schedule = Some(Schedule::Impairment(fault, victim));
             plan.has_witness = victim.has_witness();
             plan.starts_upgraded = true;
+            // The time limits of an impairment assume a direct path.
+            plan.has_proxies = false;
             plan.initial_members = if victim.needs_three_members() {
                 3
             } else {

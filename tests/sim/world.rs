@@ -118,6 +118,10 @@ impl World {
     pub fn new(settings: Settings) -> World {
         let mut rng = Rng::new(settings.seed);
         let plan = Plan::new(&settings, &mut rng);
+        World::with_plan(settings, plan, rng)
+    }
+
+    pub fn with_plan(settings: Settings, plan: Plan, rng: Rng) -> World {
         let mut network = Network::new(&plan);
         network.heal();
         let mut world = World {

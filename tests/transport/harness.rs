@@ -140,7 +140,7 @@ impl PeerService for Recorder {
         self.stepped.lock().extend(messages);
         Ok(())
     }
-    fn call(&self, request: LeaderRequest, deadline: Duration) -> BoxFuture<'static, Result<LeaderReply, LeaderError>> {
+    fn call(&self, _from: u64, request: LeaderRequest, deadline: Duration) -> BoxFuture<'static, Result<LeaderReply, LeaderError>> {
         self.calls.fetch_add(1, SeqCst);
         Box::pin(async move {
             match request {

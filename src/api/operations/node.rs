@@ -322,20 +322,20 @@ impl Node {
 
     /// Executes a request on the leader, locally or through the peer transport.
     pub async fn call_leader(&self, request: LeaderRequest, deadline: Instant) -> Result<LeaderReply, LeaderError> {
-        self.request(request, deadline, false).await
+        self.request(request, deadline, None).await
     }
 
-    /// Executes a request that a peer relayed, if this member is the leader.
-    pub async fn execute_relayed(&self, request: LeaderRequest, deadline: Instant) -> Result<LeaderReply, LeaderError> {
-        self.request(request, deadline, true).await
+    /// Executes a request of the member `from` if this member is the leader. It is not relayed any further.
+    pub async fn execute_relayed(&self, from: u64, request: LeaderRequest, deadline: Instant) -> Result<LeaderReply, LeaderError> {
+        self.request(request, deadline, Some(from)).await
     }
 
-    async fn request(&self, request: LeaderRequest, deadline: Instant, is_relayed: bool) -> Result<LeaderReply, LeaderError> {
+    async fn request(&self, request: LeaderRequest, deadline: Instant, relayed_by: Option<u64>) -> Result<LeaderReply, LeaderError> {
         let (reply, response) = oneshot::channel();
         self.shared.send(Event::Request {
             request,
             deadline,
-            is_relayed,
+            relayed_by,
             reply,
         });
         tokio::select! {

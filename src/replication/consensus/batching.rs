@@ -1,64 +1,106 @@
-//! Batching of commands below saturation.
+//! The rule for batches of writes, reads and renewals: work is collected only while a local resource is busy.
 //!
-//! Each batch costs every member a message, a sync and several thread wake-ups, regardless of its size. A small batch therefore waits for
-//! the batch in flight, and for as many commands as were concurrent since the last batch. Concurrent clients then share one batch, and a
-//! single client never waits. The wait is at most twice the duration of the last batch, so it adapts to the machine.
+//! Each batch costs every member messages and thread wake-ups, regardless of its size. That matters only if a resource is the limit.
+//! Otherwise a batch starts at once, also while earlier ones are in flight (Raft thesis §10.2.2). A busy resource keeps the batches of
+//! concurrent clients an *interval* apart, which is at most `raft.batch_delay`. A single client never waits.
 //!
-//! This module only delays proposals, so safety does not depend on it.
-
-use std::collections::VecDeque;
+//! | Resource | Interval |
+//! |---|---|
+//! | The processors | It grows with each tick in which they are busy, and shrinks with each other tick |
+//! | The leader's log, for writes | It ends with the sync, which a further entry would have to wait for anyway |
+//!
+//! This module only delays requests, so safety does not depend on it.
 
 use raft::eraftpb::{Message, MessageType};
 
 use super::units::{LogIndex, Term};
 use super::{Consensus, MAX_ENTRY_BYTES};
 
-/// Number of commands that do not wait for further commands. Larger batches save little, and would leave the processors idle.
+/// Number of commands that do not wait for the clients of the last batch. Larger batches save little, and would leave the processors idle.
 const FULL_BATCH: usize = 8;
 
-/// A batch whose callers still wait.
-#[derive(Debug)]
+/// A batch of commands that was proposed.
+#[derive(Debug, Default)]
 struct Batch {
+    term: Term,
     /// Number of forwarded proposals, and the index of the last one.
     forwarded: usize,
     index: LogIndex,
     /// Sequence number of the last local command, or 0.
     seq: u64,
-    since_ms: u64,
+    started_ms: u64,
 }
 
-/// The batches in flight and the plan for the next batch.
+/// The last batches and the plan for the next ones.
 #[derive(Debug, Default)]
 pub(super) struct Batching {
-    /// Term of the batches in flight.
-    term: Term,
-    in_flight: VecDeque<Batch>,
-    /// Proposals of followers that wait for the next batch. Each counts as one command, so a drain leaves fewer than [`FULL_BATCH`].
+    /// The interval that the processors need.
+    interval_ms: u64,
+    last: Batch,
+    last_read_ms: u64,
+    /// Proposals of followers that wait for the next batch. Each counts as one command. The interval bounds their number.
     forwarded: Vec<Message>,
-    /// Highest number of concurrent commands since the last batch was proposed.
+    /// Highest number of concurrent commands since the last batch was proposed, up to [`FULL_BATCH`].
     concurrent: usize,
-    /// Duration and end of the last batch.
-    took_ms: u64,
-    finished_ms: u64,
-    /// Time at which the waiting commands are proposed.
-    deadline_ms: Option<u64>,
     /// The last synced index when Raft last dropped a proposal for its limit of uncommitted bytes. An entry counts until its local sync.
     pub(super) full_at_index: Option<LogIndex>,
 }
 
 impl Batching {
-    /// Whether `waiting` commands must wait for further commands.
-    fn delays(&mut self, waiting: usize, max_delay_ms: u64, now_ms: u64) -> bool {
-        let is_complete = waiting >= FULL_BATCH || (self.in_flight.is_empty() && waiting >= self.concurrent);
-        let delay_ms = (2 * self.took_ms.max(1)).min(max_delay_ms);
-        !is_complete && now_ms < *self.deadline_ms.get_or_insert(now_ms + delay_ms)
+    pub(super) fn note_read_round(&mut self, now_ms: u64) {
+        self.last_read_ms = now_ms;
     }
 }
 
 impl Consensus {
-    /// Returns the time of the next batch if commands are waiting for it. The caller must call [`drain`](Self::drain) at that time.
+    /// Small steps settle at the shortest interval that the processors can serve, and a single busy tick has little effect.
+    pub(super) fn adapt_batch_interval(&mut self, is_busy: bool) {
+        let interval_ms = self.batching.interval_ms.saturating_add_signed(if is_busy { 1 } else { -1 });
+        self.batching.interval_ms = interval_ms.min(self.options.batch_delay_ms);
+    }
+
+    /// Returns the time until which concurrent requests are collected after a batch of their kind, or `None` if they can start.
+    pub(crate) fn collects_until(&self, last_batch_ms: u64) -> Option<u64> {
+        // The caller can have read its clock after the last step.
+        self.if_future(last_batch_ms.min(self.now_ms) + self.batching.interval_ms)
+    }
+
+    fn if_future(&self, time_ms: u64) -> Option<u64> {
+        (time_ms > self.now_ms).then_some(time_ms)
+    }
+
+    pub(super) fn collects_reads_until(&self) -> Option<u64> {
+        if self.reads.is_idle() {
+            return None;
+        }
+        self.collects_until(self.batching.last_read_ms)
+    }
+
+    fn collects_writes_until(&self) -> Option<u64> {
+        let last = &self.batching.last;
+        let waiting = self.proposals.queued() + self.batching.forwarded.len();
+        if waiting == 0 || self.proposals.has_large_batch() || last.term != self.node.raft.term {
+            return None;
+        }
+        let log = &self.node.raft.raft_log;
+        // If the followers have committed the entries, a slow local disk is not the limit.
+        if self.is_leader() && log.persisted.max(log.committed) < log.last_index() {
+            return self.if_future(last.started_ms + self.options.batch_delay_ms);
+        }
+        let is_in_flight = last.index > log.committed || self.proposals.is_awaited(last.seq);
+        // No further client is expected.
+        if !is_in_flight && waiting >= self.batching.concurrent {
+            return None;
+        }
+        self.collects_until(last.started_ms)
+    }
+
+    /// Returns the time at which collected requests can start. The caller must submit its reads and call [`drain`](Self::drain) then.
     pub fn batch_deadline_ms(&self) -> Option<u64> {
-        self.batching.deadline_ms.filter(|deadline_ms| *deadline_ms > self.now_ms)
+        [self.collects_writes_until(), self.collects_reads_until()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Queues the proposal of a follower. Only a leader that stores data accepts it. Otherwise, the sender retries in the next term.
@@ -72,56 +114,34 @@ impl Consensus {
     /// Counts the commands whose callers wait. A command that has a response does not count, because its caller may have sent the next one.
     pub(super) fn count_concurrent(&mut self) {
         let batching = &mut self.batching;
-        if batching.in_flight.is_empty() && self.now_ms > batching.finished_ms + self.options.batch_delay_ms {
-            batching.concurrent = 0;
+        if batching.concurrent == FULL_BATCH {
+            return;
         }
-        if batching.concurrent < FULL_BATCH {
-            let committed = self.node.raft.raft_log.committed;
-            let uncommitted = batching.in_flight.iter().filter(|batch| batch.index > committed);
-            let forwarded = batching.forwarded.len() + uncommitted.map(|batch| batch.forwarded).sum::<usize>();
-            batching.concurrent = batching.concurrent.max(forwarded + self.proposals.count_awaited(2 * FULL_BATCH));
+        let mut commands = batching.forwarded.len() + self.proposals.count_awaited(2 * FULL_BATCH);
+        if batching.last.index > self.node.raft.raft_log.committed {
+            commands += batching.last.forwarded;
         }
+        batching.concurrent = commands.clamp(batching.concurrent, FULL_BATCH);
     }
 
-    /// Proposes the queued commands, unless they must wait.
+    /// Proposes the queued commands, unless they are being collected.
     pub(super) fn propose_queued(&mut self) {
-        self.finish_batches();
         let forwarded = self.batching.forwarded.len();
-        let waiting = self.proposals.queued() + forwarded;
-        if waiting == 0 {
-            self.batching.deadline_ms = None;
+        if self.proposals.queued() + forwarded == 0 || self.collects_writes_until().is_some() {
             return;
         }
-        if !self.proposals.has_large_batch() && self.batching.delays(waiting, self.options.batch_delay_ms, self.now_ms) {
-            return;
-        }
-        // Under load, the leader has only one entry with its own commands in flight.
-        if self.is_leader() && forwarded == 0 && self.proposals.is_batching(self.tick.0) {
-            return;
-        }
-        let (index, seq) = (self.propose_forwarded(), self.propose_local());
-        if (index, seq) != (0, 0) {
-            self.batching.in_flight.push_back(Batch {
+        let index = self.propose_forwarded();
+        let seq = self.propose_local();
+        if index != 0 || seq != 0 {
+            self.batching.last = Batch {
+                term: self.node.raft.term,
                 forwarded,
                 index,
                 seq,
-                since_ms: self.now_ms,
-            });
-            (self.batching.deadline_ms, self.batching.concurrent) = (None, 0);
+                started_ms: self.now_ms,
+            };
+            self.batching.concurrent = 0;
             self.count_concurrent();
-        }
-    }
-
-    fn finish_batches(&mut self) {
-        let (batching, raft) = (&mut self.batching, &self.node.raft);
-        if std::mem::replace(&mut batching.term, raft.term) != raft.term {
-            batching.in_flight.clear();
-        }
-        let is_finished = |batch: &&Batch| batch.index <= raft.raft_log.committed && !self.proposals.is_awaited(batch.seq);
-        while let Some(batch) = batching.in_flight.front().filter(is_finished) {
-            batching.took_ms = self.now_ms.saturating_sub(batch.since_ms);
-            batching.finished_ms = self.now_ms;
-            batching.in_flight.pop_front();
         }
     }
 
@@ -135,10 +155,7 @@ impl Consensus {
             self.stamp_entries(&mut message);
             let from = message.from;
             match self.node.step(message) {
-                Ok(()) => {
-                    last = self.node.raft.raft_log.last_index();
-                    self.announcements.forwarded(from, last);
-                }
+                Ok(()) => last = self.node.raft.raft_log.last_index(),
                 Err(error) => {
                     tracing::debug!(%error, from, "dropped a forwarded proposal");
                     self.note_dropped_proposal();

@@ -61,7 +61,7 @@ mod tests {
         core.step(Input::Tick);
         core.drain();
         bug(&mut core);
-        let panic = catch_unwind(AssertUnwindSafe(|| core.step(Input::Announce))).expect_err("the check fails");
+        let panic = catch_unwind(AssertUnwindSafe(|| core.step(Input::Load { is_busy: false }))).expect_err("the check fails");
         *panic.downcast::<String>().unwrap()
     }
 

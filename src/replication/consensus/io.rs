@@ -30,7 +30,7 @@ pub struct Options {
     /// Maximum size of unapplied entries in memory. Above the limit, a follower drops appends and a leader stops proposing until the state
     /// machine catches up.
     pub max_unapplied_bytes: usize,
-    /// Maximum time for which a command waits for a larger batch.
+    /// Maximum time for which a request waits for a larger batch.
     pub batch_delay_ms: u64,
     /// Seed of the election timeouts.
     pub seed: u64,
@@ -112,8 +112,8 @@ pub enum Input {
     TransferLeader(u64),
     /// A peer reports that this member was removed and is no longer needed. See [`Consensus::has_left`](super::Consensus::has_left).
     RemovalNotice,
-    /// Sends the commit index to followers that lack it. The replica steps this after [`Effects::commit_unannounced`].
-    Announce,
+    /// Whether the processors were the limit during the last tick.
+    Load { is_busy: bool },
     /// Sends the current state to the witnesses on standby.
     RefreshWitnesses,
     /// Starts an election immediately. A sole voter does this at startup.
@@ -155,8 +155,6 @@ pub struct Effects {
     pub reads: Vec<(u64, LogIndex)>,
     /// Entries to fetch from the WAL.
     pub fetch: Vec<FetchRequest>,
-    /// Some followers lack the commit index. The caller steps [`Input::Announce`] unless an append is sent soon.
-    pub commit_unannounced: bool,
     /// A follower needs a snapshot. The caller provides it with [`Input::SnapshotOffered`].
     pub snapshot_wanted: bool,
     /// Witnesses that need a snapshot. The caller sends it with [`begin_witness_snapshot`](super::Consensus::begin_witness_snapshot).

@@ -9,12 +9,10 @@
 //! - A committed configuration change is applied, and its commit acknowledged, only after the commit index is durable locally. Other commit
 //!   indexes can be relearned after a crash, but the quorum of the old configuration may no longer exist. The same applies to a new
 //!   peer URL, without which the quorum may be unreachable.
-//! - At most one ReadIndex round is in flight, and each round has a unique context (rule 17). raft-rs 0.7 returns a stale index for a
-//!   repeated context.
+//! - Each ReadIndex round has a unique context (rule 17). raft-rs 0.7 returns a stale index for a repeated context.
 //!
 //! Debug builds check the bookkeeping after each step ([`invariants`]).
 
-mod announce;
 mod batching;
 mod cluster_clock;
 mod contacts;
@@ -116,7 +114,6 @@ pub struct Consensus {
     health: health::Health,
     resignation: Option<resign::Resignation>,
     batching: batching::Batching,
-    announcements: announce::Announcements,
     sent: sent::Sent,
     leaving: leaving::Leaving,
     suspicion: Option<leader_crash::Suspicion>,
@@ -190,7 +187,6 @@ impl Consensus {
             delivery,
             resignation: None,
             batching: batching::Batching::default(),
-            announcements: announce::Announcements::default(),
             sent: sent::Sent::default(),
             leaving: leaving::Leaving::default(),
             suspicion: None,
@@ -243,7 +239,7 @@ impl Consensus {
             Input::Compacted(to) => self.node.mut_store().compact(to),
             Input::RemovalNotice => self.handle_removal_notice(),
             Input::RefreshWitnesses => self.refresh_witnesses(),
-            Input::Announce => self.announce_to_all(),
+            Input::Load { is_busy } => self.adapt_batch_interval(is_busy),
             Input::TransferLeader(to) => {
                 // Raft drops proposals during a transfer.
                 self.propose_forwarded();
@@ -345,8 +341,6 @@ impl Consensus {
         self.propose_queued();
         self.begin_read_round();
         self.handle_readies();
-        self.announce_to_waiting();
-        self.handle_readies();
         self.draw_election_timeout();
         self.omit_sent_entries();
         self.mark_responses();
@@ -389,7 +383,6 @@ impl Consensus {
             return;
         }
         self.tick_raft();
-        self.announce_to_all();
         self.replicate_to_departing();
         self.note_growth();
         self.tick_witnesses();
@@ -576,7 +569,7 @@ impl Consensus {
 
     /// Whether a ReadIndex round can start immediately. If so, the caller submits all waiting reads as one batch.
     pub fn can_begin_read(&self) -> bool {
-        self.reads.is_idle() && self.takes_reads()
+        !self.reads.is_full() && self.collects_reads_until().is_none() && self.takes_reads()
     }
 
     /// raft-rs silently drops ReadIndex requests before the first commit of the term (rule 19), because writes that an earlier leader
@@ -586,14 +579,18 @@ impl Consensus {
         raft.leader_id != raft::INVALID_ID && (raft.commit_to_current_term() || mutant!(ReadInAnyTerm))
     }
 
-    /// Whether this leader and the follower that asks for a read index are a quorum, as in a cluster of three.
+    /// Whether this leader and the follower that asks for a read index or relays a renewal are a quorum, as in a cluster of three.
     ///
     /// The follower accepts the response only if it has no higher term. Both have then been in this term or an earlier one after the read
     /// arrived, which is all that a round of heartbeats would prove (rule 16).
-    fn is_confirmed_by(&self, follower: u64) -> bool {
+    pub(crate) fn is_confirmed_by(&self, follower: u64) -> bool {
         let raft = &self.node.raft;
         let is_quorum = raft.prs().has_quorum(&[raft.id, follower].into_iter().collect());
         is_quorum && raft.commit_to_current_term()
+    }
+
+    pub(crate) fn commit_index(&self) -> LogIndex {
+        self.node.raft.raft_log.committed
     }
 
     fn return_read_index(&mut self, mut request: Message) {
@@ -615,6 +612,7 @@ impl Consensus {
         let takes_reads = self.takes_reads();
         self.reads.watch_leader(raft.term, raft.leader_id);
         if takes_reads && let Some(context) = self.reads.begin_round(self.tick) {
+            self.batching.note_read_round(self.now_ms);
             if mutant!(ReadInAnyTerm) && self.is_leader() && !self.node.raft.commit_to_current_term() {
                 let index = self.node.raft.raft_log.committed;
                 self.effects.reads.extend(self.reads.finish_round(&context, index));
@@ -650,7 +648,8 @@ fn raft_config(options: &Options, applied_index: LogIndex) -> raft::Config {
         check_quorum: true,
         pre_vote: true,
         read_only_option: raft::ReadOnlyOption::Safe,
-        skip_bcast_commit: true,
+        // Clients of any follower can wait for a commit, in a write, a watch or a lock.
+        skip_bcast_commit: false,
         batch_append: true,
         priority: 0,
         max_uncommitted_size: MAX_UNCOMMITTED_BYTES,

@@ -10,7 +10,7 @@
 //! - No command needs a higher feature level than the cluster has. [`Proposal::new`], the only constructor, checks this.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 
@@ -21,10 +21,11 @@ use crate::state::command::{Body, Command, Evict};
 use crate::state::level::{self, NotYet};
 use crate::state::{compression, facts};
 
-/// Ticks after which an in-flight entry no longer delays the next batch.
-const MAX_BATCHING_TICKS: u64 = 3;
-/// Batch size that is proposed immediately, even if an entry is in flight.
+/// Size of a batch that gains nothing from further commands.
 const MIN_BATCH_BYTES: usize = 256 << 10;
+
+/// Upper bound of the bytes around a command, or of a field of the payload.
+const FRAMING_BYTES: usize = 16;
 
 const QUEUED: u8 = 0;
 const HANDED: u8 = 1;
@@ -162,8 +163,6 @@ pub struct Proposals {
     queue: BTreeSet<u64>,
     /// Total size of the queued commands.
     queued_bytes: usize,
-    /// (last sequence number, tick) of each in-flight entry, oldest first.
-    entries: VecDeque<(u64, u64)>,
 }
 
 impl Proposals {
@@ -179,7 +178,6 @@ impl Proposals {
             pending: BTreeMap::new(),
             queue: BTreeSet::new(),
             queued_bytes: 0,
-            entries: VecDeque::new(),
         }
     }
 
@@ -216,9 +214,6 @@ impl Proposals {
     fn remove(&mut self, seq: u64) {
         self.dequeue(seq);
         self.pending.remove(&seq);
-        while self.entries.front().is_some_and(|(last, _)| !self.pending.contains_key(last)) {
-            self.entries.pop_front();
-        }
     }
 
     fn enqueue(&mut self, seq: u64) {
@@ -231,13 +226,6 @@ impl Proposals {
         if self.queue.remove(&seq) {
             self.queued_bytes -= self.pending.get(&seq).map_or(0, |pending| pending.body.len());
         }
-    }
-
-    /// Whether to delay the queued commands for a larger batch. While an entry is in flight, another small entry would cost each member an
-    /// extra append, sync and response. An old in-flight entry may be lost and causes no delay.
-    pub fn is_batching(&self, tick: u64) -> bool {
-        let is_fresh = |(_, since): &(u64, u64)| tick.saturating_sub(*since) < MAX_BATCHING_TICKS;
-        !self.has_large_batch() && self.entries.iter().any(is_fresh)
     }
 
     /// Whether the queued commands are large enough to be proposed immediately.
@@ -316,11 +304,7 @@ impl Proposals {
         if mutant!(NewSequence) {
             return self.requeue_as_new(term, tick, timeout);
         }
-        let stale = self.stale(term, tick, timeout);
-        if !stale.is_empty() {
-            self.entries.clear();
-        }
-        for seq in stale {
+        for seq in self.stale(term, tick, timeout) {
             self.enqueue(seq);
         }
     }
@@ -356,7 +340,11 @@ impl Proposals {
     /// Returns `None` if no command is left.
     pub fn pack(&mut self, max_bytes: usize, term: u64, tick: u64) -> Option<(Vec<u8>, Vec<u64>)> {
         let low_water = self.pending.keys().next().copied().unwrap_or(self.next_seq);
-        let mut data = Vec::new();
+        if self.queue.is_empty() {
+            return None;
+        }
+        // The log cache keeps this buffer, and does not count the space that a doubling would waste.
+        let mut data = Vec::with_capacity((self.queued_bytes + FRAMING_BYTES * (self.queue.len() + 3)).min(max_bytes));
         let mut level = level::FIRST;
         put_field(&mut data, 2, self.member);
         put_field(&mut data, 3, self.boot);
@@ -382,8 +370,11 @@ impl Proposals {
             put_command(&mut data, seq, &pending.body);
             packed.push(seq);
         }
-        self.entries.push_back((*packed.last()?, tick));
+        if packed.is_empty() {
+            return None;
+        }
         put_field(&mut data, 1, u64::from(level));
+        data.shrink_to_fit();
         Some((data, packed))
     }
 
@@ -395,7 +386,6 @@ impl Proposals {
                 self.enqueue(seq);
             }
         }
-        self.entries.pop_back();
     }
 
     pub(super) fn assert_invariants(&self) {
@@ -549,19 +539,6 @@ mod tests {
     }
 
     #[test]
-    fn small_commands_are_batched_briefly_while_an_entry_is_in_flight() {
-        let mut proposals = Proposals::new(7, 3);
-        proposals.add(proposal("a", 100).0, 0);
-        assert!(!proposals.is_batching(0));
-        proposals.pack(1 << 20, 1, 0);
-        proposals.add(proposal("b", 100).0, 0);
-        assert!(proposals.is_batching(0));
-        assert!(!proposals.is_batching(MAX_BATCHING_TICKS));
-        proposals.settle(1);
-        assert!(!proposals.is_batching(0));
-    }
-
-    #[test]
     fn large_commands_do_not_wait_for_each_other() {
         let mut proposals = Proposals::new(7, 3);
         proposals.add(proposal("a", 100).0, 0);
@@ -569,7 +546,7 @@ mod tests {
         let mut large = proposal("b", 100).0;
         large.body = vec![0; MIN_BATCH_BYTES].into();
         proposals.add(large, 0);
-        assert!(!proposals.is_batching(0));
+        assert!(proposals.has_large_batch());
     }
 
     #[test]

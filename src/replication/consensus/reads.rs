@@ -1,6 +1,11 @@
-//! ReadIndex rounds. At most one round is in flight, and it serves all reads that were waiting when it started.
+//! ReadIndex rounds. A round serves all reads that were waiting when it started, and several rounds can be in flight.
+
+use std::collections::VecDeque;
 
 use super::units::{LogIndex, Term, Tick};
+
+/// Number of unconfirmed batches of reads at which further reads wait for a confirmation or a timeout.
+const MAX_UNCONFIRMED: usize = 64;
 
 /// ReadIndex state of this member.
 #[derive(Debug)]
@@ -9,7 +14,8 @@ pub struct Reads {
     boot: u64,
     counter: u64,
     waiting: Vec<u64>,
-    round: Option<Round>,
+    /// Oldest first.
+    rounds: VecDeque<Round>,
     leadership: (Term, u64),
     /// Round timeout in ticks, estimated from previous rounds.
     timeout: u64,
@@ -30,7 +36,7 @@ impl Reads {
             boot,
             counter: 0,
             waiting: Vec::new(),
-            round: None,
+            rounds: VecDeque::new(),
             leadership: (0, 0),
             timeout: 0,
             now_tick: Tick(0),
@@ -43,22 +49,24 @@ impl Reads {
     }
 
     pub fn is_idle(&self) -> bool {
-        self.round.is_none()
+        self.rounds.is_empty()
+    }
+
+    /// Whether no further round can start. The limit counts tokens, because the repetition of many rounds is one round.
+    pub fn is_full(&self) -> bool {
+        self.rounds.iter().map(|round| round.tokens.len()).sum::<usize>() >= MAX_UNCONFIRMED
     }
 
     /// Starts a round for all waiting reads and returns its context, which is unique for each attempt (rule 17).
     pub fn begin_round(&mut self, tick: Tick) -> Option<Vec<u8>> {
-        if self.round.is_some() || self.waiting.is_empty() {
+        if self.waiting.is_empty() || self.is_full() {
             return None;
         }
         if !mutant!(ReuseReadContext) {
             self.counter += 1;
         }
-        let context = [self.member, self.boot, self.counter]
-            .iter()
-            .flat_map(|part| part.to_be_bytes())
-            .collect::<Vec<u8>>();
-        self.round = Some(Round {
+        let context = [self.member, self.boot, self.counter].map(u64::to_be_bytes).concat();
+        self.rounds.push_back(Round {
             context: context.clone(),
             tokens: std::mem::take(&mut self.waiting),
             since_tick: tick,
@@ -67,31 +75,37 @@ impl Reads {
     }
 
     /// Completes the round with this context and returns (token, `index`) for its reads. Ignores contexts of abandoned rounds.
+    ///
+    /// The round also serves the reads of earlier rounds, because it started after their arrival (rule 16).
     pub fn finish_round(&mut self, context: &[u8], index: LogIndex) -> Vec<(u64, LogIndex)> {
-        match self.round.take_if(|round| round.context == context) {
-            Some(round) => {
-                self.timeout = 2 * self.now_tick.0.saturating_sub(round.since_tick.0);
-                let index = if mutant!(ReadBeforeApplied) { 0 } else { index };
-                round.tokens.into_iter().map(|token| (token, index)).collect()
-            }
-            None => Vec::new(),
-        }
+        let Some(position) = self.rounds.iter().position(|round| round.context == context) else {
+            return Vec::new();
+        };
+        self.timeout = 2 * self.now_tick.0.saturating_sub(self.rounds[position].since_tick.0);
+        let index = if mutant!(ReadBeforeApplied) { 0 } else { index };
+        let confirmed = if mutant!(ConfirmLaterRounds) {
+            self.rounds.len()
+        } else {
+            position + 1
+        };
+        let tokens = self.rounds.drain(..confirmed).flat_map(|round| round.tokens);
+        tokens.map(|token| (token, index)).collect()
     }
 
-    /// Abandons a round that has timed out, because its messages may be lost. Its reads join the next round.
+    /// Abandons all rounds if the oldest has timed out, because their messages may be lost. Their reads join the next round.
     ///
     /// The timeout stays between `least` and `most` ticks. It doubles after a timeout, and is otherwise twice the duration of the last
     /// confirmed round. With a fixed timeout, no round would complete on a high-latency network.
     pub fn handle_tick(&mut self, tick: Tick, least: u64, most: u64) {
         self.now_tick = tick;
         let timeout = self.timeout.min(most).max(least);
-        if self.round.as_ref().is_some_and(|round| tick - round.since_tick > timeout) {
+        if self.rounds.front().is_some_and(|round| tick - round.since_tick > timeout) {
             self.timeout = 2 * timeout;
             self.give_up();
         }
     }
 
-    /// Abandons the round if the term or leader has changed (rule 18).
+    /// Abandons all rounds if the term or leader has changed (rule 18).
     pub fn watch_leader(&mut self, term: Term, leader: u64) {
         if self.leadership != (term, leader) {
             self.leadership = (term, leader);
@@ -101,11 +115,7 @@ impl Reads {
     }
 
     fn give_up(&mut self) {
-        if let Some(round) = self.round.take() {
-            let mut tokens = round.tokens;
-            tokens.append(&mut self.waiting);
-            self.waiting = tokens;
-        }
+        self.waiting.splice(..0, self.rounds.drain(..).flat_map(|round| round.tokens));
     }
 }
 
@@ -119,11 +129,36 @@ mod tests {
         reads.add(10);
         let first = reads.begin_round(Tick(0)).unwrap();
         reads.add(11);
-        assert_eq!(reads.begin_round(Tick(0)), None);
-        assert_eq!(reads.finish_round(&first, 5), [(10, 5)]);
         let second = reads.begin_round(Tick(0)).unwrap();
         assert_ne!(first, second);
+        assert_eq!(reads.finish_round(&first, 5), [(10, 5)]);
         assert_eq!(reads.finish_round(&second, 6), [(11, 6)]);
+    }
+
+    #[test]
+    fn rule_16_round_serves_earlier_rounds_but_no_later_one() {
+        let mut reads = Reads::new(1, 1);
+        let [first, second, third] = [10, 11, 12].map(|token| {
+            reads.add(token);
+            reads.begin_round(Tick(0)).unwrap()
+        });
+        assert_eq!(reads.finish_round(&second, 6), [(10, 6), (11, 6)]);
+        assert_eq!(reads.finish_round(&first, 5), []);
+        assert_eq!(reads.finish_round(&third, 7), [(12, 7)]);
+    }
+
+    #[test]
+    fn timeout_does_not_lift_the_limit_of_unconfirmed_reads() {
+        let mut reads = Reads::new(1, 1);
+        for token in 0..=MAX_UNCONFIRMED {
+            reads.add(token as u64);
+            assert_eq!(reads.begin_round(Tick(0)).is_some(), token < MAX_UNCONFIRMED);
+        }
+        reads.handle_tick(Tick(5), 4, 4);
+        let retry = reads.begin_round(Tick(5)).unwrap();
+        assert!(reads.is_full());
+        assert_eq!(reads.finish_round(&retry, 5).len(), MAX_UNCONFIRMED + 1);
+        assert!(!reads.is_full());
     }
 
     /// Rule 17: a late response or a response for another member must not match any round.

@@ -49,7 +49,6 @@ impl Consensus {
             // the messages of later Readies.
             held.extend(messages);
         } else {
-            self.announcements.note(&messages);
             self.effects.messages.extend(messages);
         }
 

@@ -47,8 +47,8 @@ pub enum Event {
         request: LeaderRequest,
         /// Deadline of the request.
         deadline: Instant,
-        /// Whether a peer relayed the request.
-        is_relayed: bool,
+        /// The peer that relayed the request.
+        relayed_by: Option<u64>,
         /// Channel for the result.
         reply: oneshot::Sender<Result<LeaderReply, LeaderError>>,
     },

@@ -23,6 +23,7 @@ mod error;
 mod event;
 mod garbage;
 mod lifecycle;
+mod load;
 mod log;
 mod log_metrics;
 mod progress;
@@ -52,6 +53,7 @@ use tokio::task::{AbortHandle, JoinHandle};
 
 use apply::ApplyWork;
 use checkpoints::CheckpointWork;
+use load::Load;
 use log::LogWork;
 use renewals::{Renewal, Renewals};
 pub(crate) use shared::{MemoryUse, Published};
@@ -84,8 +86,6 @@ use crate::storage::wal::Wal;
 const MAX_EVENTS_PER_ROUND: usize = 4096;
 /// Maximum number of missed ticks replayed after a process pause. More ticks would start needless elections.
 const MAX_REPLAYED_TICKS: u32 = 3;
-/// Maximum delay before followers without forwarded commands are sent a new commit index.
-const ANNOUNCE_AFTER: Duration = Duration::from_millis(2);
 /// A peer that initiated no request in this interval may be unable to reach this member. A non-voter checks its membership every second.
 const REACHED_WITHIN: Duration = Duration::from_secs(3);
 /// Timeout per peer for a membership check.
@@ -174,8 +174,6 @@ struct RaftLoop {
     next_tick: Instant,
     log_watch: Wait,
     apply_watch: Wait,
-    /// Time at which the commit index is sent to followers that lack it.
-    announce_at: Option<Instant>,
     /// Start time of the snapshot transfer to each peer, for metrics.
     sending_since: HashMap<u64, Instant>,
     requests: HashMap<u64, Request>,
@@ -225,7 +223,6 @@ pub fn start(
         side: Handle::current(),
         log_watch: Wait::default(),
         apply_watch: Wait::default(),
-        announce_at: None,
         sending_since: HashMap::new(),
         requests: HashMap::new(),
         renewals: Renewals::default(),
@@ -245,16 +242,17 @@ pub fn start(
 impl RaftLoop {
     async fn run(mut self) {
         self.update_peers();
+        let mut load = Load::of_this_thread();
         let mut timer = pin!(tokio::time::sleep_until(self.next_tick.into()));
         loop {
             self.perform();
-            let batch_at = self.replica.batch_deadline_ms().map(|at_ms| self.shared.clock.moment_of(at_ms));
-            let wake_at = [self.announce_at, batch_at]
-                .into_iter()
-                .flatten()
-                .fold(self.next_tick, Instant::min)
-                .into();
-            if timer.deadline() != wake_at {
+            let collects_until = |last_batch_ms| self.replica.consensus().collects_until(last_batch_ms);
+            let renewals_ms = self.renewals.send_due(collects_until, &self.shared, &self.transport);
+            let deadlines_ms = [self.replica.batch_deadline_ms(), renewals_ms].into_iter().flatten();
+            let deadlines = deadlines_ms.map(|at_ms| self.shared.clock.moment_of(at_ms));
+            let wake_at = deadlines.fold(self.next_tick, Instant::min).into();
+            // Most batches start before their deadline. One needless wake-up costs less than two resets for each of them.
+            if wake_at < timer.deadline() || timer.is_elapsed() {
                 timer.as_mut().reset(wake_at);
             }
             tokio::select! {
@@ -272,7 +270,7 @@ impl RaftLoop {
                     Err(_) => self.replica.set_now(self.shared.clock.now_ms()),
                 },
             }
-            self.make_ticks();
+            self.make_ticks(&mut load);
         }
     }
 
@@ -327,7 +325,7 @@ impl RaftLoop {
             Event::Request {
                 request,
                 deadline,
-                is_relayed,
+                relayed_by,
                 reply,
             } => {
                 self.last_ticket += 1;
@@ -342,7 +340,7 @@ impl RaftLoop {
                     ticket: self.last_ticket,
                     request,
                     within_ms: deadline.saturating_duration_since(tokio::time::Instant::now()).as_millis() as u64,
-                    is_relayed,
+                    relayed_by,
                 });
             }
             // The state of a witness must never become a backup.
@@ -380,10 +378,7 @@ impl RaftLoop {
         self.replica.step(replica::Event::Message(message));
     }
 
-    fn make_ticks(&mut self) {
-        if self.announce_at.take_if(|at| *at <= Instant::now()).is_some() {
-            self.replica.step(replica::Event::Announce);
-        }
+    fn make_ticks(&mut self, load: &mut Load) {
         let mut due = 0_u32;
         while Instant::now() >= self.next_tick {
             self.next_tick += self.options.tick;
@@ -393,7 +388,7 @@ impl RaftLoop {
             return;
         }
         let made = due.min(MAX_REPLAYED_TICKS);
-        let observed = self.observe(due - 1);
+        let observed = self.observe(due - 1, load.was_busy());
         self.replica.tick(made, self.shared.clock.now_ms(), observed);
         if let Some(leader) = self.replica.silent_leader() {
             self.transport.probe(leader);
@@ -404,7 +399,7 @@ impl RaftLoop {
         self.publish();
     }
 
-    fn observe(&self, missed_ticks: u32) -> Observed {
+    fn observe(&self, missed_ticks: u32, is_busy: bool) -> Observed {
         let ids = self.peers.iter().map(|peer| peer.id);
         let (_, leader) = self.replica.consensus().leadership();
         Observed {
@@ -417,6 +412,7 @@ impl RaftLoop {
                 forward_timed_out: self.transport.has_append_timed_out(leader),
                 round_trips_ms: self.transport.round_trips_ms(),
             },
+            is_busy,
             is_disk_full: self.shared.quota.is_refused(),
             reached_by: ids.filter(|&id| self.transport.is_reached_by(id, REACHED_WITHIN)).collect(),
             unreached_by: self.shared.unreached.lasting(self.options.election_timeout),
@@ -440,7 +436,7 @@ async fn ask_whether_member(transport: Transport, leader: u64) {
 // ---- jobs out
 
 impl RaftLoop {
-    /// Executes all pending jobs. If a read round completes, the next round starts immediately, because its readers have already sent their
+    /// Executes all pending jobs. If that permits a read round, it starts immediately, because its readers have already sent their
     /// wake-up event.
     fn perform(&mut self) {
         self.perform_once();
@@ -457,13 +453,10 @@ impl RaftLoop {
         }
         let mut jobs = std::mem::take(&mut self.jobs);
         self.replica.drain(&mut jobs);
-        let is_unannounced = self.replica.is_commit_unannounced();
-        self.announce_at = is_unannounced.then(|| self.announce_at.unwrap_or_else(|| Instant::now() + ANNOUNCE_AFTER));
         for job in jobs.drain(..) {
             self.execute(job);
         }
         self.jobs = jobs;
-        self.renewals.send_if_idle(&self.shared, &self.transport);
         self.publish_leadership();
     }
 

@@ -1,7 +1,8 @@
 //! A follower relays renewals in batches. A request for each would cost both members more than the renewal itself.
 //!
-//! A renewal waits for the batch in flight, but only until the next tick, because that batch can wait for a dead leader. Renewals that
-//! are likely to wait for a commit have their own batches, so that they delay no punctual holder.
+//! The batches follow the rule of `consensus::batching`. At their limit, a renewal waits only until the next tick, because the batches in
+//! flight can wait for a dead leader. Renewals that are likely to wait for a commit have their own batches, so that they delay no punctual
+//! holder.
 //!
 //! The batches use the pooled connections of calls instead of a Raft stream. On a slow link, a batch would delay the heartbeats of the
 //! control stream, or wait behind the large writes of the append stream.
@@ -18,8 +19,12 @@ use crate::state::StateReader;
 
 /// Keeps a batch within the size limit of a call.
 const MAX_BATCH: usize = 512;
+/// Number of punctual batches in flight at which renewals wait for a result or a tick. Each batch needs a connection.
+pub(super) const MAX_OVERLAPPING: usize = 16;
+/// The same for late batches, which can keep their connections for the time of a slow commit.
+const MAX_OVERLAPPING_LATE: usize = 4;
 /// Number of batches in flight at which late renewals wait for a full batch. They must leave most permits of the transport to others.
-const MAX_LATE_BATCHES: usize = 16;
+const MAX_LATE_BATCHES: usize = MAX_OVERLAPPING_LATE + 16;
 
 /// The fields of [`Job::Relay`](replica::Job::Relay).
 pub(super) struct Renewal {
@@ -72,12 +77,37 @@ impl Renewals {
         }
     }
 
-    pub(super) fn send_if_idle(&mut self, shared: &Arc<NodeShared>, transport: &Transport) {
-        for batches in [&mut self.punctual, &mut self.late] {
-            if !batches.waiting.is_empty() && !has_tasks(&mut batches.in_flight) {
-                batches.send(self.leader, shared, transport);
+    /// Sends the waiting renewals, or returns the time until which they are collected. `collects_until` gets that of the last batch.
+    pub(super) fn send_due(
+        &mut self,
+        collects_until: impl Fn(u64) -> Option<u64>,
+        shared: &Arc<NodeShared>,
+        transport: &Transport,
+    ) -> Option<u64> {
+        let overdue: usize = self.overdue.iter().map(JoinSet::len).sum();
+        let kinds = [
+            (&mut self.punctual, MAX_OVERLAPPING.saturating_sub(overdue)),
+            (&mut self.late, MAX_OVERLAPPING_LATE),
+        ];
+        let deadlines_ms = kinds.map(|(batches, max_in_flight)| {
+            if batches.waiting.is_empty() {
+                return None;
             }
-        }
+            if has_tasks(&mut batches.in_flight) {
+                let until_ms = collects_until(batches.sent_ms);
+                if until_ms.is_some() || batches.in_flight.len() >= max_in_flight {
+                    return until_ms;
+                }
+            }
+            batches.send(self.leader, shared, transport);
+            None
+        });
+        deadlines_ms.into_iter().flatten().min()
+    }
+
+    #[cfg(test)]
+    pub(super) fn waiting(&self) -> usize {
+        self.punctual.waiting.len() + self.late.waiting.len()
     }
 
     /// Sends the waiting renewals. Called on every tick.
@@ -102,6 +132,7 @@ fn has_tasks(tasks: &mut JoinSet<()>) -> bool {
 #[derive(Default)]
 struct Batches {
     waiting: Vec<Renewal>,
+    sent_ms: u64,
     /// These tasks share the thread of the loop, so a task has finished when the loop receives its results.
     in_flight: JoinSet<()>,
 }
@@ -112,6 +143,7 @@ impl Batches {
         let Some(within_ms) = self.waiting.iter().map(|renewal| renewal.within_ms).max() else {
             return;
         };
+        self.sent_ms = shared.clock.now_ms();
         let (attempts, requests): (Vec<_>, Vec<_>) = self
             .waiting
             .drain(..)

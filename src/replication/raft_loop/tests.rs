@@ -14,7 +14,8 @@ use tokio::sync::mpsc::unbounded_channel;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::{Event, NodeShared, Options, Phase, ProposeError, SharedParts, Stages, Threads, TimeoutCause, Unavailable, start};
+use super::renewals::{MAX_OVERLAPPING, Renewal, Renewals};
+use super::{Event, NodeShared, Options, Phase, ProposeError, Queued, SharedParts, Stages, Threads, TimeoutCause, Unavailable, start};
 use crate::api::node::Node;
 use crate::datadir::advertised::{Advertised, AdvertisedInfo};
 use crate::recovery;
@@ -23,8 +24,8 @@ use crate::replication::replica::admission::Admissions;
 use crate::replication::replica::{self, LeaderRequest, Replica};
 use crate::replication::transport::{Identity, PeerEvents, SenderIdentity, Transport, TransportLimits};
 use crate::snapshot::{self, files as snapshot_files};
-use crate::state::State;
-use crate::state::command::{Body, LeaseGrant, LeaseRevoke, MemberRecord, Put};
+use crate::state::command::{Body, Command, EntryPayload, LeaseGrant, LeaseRevoke, MemberRecord, Put};
+use crate::state::{State, level};
 use crate::storage::store::{KeyRange, KvStore, MemoryStore, Order, StoreError, Table, Visitor, WriteBatch};
 use crate::storage::wal::memory::{self, Disk, FaultAt, MemoryWal};
 use crate::storage::wal::{LogStart, Recovered, Wal, WalBatch, WalError, WalStats};
@@ -144,6 +145,7 @@ impl KvStore for GatedStore {
 /// The member under test.
 struct Member {
     node: Node,
+    transport: Transport,
     disk: Disk,
     /// Log appends block while a test holds this lock.
     log_gate: Arc<Mutex<()>>,
@@ -292,7 +294,8 @@ fn start_among(initial_members: &[u64], hang_timeout: Duration) -> Member {
     )
     .expect("threads");
     Member {
-        node: Node::new(shared, transport),
+        node: Node::new(shared, transport.clone()),
+        transport,
         disk,
         log_gate,
         is_log_broken_behind,
@@ -462,6 +465,80 @@ async fn installed_snapshot_replaces_the_older_file() {
     let newer = snapshot_files::path_of(dir, 2);
     assert_eq!(snapshot_files::newest(dir).expect("listed"), Some((2, newer)));
     assert_eq!(member.node.shared().reader.applied_index(), 2);
+    member.end().await;
+}
+
+#[tokio::test]
+async fn forwarded_write_that_is_too_large_for_an_older_member_is_dropped() {
+    let member = begin();
+    member.settled().await;
+    assert!(member.node.reader().feature_level() < level::LARGE_COMMANDS);
+    let forward = |seq: u64, bytes: usize| {
+        let put = Put {
+            key: "forwarded".into(),
+            value: vec![0; bytes].into(),
+            ..Put::default()
+        };
+        let payload = EntryPayload {
+            feature_level: level::FIRST,
+            member: 2,
+            boot: 1,
+            low_water: 1,
+            commands: vec![Command {
+                seq,
+                body: Some(Body::Put(put)),
+                ..Command::default()
+            }],
+        };
+        let entry = Entry {
+            data: prost::Message::encode_to_vec(&payload).into(),
+            ..Entry::default()
+        };
+        Message {
+            msg_type: MessageType::MsgPropose,
+            from: 2,
+            to: 1,
+            entries: vec![entry].into(),
+            ..Message::default()
+        }
+    };
+    let before = member.node.reader().revision();
+    member.node.shared().send(Event::Messages {
+        messages: vec![forward(1, 37 << 20), forward(2, 1)],
+        queued: Queued::count(&Arc::default(), 2, 2).expect("an empty queue"),
+    });
+    member.put().await.expect("a healthy disk");
+    assert_eq!(member.node.reader().revision(), before + 2, "the small write and the put");
+    member.end().await;
+}
+
+/// The test does not yield, so each batch stays in flight.
+#[tokio::test]
+async fn relayed_renewals_wait_only_for_busy_processors_or_their_limit() {
+    let member = begin();
+    let shared = member.node.shared();
+    let relay = |renewals: &mut Renewals, collects_until: Option<u64>| {
+        let renewal = Renewal {
+            ticket: 1,
+            attempt: 1,
+            to: 2,
+            request: LeaderRequest::KeepAlive { lease: 7, left_ms: None },
+            within_ms: 1_000,
+        };
+        renewals.add(renewal, shared, &member.transport);
+        let deadline_ms = renewals.send_due(|_| collects_until, shared, &member.transport);
+        (renewals.waiting(), deadline_ms)
+    };
+    let mut renewals = Renewals::default();
+    assert_eq!(relay(&mut renewals, Some(5)), (0, None), "a single client never waits");
+    assert_eq!(relay(&mut renewals, Some(5)), (1, Some(5)));
+    for _ in 1..MAX_OVERLAPPING {
+        assert_eq!(relay(&mut renewals, None), (0, None));
+    }
+    assert_eq!(relay(&mut renewals, None), (1, None));
+    renewals.send(shared, &member.transport);
+    assert_eq!(renewals.waiting(), 0, "a tick ends the wait");
+    assert_eq!(relay(&mut renewals, None), (1, None), "the batches of earlier ticks count");
     member.end().await;
 }
 

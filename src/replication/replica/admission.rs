@@ -36,6 +36,8 @@ pub const MEMBER_REMOVED: &str = "member_removed";
 pub const REINCARNATED: &str = "member_reincarnated";
 /// Error code for a sender that the receiver does not know, or not yet.
 pub(crate) const UNKNOWN: &str = "unknown_member";
+/// Error code for a sender with another URL than that of `member add`. Unlike [`UNKNOWN`], it needs an operator and causes a warning.
+const PEER_URL_MISMATCH: &str = "peer_url_mismatch";
 /// Error code for a removed sender whose vote can still be needed.
 pub(crate) const LEAVING: &str = "member_leaving";
 
@@ -65,7 +67,7 @@ pub struct Peer {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerRejection {
     /// `cluster_mismatch`, `wrong_receiver`, `unknown_member`, `member_removed`, `member_leaving`, `member_reincarnated`,
-    /// `member_outdated` or `certificate_mismatch`.
+    /// `member_outdated`, `peer_url_mismatch` or `certificate_mismatch`.
     pub code: &'static str,
     /// Human-readable message.
     pub detail: String,
@@ -219,7 +221,7 @@ impl Admissions {
         {
             let named = sender.peer_url.unwrap_or("none");
             return refuse(
-                UNKNOWN,
+                PEER_URL_MISMATCH,
                 format!(
                     "member {member} was added with the peer URL {}, but the sender advertises {named}",
                     record.peer_url

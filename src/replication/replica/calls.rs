@@ -10,10 +10,10 @@ use super::{Job, LeaderError, LeaderReply, LeaderRequest, Replica};
 const RETRY_MS: u64 = 50;
 
 impl<F> Replica<F> {
-    pub(super) fn handle_request(&mut self, ticket: u64, request: LeaderRequest, within_ms: u64, is_relayed: bool) {
+    pub(super) fn handle_request(&mut self, ticket: u64, request: LeaderRequest, within_ms: u64, relayed_by: Option<u64>) {
         let deadline_ms = self.now_ms.saturating_add(within_ms);
-        if is_relayed {
-            return self.execute(ticket, request, deadline_ms);
+        if relayed_by.is_some() {
+            return self.execute(ticket, request, deadline_ms, relayed_by);
         }
         let call = LeaderCall {
             request,
@@ -56,8 +56,9 @@ impl<F> Replica<F> {
         call.asked = Some(leader);
         let (request, deadline_ms) = (call.request.clone(), call.deadline_ms);
         if leader == self.options.id {
-            return self.execute(ticket, request, deadline_ms);
+            return self.execute(ticket, request, deadline_ms, None);
         }
+        // The leader counts a relayed renewal as proof that this member has followed it after the arrival (`leases`).
         self.jobs.push(Job::Relay {
             ticket,
             attempt: call.attempt,
@@ -108,14 +109,14 @@ impl<F> Replica<F> {
     }
 
     /// Executes a request if this member is the leader.
-    fn execute(&mut self, ticket: u64, request: LeaderRequest, deadline_ms: u64) {
+    fn execute(&mut self, ticket: u64, request: LeaderRequest, deadline_ms: u64, relayed_by: Option<u64>) {
         // A quarantined leader can have a wrong lease table and is about to transfer leadership. Leave the request to its successor.
         let asks_state = matches!(request, LeaderRequest::KeepAlive { .. } | LeaderRequest::TimeToLive { .. });
         if !self.leads() || (asks_state && self.reader.divergence(self.options.id).is_some()) {
             return self.finish(ticket, Err(LeaderError::NoLeader));
         }
         match request {
-            LeaderRequest::KeepAlive { lease, left_ms } => self.begin_renewal(ticket, (lease, left_ms), deadline_ms),
+            LeaderRequest::KeepAlive { lease, left_ms } => self.begin_renewal(ticket, (lease, left_ms), deadline_ms, relayed_by),
             LeaderRequest::TimeToLive { lease } => {
                 let remaining = self.remaining_of_lease(lease);
                 self.finish(ticket, remaining);

@@ -4,6 +4,10 @@
 //! ReadIndex round and take effect when it completes. They wait for the apply of the round's index only if an entry can change their
 //! lease. The time that a renewal spends in the server does not count against its lease.
 //!
+//! A relayed renewal needs no round if its follower and the leader are a quorum. The follower relays only to the leader of its current
+//! term, so neither had voted in a later term when the renewal arrived at the follower. Each later leader needs one of their votes. It is
+//! therefore elected after that arrival, and gives the lease a full TTL from a time after the holder sent the renewal.
+//!
 //! `lease_clock` tracks the deadlines. The leader proposes `LeaseExpire`, and each member deletes the attached keys when it applies that
 //! command. A large lease stays with the TTL 0 after each step, so that any leader proposes the next step.
 //!
@@ -12,7 +16,7 @@
 mod appended;
 mod records;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use raft::eraftpb::Entry;
 
@@ -65,7 +69,7 @@ pub(super) struct Leases {
     /// Index up to which lease changes have reached the clock.
     applied_index: LogIndex,
     /// Confirmed renewals that wait for their read index to be applied.
-    confirmed: VecDeque<(LogIndex, Vec<Renewal>)>,
+    confirmed: BTreeMap<LogIndex, Vec<Renewal>>,
     /// Renewals that wait for the result of a proposed expiry.
     ending: Vec<Renewal>,
     /// Confirmed renewals that wait for the withdrawal of a recorded expiry.
@@ -96,7 +100,7 @@ impl Leases {
     }
 
     pub(super) fn assert_invariants(&self) {
-        if let Some((read_index, _)) = self.confirmed.front() {
+        if let Some((read_index, _)) = self.confirmed.first_key_value() {
             assert!(*read_index > self.applied_index, "renewals wait for the applied index {read_index}");
         }
     }
@@ -211,15 +215,21 @@ impl<F> Replica<F> {
 
     // ---- renewals
 
-    pub(super) fn begin_renewal(&mut self, ticket: u64, (lease, left_ms): (u64, Option<u64>), deadline_ms: u64) {
+    pub(super) fn begin_renewal(&mut self, ticket: u64, (lease, left_ms): (u64, Option<u64>), deadline_ms: u64, relayed_by: Option<u64>) {
         self.leases.clock.hold(lease, left_ms, deadline_ms);
-        self.leases.waiting.push(Renewal {
+        let renewal = Renewal {
             ticket,
             lease,
             left_ms,
             term: self.core.leadership().0,
             deadline_ms,
-        });
+        };
+        match relayed_by {
+            Some(follower) if self.core.is_confirmed_by(follower) || mutant!(RenewWithoutQuorum) => {
+                self.renew_confirmed(vec![renewal], self.core.commit_index());
+            }
+            Some(_) | None => self.leases.waiting.push(renewal),
+        }
     }
 
     /// Starts a ReadIndex round for the waiting renewals. Later renewals join the next round (rule 16).
@@ -239,17 +249,21 @@ impl<F> Replica<F> {
         if token & RENEWAL_TOKEN == 0 {
             return false;
         }
-        let mut renewals = self.leases.asked.remove(&token).unwrap_or_default();
-        // Apply can wait for the local disk or a slow command.
-        if index > self.leases.applied_index {
-            let unaffected: Vec<Renewal> = renewals.extract_if(.., |renewal| !self.may_change(renewal.lease)).collect();
-            for renewal in unaffected {
+        let renewals = self.leases.asked.remove(&token).unwrap_or_default();
+        self.renew_confirmed(renewals, index);
+        true
+    }
+
+    /// Executes the renewals that no entry up to the read index can affect, and queues the others.
+    fn renew_confirmed(&mut self, renewals: Vec<Renewal>, index: LogIndex) {
+        for renewal in renewals {
+            // Apply can wait for the local disk or a slow command.
+            if index > self.leases.applied_index && self.may_change(renewal.lease) {
+                self.leases.confirmed.entry(index).or_default().push(renewal);
+            } else {
                 self.renew(renewal);
             }
         }
-        self.leases.confirmed.push_back((index, renewals));
-        self.renew_applied(self.leases.applied_index);
-        true
     }
 
     /// Returns whether an entry that has not reached the clock can grant or revoke the lease. A follower can have acknowledged it.
@@ -269,16 +283,10 @@ impl<F> Replica<F> {
             self.leases.applied_index = applied_index;
             self.leases.changing.retain(|_, index| *index > applied_index);
         }
-        while self
-            .leases
-            .confirmed
-            .front()
-            .is_some_and(|&(index, _)| index <= self.leases.applied_index)
+        while let Some(oldest) = self.leases.confirmed.first_entry()
+            && *oldest.key() <= self.leases.applied_index
         {
-            let Some((_, renewals)) = self.leases.confirmed.pop_front() else {
-                break;
-            };
-            for renewal in renewals {
+            for renewal in oldest.remove() {
                 self.renew(renewal);
             }
         }
@@ -333,10 +341,7 @@ impl<F> Replica<F> {
     pub(super) fn time_out_renewals(&mut self) {
         let now_ms = self.now_ms;
         let leases = &mut self.leases;
-        let lists = leases
-            .asked
-            .values_mut()
-            .chain(leases.confirmed.iter_mut().map(|(_, renewals)| renewals));
+        let lists = leases.asked.values_mut().chain(leases.confirmed.values_mut());
         let mut expired = Vec::new();
         for renewals in lists.chain([&mut leases.waiting, &mut leases.ending, &mut leases.recorded]) {
             expired.extend(renewals.extract_if(.., |renewal| renewal.deadline_ms <= now_ms));

@@ -137,8 +137,6 @@ pub enum Event<F> {
     ConnectionRefused(u64),
     /// A peer reports that this member was removed.
     RemovalNotice,
-    /// The delay for sending the commit index has passed. See [`Replica::is_commit_unannounced`].
-    Announce,
     /// A request that the leader must execute.
     Request {
         /// Request ID, returned in [`Job::Answer`].
@@ -146,8 +144,8 @@ pub enum Event<F> {
         request: LeaderRequest,
         /// Timeout of the request.
         within_ms: u64,
-        /// A peer relayed the request and is responsible for finding the leader.
-        is_relayed: bool,
+        /// The peer that relayed the request. It is responsible for finding the leader.
+        relayed_by: Option<u64>,
     },
     /// Result of a [`Job::Relay`].
     Relayed {
@@ -182,11 +180,13 @@ pub struct Checkpoint {
     pub bytes: u64,
 }
 
-/// Disk and network conditions that the runtime reports on each tick.
+/// Conditions of the machine and the network that the runtime reports on each tick.
 #[derive(Debug, Clone, Default)]
 pub struct Observed {
     /// Writes are rejected because the disk is nearly full.
     pub is_disk_full: bool,
+    /// The processors are the limit, so larger batches pay off.
+    pub is_busy: bool,
     /// Peers that recently initiated a request. A response does not prove that a peer can reach this member.
     pub reached_by: BTreeSet<u64>,
     /// Peers that have reported for an election timeout that they cannot reach this member.
@@ -206,7 +206,6 @@ pub struct Replica<F> {
     /// Time of the last response from each peer, which proves a complete round trip.
     last_response_ms: BTreeMap<u64, u64>,
     leadership: (Term, u64),
-    is_commit_unannounced: bool,
     snapshots: snapshots::Snapshots<F>,
     leases: leases::Leases,
     duties: duties::Duties,
@@ -237,7 +236,6 @@ impl<F> Replica<F> {
             now_ms: 0,
             observed: Observed::default(),
             last_response_ms: BTreeMap::new(),
-            is_commit_unannounced: false,
             snapshots,
             leases: leases::Leases::new(reader.applied_index()),
             duties: duties::Duties::default(),
@@ -306,13 +304,12 @@ impl<F> Replica<F> {
             Event::Unreachable(peer) => self.core.step(Input::Unreachable(peer)),
             Event::ConnectionRefused(peer) => self.core.step(Input::ConnectionRefused(peer)),
             Event::RemovalNotice => self.core.step(Input::RemovalNotice),
-            Event::Announce => self.core.step(Input::Announce),
             Event::Request {
                 ticket,
                 request,
                 within_ms,
-                is_relayed,
-            } => self.handle_request(ticket, request, within_ms, is_relayed),
+                relayed_by,
+            } => self.handle_request(ticket, request, within_ms, relayed_by),
             Event::Relayed { ticket, attempt, result } => self.handle_relayed(ticket, attempt, result),
         }
         self.debug_assert_invariants();
@@ -325,6 +322,7 @@ impl<F> Replica<F> {
             self.core.step(Input::Tick);
         }
         self.set_now(now_ms);
+        self.core.step(Input::Load { is_busy: observed.is_busy });
         self.observed = observed;
         self.withdraw_old_offer();
         self.follow_catch_up();
@@ -372,9 +370,7 @@ impl<F> Replica<F> {
             snapshot_wanted,
             witness_snapshots,
             expired,
-            commit_unannounced,
         } = self.core.drain();
-        self.is_commit_unannounced = commit_unannounced;
         self.send(messages);
         for unit in persist {
             // The acknowledgement of these entries can commit an authentication change, so requests must wait from now on (rule 31).
@@ -425,13 +421,7 @@ impl<F> Replica<F> {
         self.leases.has_waiting()
     }
 
-    /// Whether followers lacked the commit index at the last [`drain`](Self::drain). The caller steps [`Event::Announce`] unless an append
-    /// is sent soon.
-    pub fn is_commit_unannounced(&self) -> bool {
-        self.is_commit_unannounced
-    }
-
-    /// Returns the time at which [`drain`](Self::drain) must be called for commands that wait for a larger batch.
+    /// Returns the time at which [`drain`](Self::drain) must be called for requests that wait for a larger batch.
     pub fn batch_deadline_ms(&self) -> Option<u64> {
         self.core.batch_deadline_ms()
     }

@@ -544,7 +544,7 @@ mod tests {
     fn step_detects_wrong_bookkeeping() {
         let mut replica = follower();
         replica.snapshots.arrived = Some((from_leader(MessageType::MsgSnapshot), "forgotten"));
-        replica.step(Event::Announce);
+        replica.step(Event::Unreachable(2));
     }
 
     fn drain(replica: &mut Replica<&'static str>) -> Vec<Job<&'static str>> {

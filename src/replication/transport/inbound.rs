@@ -502,11 +502,11 @@ impl Inner {
             let renewals: Vec<LeaderRequest> = serde_json::from_slice(&body).map_err(Problem::invalid)?;
             let calls = renewals
                 .into_iter()
-                .map(|renewal| self.service.call(renewal, deadline.min(MAX_CALL_DEADLINE)));
+                .map(|renewal| self.service.call(from, renewal, deadline.min(MAX_CALL_DEADLINE)));
             return Ok(json_response(StatusCode::OK, &gather(calls).await));
         }
         let request: LeaderRequest = serde_json::from_slice(&body).map_err(Problem::invalid)?;
-        let outcome = self.service.call(request, deadline.min(MAX_CALL_DEADLINE)).await;
+        let outcome = self.service.call(from, request, deadline.min(MAX_CALL_DEADLINE)).await;
         Ok(json_response(StatusCode::OK, &outcome))
     }
 }

@@ -161,7 +161,7 @@ pub trait PeerService: Send + Sync + 'static {
     /// Enqueues validated messages. Their commit indexes have *not* been checked against the log.
     fn step(&self, from: u64, messages: Vec<Message>) -> Result<(), Busy>;
     /// Executes a relayed request if this member is the leader.
-    fn call(&self, request: LeaderRequest, deadline: Duration) -> BoxFuture<'static, Result<LeaderReply, LeaderError>>;
+    fn call(&self, from: u64, request: LeaderRequest, deadline: Duration) -> BoxFuture<'static, Result<LeaderReply, LeaderError>>;
     /// Returns the local member table for `GET /raft/members`.
     fn members(&self) -> serde_json::Value;
     /// Returns the directory for incoming snapshots. Leftover `incoming-*.tmp` files can be deleted at startup.

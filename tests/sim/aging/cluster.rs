@@ -264,7 +264,8 @@ impl Cluster {
             ticket: self.last_number,
             request,
             within_ms: 5_000,
-            is_relayed: true,
+            // The leader neither retries this request nor counts its sender.
+            relayed_by: Some(raft::INVALID_ID),
         });
         self.settle();
         self.reply.take()

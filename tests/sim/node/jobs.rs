@@ -11,6 +11,8 @@ use crate::world::{Event, World};
 
 /// A peer that initiated no request in this interval may be unable to reach this member.
 const REACHED_WITHIN: u64 = 3 * SECOND;
+/// Length of the periods with and without busy processors.
+const BUSY_TICKS: u64 = 70;
 
 impl Process {
     /// Queues an input. It is processed immediately or, after a short delay, in a batch.
@@ -81,9 +83,6 @@ impl Process {
 
     /// Advances the replica by `ticks` ticks.
     pub fn tick(&mut self, world: &mut World, ticks: u32) {
-        if self.replica.is_commit_unannounced() {
-            self.replica.step(replica::Event::Announce);
-        }
         self.ticks += u64::from(ticks);
         let (now_ms, observed) = (self.now_ms(world), self.observe(world));
         world.machines[self.slot].missed_ticks = 0;
@@ -112,6 +111,7 @@ impl Process {
                 transfers: self.transfers(),
                 ..Vitals::default()
             },
+            is_busy: world.plan.has_busy_periods && (self.ticks / BUSY_TICKS).is_multiple_of(2),
             is_disk_full: world.machines[self.slot].is_full,
             reached_by: self.reached_at.iter().filter(is_recent).map(|(&id, _)| id).collect(),
             unreached_by: others
@@ -129,7 +129,7 @@ impl Process {
         self.progress = self.replica.progress();
     }
 
-    /// Executes all pending jobs. If a read round completes, the next round starts immediately.
+    /// Executes all pending jobs. If that permits a read round, it starts immediately.
     pub fn perform(&mut self, world: &mut World) {
         self.perform_once(world);
         while self.failed.is_none() && self.replica.can_begin_read() && (!self.gathering.is_empty() || self.replica.wants_read()) {

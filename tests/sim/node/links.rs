@@ -12,7 +12,6 @@ use raft::eraftpb::{Message, MessageType};
 use super::{Input, Process};
 use crate::network::{Fate, Packet, PacketBody};
 use crate::plan::{MS, Micros, SECOND};
-use crate::schedules::Schedule;
 use crate::world::{Event, World};
 
 /// Interval at which a narrow link reports progress.
@@ -336,8 +335,7 @@ impl World {
         if machine.is_paused {
             return machine.stalled.push(Event::Arrive(Box::new(flight)));
         }
-        // A quarter of the machines is behind a proxy without duplex requests. The time limits of an impairment assume a direct path.
-        let has_proxy = machine.incarnation % 8 == 1 && !matches!(self.plan.schedule, Some(Schedule::Impairment(..)));
+        let has_proxy = self.plan.has_proxies && machine.incarnation % 8 == 1;
         if id.carrier != Carrier::Single && (has_proxy || machine.boot != flight.peer_boot) {
             return self.respond(origin, id, Response::Broken);
         }

@@ -67,7 +67,7 @@ impl Process {
                     ticket: own_ticket,
                     request,
                     within_ms,
-                    is_relayed: true,
+                    relayed_by: Some(packet.from_member),
                 };
                 self.tell(world, event);
             }

@@ -124,7 +124,7 @@ impl Process {
             ticket,
             request,
             within_ms: until.saturating_sub(world.now) / MS,
-            is_relayed: false,
+            relayed_by: None,
         };
         self.tell(world, event);
     }

@@ -245,7 +245,7 @@ fn manually_added_member_is_bound_to_the_sender_with_its_url() {
     let reader = state.reader();
     let (right, wrong) = (url(2), url(9));
     for elsewhere in [Some(&*wrong), None] {
-        assert_eq!(code(admissions.admit(&reader, &sender(2, elsewhere), follower)), UNKNOWN);
+        assert_eq!(code(admissions.admit(&reader, &sender(2, elsewhere), follower)), PEER_URL_MISMATCH);
     }
     assert_eq!(code(admissions.admit(&reader, &sender(2, Some(&right)), follower)), "admitted");
     let second = SenderIdentity {

@@ -54,13 +54,6 @@ pub(crate) enum Pushed {
     Lost,
 }
 
-/// The limits of a batch. A single message can exceed the maximum.
-#[derive(Clone, Copy)]
-pub(super) struct BatchSize {
-    pub(super) min_bytes: usize,
-    pub(super) max_bytes: usize,
-}
-
 /// Messages in their order, each with its size.
 #[derive(Default)]
 pub(crate) struct Batch {
@@ -177,18 +170,19 @@ impl Backlog {
         }
     }
 
-    pub(super) fn take(&mut self, size: BatchSize) -> Option<Batch> {
-        if self.queued.messages.is_empty() || self.bytes() < size.min_bytes {
+    /// Takes the oldest messages. A single message can exceed `max_bytes`.
+    pub(super) fn take(&mut self, max_bytes: usize) -> Option<Batch> {
+        if self.queued.messages.is_empty() {
             return None;
         }
         // In the common case, take the entire queue without moving messages.
-        if self.bytes() <= size.max_bytes {
+        if self.bytes() <= max_bytes {
             return Some(std::mem::take(&mut self.queued));
         }
         let mut count = 0;
         let mut bytes = 0;
         for (_, next) in &self.queued.messages {
-            if count > 0 && bytes + next > size.max_bytes {
+            if count > 0 && bytes + next > max_bytes {
                 break;
             }
             count += 1;

@@ -17,7 +17,6 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::TransportLimits;
-use backlog::BatchSize;
 pub(crate) use backlog::{Backlog, Batch, Pushed, StreamKind};
 use mode::Mode;
 pub(crate) use mode::{Moment, Route, Turn};
@@ -26,9 +25,12 @@ const FIRST_BACKOFF: Duration = Duration::from_millis(50);
 const MAX_BACKOFF: Duration = Duration::from_millis(500);
 /// Lowest supported bandwidth without a duplex request.
 const MIN_BYTES_PER_SECOND: f64 = 64.0 * 1024.0;
-/// A smaller batch waits while [`SMALL_IN_FLIGHT`] batches are in flight. It grows meanwhile, which saves CPU time.
+/// Size from which the transfer of a batch can take long.
 const SMALL_BATCH_BYTES: usize = 32 * 1024;
-const SMALL_IN_FLIGHT: usize = 2;
+/// Number of batches in flight at which a duplex request takes no further one. It equals the default of `raft.max_inflight`.
+const MAX_IN_FLIGHT: usize = 256;
+/// The same for control batches in their own requests, each of which needs a connection.
+const MAX_SINGLE_IN_FLIGHT: usize = 2;
 /// Checks of the progress per control timeout.
 const CHECKS_PER_TIMEOUT: u32 = 10;
 
@@ -214,41 +216,39 @@ impl Sender {
         started
     }
 
-    /// Returns `None` if the next batch must wait for a result or a handshake.
-    fn next_batch_size(&self, backlog: &Backlog, can_ride: bool, now: Duration) -> Option<BatchSize> {
-        let mut size = BatchSize {
-            min_bytes: 0,
-            max_bytes: self.limits.batch_bytes,
-        };
-        let is_busy = self.in_flight.len() >= SMALL_IN_FLIGHT;
-        match (self.kind, self.mode) {
-            (StreamKind::Control, _) => {
+    /// Returns the maximum size of the next batch, or `None` if it must wait for a result or a handshake.
+    fn next_batch_size(&self, backlog: &Backlog, can_ride: bool, now: Duration) -> Option<usize> {
+        let is_duplex = matches!(self.mode, Mode::Duplex { .. });
+        match self.kind {
+            StreamKind::Control => {
+                let max_in_flight = if is_duplex { MAX_IN_FLIGHT } else { MAX_SINGLE_IN_FLIGHT };
                 // A batch that can be piggybacked needs no request.
-                if is_busy && !can_ride {
+                if self.in_flight.len() >= max_in_flight && !can_ride {
                     return None;
                 }
+                Some(self.limits.batch_bytes)
             }
-            (StreamKind::Append, Mode::Duplex { .. }) => {
+            StreamKind::Append if is_duplex => {
                 // Appends on two connections could overtake each other.
                 if self.in_flight.iter().any(|batch| !batch.is_duplex) {
                     return None;
                 }
-                if is_busy {
-                    if self.in_flight.iter().map(|batch| batch.bytes).sum::<usize>() >= self.limits.window_bytes {
-                        return None;
-                    }
-                    size.min_bytes = SMALL_BATCH_BYTES;
+                // A batch above the window must not leave the link idle until its result.
+                let bytes: usize = self.in_flight.iter().map(|batch| batch.bytes).sum();
+                let is_window_full = self.in_flight.len() > 1 && bytes >= self.limits.window_bytes;
+                if is_window_full || self.in_flight.len() >= MAX_IN_FLIGHT {
+                    return None;
                 }
+                Some(self.limits.batch_bytes)
             }
-            (StreamKind::Append, _) => {
+            StreamKind::Append => {
                 // Each request can use another connection, so only one is in flight. It carries the entire window.
                 if !self.in_flight.is_empty() || self.awaits_duplex(backlog, now) {
                     return None;
                 }
-                size.max_bytes = self.limits.window_bytes;
+                Some(self.limits.window_bytes)
             }
         }
-        Some(size)
     }
 
     /// Whether appends wait for the next duplex request. A single request reports no progress, so a large one needs a long timeout.

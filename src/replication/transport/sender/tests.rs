@@ -6,7 +6,7 @@ use std::time::Duration;
 use raft::eraftpb::{Entry, Message, MessageType};
 
 use super::{Backlog, Batch, BatchResult, Effect, Event, LinkFacts, MAX_BACKOFF, Mode, Moment, Next, Pushed, Route, Sender, StreamKind};
-use super::{SMALL_IN_FLIGHT, TransportLimits, longest_transfer};
+use super::{MAX_IN_FLIGHT, TransportLimits, longest_transfer};
 use crate::testing::random::Random;
 
 const SEEDS: u64 = 40;
@@ -396,16 +396,16 @@ fn each_silence_ends_in_a_timeout_and_probes_end_the_outage() {
 }
 
 #[test]
-fn small_batches_wait_for_a_result() {
+fn batches_wait_for_a_result_only_at_the_limit() {
     for kind in KINDS {
         let mut run = Run::new(kind, 0, Network::Healthy);
         while !matches!(run.sender.mode, Mode::Duplex { .. }) {
             run.push(100);
             run.pass(SECOND);
         }
-        (0..10).for_each(|_| run.push(100));
-        assert_eq!(run.in_flight.len(), SMALL_IN_FLIGHT);
-        assert_eq!(run.backlog.messages(), 10 - SMALL_IN_FLIGHT);
+        (0..MAX_IN_FLIGHT + 10).for_each(|_| run.push(1));
+        assert_eq!(run.in_flight.len(), MAX_IN_FLIGHT);
+        assert_eq!(run.backlog.messages(), 10);
     }
 }
 

@@ -190,8 +190,8 @@ configuration! {
         max_inflight: usize, default 256, Integer(1, 1_024);
         /// Maximum size of an append message. A larger entry is sent in a separate message.
         max_message_bytes: u64, default "1MiB", Size(4 * KIB, 64 * MIB);
-        /// Maximum time for which a member delays a write, so that concurrent writes share one append and one sync. A single client never
-        /// waits. "0s" minimizes the latency at a low load, and uses more CPU time.
+        /// Maximum time for which a member with busy processors or a busy log collects concurrent requests in one batch. A single
+        /// client never waits. "0s" uses more CPU time under load.
         batch_delay: Duration, default "5ms", Duration(secs(0), ms(100));
         /// Maximum number of queued proposals on this member. If the queue is full, writes fail with 429.
         proposal_queue: usize, default 4096, Integer(1, 1_000_000);

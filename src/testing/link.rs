@@ -93,7 +93,7 @@ impl Link {
 
     /// Queues a message of size `bytes`.
     pub fn send(&mut self, message: Message, bytes: usize, now: Duration) {
-        let is_append = StreamKind::of(message.get_msg_type()) == StreamKind::Append;
+        let is_append = self.streams[1].backlog.stream_for(&message) == StreamKind::Append;
         if self.streams[usize::from(is_append)].backlog.push(message, bytes, false, || now) == Pushed::Lost {
             self.outputs.push_back(Output::Unreachable);
         }

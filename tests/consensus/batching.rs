@@ -184,3 +184,26 @@ fn each_follower_learns_of_a_commit_without_a_timer() {
     cluster.queue(1, 1);
     assert_eq!(applied(&mut cluster, 3), before + 1);
 }
+
+#[test]
+fn commands_do_not_wait_for_a_log_that_the_followers_have_overtaken() {
+    let mut cluster = Cluster::led_by(1, &[1, 2, 3]);
+    cluster.member(1).holds_syncs = true;
+    cluster.queue(1, 1);
+    let before = cluster.view(3).last_index;
+    cluster.drops = Some(MessageType::MsgAppendResponse);
+    cluster.queue(1, 1);
+    cluster.queue(1, 1);
+    assert_eq!(cluster.view(3).last_index, before + 2);
+}
+
+#[test]
+fn collected_command_keeps_its_deadline_if_another_caller_leaves() {
+    let mut cluster = busy_cluster();
+    cluster.member(1).holds_applies = true;
+    for _ in 0..9 {
+        cluster.queue(1, 1);
+    }
+    cluster.member(1).callers.pop_first();
+    assert!(cluster.member(1).core.batch_deadline_ms().is_some());
+}

@@ -45,3 +45,24 @@ fn simultaneous_pre_votes_need_one_election() {
     cluster.settle();
     assert_eq!(cluster.view(3).leader, Some(2));
 }
+
+#[test]
+fn reads_cause_no_appends_to_a_lagging_follower() {
+    let mut cluster = Cluster::led_by(1, &[1, 2, 3]);
+    cluster.isolate(3);
+    cluster.member(2).holds_syncs = true;
+    cluster.propose(1);
+    cluster.sent.clear();
+    for token in 0..100 {
+        cluster.member(1).core.step(Input::Read(token));
+        cluster.settle();
+    }
+    assert!(cluster.member(1).core.can_begin_read(), "the rounds are confirmed");
+    assert_eq!(cluster.sent_by(1, MessageType::MsgAppend).len(), 0);
+    cluster.tick(1);
+    assert_eq!(
+        cluster.sent_by(1, MessageType::MsgAppend).len(),
+        1,
+        "a heartbeat still finds lost entries"
+    );
+}

@@ -115,6 +115,14 @@ impl Settings {
     }
 }
 
+/// The machines behind a proxy without duplex requests.
+#[derive(Debug, Clone, Copy)]
+pub enum Proxies {
+    None,
+    Quarter,
+    All,
+}
+
 /// Parameters derived from a seed.
 #[derive(Debug, Clone)]
 pub struct Plan {
@@ -125,8 +133,7 @@ pub struct Plan {
     pub witness_keeps_all: bool,
     /// All members run the newest release from the start. Only this release puts a witness on standby.
     pub starts_upgraded: bool,
-    /// A quarter of the machines is behind a proxy without duplex requests.
-    pub has_proxies: bool,
+    pub proxies: Proxies,
     /// Runs before the safety phase.
     pub schedule: Option<Schedule>,
     pub clients: usize,
@@ -222,7 +229,7 @@ impl Plan {
                 initial_members
             },
             has_witness,
-            has_proxies: true,
+            proxies: Proxies::Quarter,
             starts_upgraded: matches!(class, 2 | 5 | 10),
             replaces_lost,
             witness_keeps_all: matches!(class, 2 | 10),
@@ -258,7 +265,7 @@ impl Plan {
             plan.has_witness = victim.has_witness();
             plan.starts_upgraded = true;
             // The time limits of an impairment assume a direct path.
-            plan.has_proxies = false;
+            plan.proxies = Proxies::None;
             plan.initial_members = if victim.needs_three_members() {
                 3
             } else {

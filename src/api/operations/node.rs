@@ -425,7 +425,7 @@ impl Node {
             Some(stall) => return Some(stall.to_string()),
             None => {}
         }
-        if applied_index + CAUGHT_UP_ENTRIES < view.commit_index {
+        if is_catching_up(view.commit_index.saturating_sub(applied_index), self.shared.data_age()) {
             return Some(format!("applied {applied_index} of {} committed entries", view.commit_index));
         }
         match self.shared.reader.member(self.shared.id) {
@@ -452,6 +452,13 @@ fn alarms_in(mut table: serde_json::Value) -> Option<Alarms> {
     serde_json::from_value(table.get_mut("alarms")?.take()).ok()
 }
 
+/// Whether a member lags too far to be ready. At a high rate, a short pause of apply leaves many entries on all members at once, so the
+/// data must also be old.
+fn is_catching_up(unapplied_entries: u64, data_age: Option<Duration>) -> bool {
+    const MAX_AGE: Duration = Duration::from_secs(4);
+    unapplied_entries > CAUGHT_UP_ENTRIES && data_age.is_none_or(|age| age > MAX_AGE)
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -463,5 +470,13 @@ mod tests {
         let table = json!({"members": []});
         assert_eq!(version_in(&table), "<0.3.0");
         assert!(alarms_in(table).is_none());
+    }
+
+    #[test]
+    fn short_pause_of_apply_keeps_a_member_ready() {
+        assert!(!is_catching_up(5_000, Some(Duration::from_secs(2))));
+        assert!(is_catching_up(5_000, Some(Duration::from_secs(5))));
+        assert!(is_catching_up(5_000, None), "after the start");
+        assert!(!is_catching_up(10, None));
     }
 }

@@ -7,7 +7,7 @@
 //! | Resource | Interval |
 //! |---|---|
 //! | The processors | It grows with each tick in which they are busy, and shrinks with each other tick |
-//! | The leader's log, for writes | It ends with the sync, which a further entry would have to wait for anyway |
+//! | The leader's log, for writes | It ends with the sync, or when the followers have overtaken it |
 //!
 //! This module only delays requests, so safety does not depend on it.
 
@@ -38,6 +38,8 @@ pub(super) struct Batching {
     interval_ms: u64,
     last: Batch,
     last_read_ms: u64,
+    /// The decision of the last drain. A repetition could differ, because callers leave on other threads.
+    writes_at_ms: Option<u64>,
     /// Proposals of followers that wait for the next batch. Each counts as one command. The interval bounds their number.
     forwarded: Vec<Message>,
     /// Highest number of concurrent commands since the last batch was proposed, up to [`FULL_BATCH`].
@@ -83,8 +85,8 @@ impl Consensus {
             return None;
         }
         let log = &self.node.raft.raft_log;
-        // If the followers have committed the entries, a slow local disk is not the limit.
-        if self.is_leader() && log.persisted.max(log.committed) < log.last_index() {
+        // If the followers commit without it, a slow local disk is not the limit.
+        if self.is_leader() && log.persisted < log.last_index() && log.committed <= log.persisted {
             return self.if_future(last.started_ms + self.options.batch_delay_ms);
         }
         let is_in_flight = last.index > log.committed || self.proposals.is_awaited(last.seq);
@@ -97,7 +99,7 @@ impl Consensus {
 
     /// Returns the time at which collected requests can start. The caller must submit its reads and call [`drain`](Self::drain) then.
     pub fn batch_deadline_ms(&self) -> Option<u64> {
-        [self.collects_writes_until(), self.collects_reads_until()]
+        [self.batching.writes_at_ms, self.collects_reads_until()]
             .into_iter()
             .flatten()
             .min()
@@ -127,7 +129,8 @@ impl Consensus {
     /// Proposes the queued commands, unless they are being collected.
     pub(super) fn propose_queued(&mut self) {
         let forwarded = self.batching.forwarded.len();
-        if self.proposals.queued() + forwarded == 0 || self.collects_writes_until().is_some() {
+        self.batching.writes_at_ms = self.collects_writes_until();
+        if self.proposals.queued() + forwarded == 0 || self.batching.writes_at_ms.is_some() {
             return;
         }
         let index = self.propose_forwarded();

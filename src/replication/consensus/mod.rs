@@ -456,6 +456,7 @@ impl Consensus {
             }
             return;
         }
+        let has_responded_in_tick = self.contacts.last_response(message.from) == Some(self.tick);
         self.contacts.note(message.from, self.tick, is_response(&message));
         self.note_alive(message.from);
         self.health.note(&message, self.node.raft.term);
@@ -491,7 +492,13 @@ impl Consensus {
         }
         let is_rejection = kind == MessageType::MsgAppendResponse && message.reject && message.term == self.node.raft.term;
         let (index, before) = (message.index, self.position_of(from));
-        if let Err(error) = self.node.step(message) {
+        let confirms_read = kind == MessageType::MsgHeartbeatResponse && !message.context.is_empty() && message.term == self.node.raft.term;
+        let stepped = if confirms_read && has_responded_in_tick {
+            self.step_without_append(message)
+        } else {
+            self.node.step(message)
+        };
+        if let Err(error) = stepped {
             tracing::debug!(%error, ?kind, "failed to step a Raft message");
         }
         if is_rejection && self.is_leader() {
@@ -581,7 +588,7 @@ impl Consensus {
 
     /// Whether this leader and the follower that asks for a read index or relays a renewal are a quorum, as in a cluster of three.
     ///
-    /// The follower accepts the response only if it has no higher term. Both have then been in this term or an earlier one after the read
+    /// A follower asks only the leader of its current term. Both have thus been in this term or an earlier one after the request
     /// arrived, which is all that a round of heartbeats would prove (rule 16).
     pub(crate) fn is_confirmed_by(&self, follower: u64) -> bool {
         let raft = &self.node.raft;

@@ -539,17 +539,6 @@ mod tests {
     }
 
     #[test]
-    fn large_commands_do_not_wait_for_each_other() {
-        let mut proposals = Proposals::new(7, 3);
-        proposals.add(proposal("a", 100).0, 0);
-        proposals.pack(1 << 20, 1, 0);
-        let mut large = proposal("b", 100).0;
-        large.body = vec![0; MIN_BATCH_BYTES].into();
-        proposals.add(large, 0);
-        assert!(proposals.has_large_batch());
-    }
-
-    #[test]
     fn entry_size_is_limited_except_for_a_single_large_command() {
         let mut proposals = Proposals::new(7, 3);
         for key in ["a", "b"] {

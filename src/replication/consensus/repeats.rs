@@ -7,7 +7,7 @@
 //! Each resulting append is one that Raft could have sent itself, so safety does not depend on this module.
 
 use raft::ProgressState;
-use raft::eraftpb::MessageType;
+use raft::eraftpb::{Message, MessageType};
 
 use super::Consensus;
 use super::units::LogIndex;
@@ -34,6 +34,24 @@ impl Consensus {
             self.sent.shorten(message, self.tick);
             true
         });
+    }
+
+    /// Steps the response to the heartbeat of a read round. raft-rs would send an append to a peer with entries in flight, or build a whole
+    /// probe for a lagging one. That finds losses, for which once per tick is enough.
+    pub(super) fn step_without_append(&mut self, response: Message) -> raft::Result<()> {
+        let peer = response.from;
+        let Some(progress) = self.node.raft.mut_prs().get_mut(peer) else {
+            return self.node.step(response);
+        };
+        let was_paused = progress.paused;
+        // raft-rs sends nothing in this state. A response of the current term does not change the state.
+        let state = std::mem::replace(&mut progress.state, ProgressState::Snapshot);
+        let stepped = self.node.step(response);
+        if let Some(progress) = self.node.raft.mut_prs().get_mut(peer) {
+            progress.state = state;
+            progress.paused = was_paused;
+        }
+        stepped
     }
 
     /// Returns the part of a peer's progress that a rejection changes, unless Raft ignores it.

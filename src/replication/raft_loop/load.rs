@@ -83,4 +83,17 @@ mod tests {
         }
         assert!(sample("").is_none());
     }
+
+    #[test]
+    fn load_compares_with_the_previous_call() {
+        let file = tempfile::tempfile().unwrap();
+        let mut load = Load {
+            statistics: file.try_clone().ok(),
+            last: None,
+        };
+        for (text, is_busy) in [("1 1 1\n", false), ("1 9000000000000 2\n", true), ("1 9000000000000 2\n", false)] {
+            file.write_all_at(text.as_bytes(), 0).unwrap();
+            assert_eq!(load.was_busy(), is_busy, "{text}");
+        }
+    }
 }

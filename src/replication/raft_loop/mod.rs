@@ -440,7 +440,7 @@ impl RaftLoop {
     /// wake-up event.
     fn perform(&mut self) {
         self.perform_once();
-        while self.replica.can_begin_read() && (self.shared.reads.is_wanted() || self.replica.wants_read()) {
+        if self.replica.can_begin_read() && (self.shared.reads.is_wanted() || self.replica.wants_read()) {
             self.perform_once();
         }
     }

@@ -84,6 +84,7 @@ impl Renewals {
         shared: &Arc<NodeShared>,
         transport: &Transport,
     ) -> Option<u64> {
+        self.overdue.retain_mut(has_tasks);
         let overdue: usize = self.overdue.iter().map(JoinSet::len).sum();
         let kinds = [
             (&mut self.punctual, MAX_OVERLAPPING.saturating_sub(overdue)),
@@ -113,7 +114,6 @@ impl Renewals {
     /// Sends the waiting renewals. Called on every tick.
     pub(super) fn send(&mut self, shared: &Arc<NodeShared>, transport: &Transport) {
         // One slow batch must not limit all later renewals to one round per tick.
-        self.overdue.retain_mut(has_tasks);
         if has_tasks(&mut self.punctual.in_flight) {
             self.overdue.push(std::mem::take(&mut self.punctual.in_flight));
         }

@@ -512,7 +512,7 @@ async fn forwarded_write_that_is_too_large_for_an_older_member_is_dropped() {
     member.end().await;
 }
 
-/// The test does not yield, so each batch stays in flight.
+/// Each batch stays in flight until the test yields.
 #[tokio::test]
 async fn relayed_renewals_wait_only_for_busy_processors_or_their_limit() {
     let member = begin();
@@ -539,6 +539,13 @@ async fn relayed_renewals_wait_only_for_busy_processors_or_their_limit() {
     renewals.send(shared, &member.transport);
     assert_eq!(renewals.waiting(), 0, "a tick ends the wait");
     assert_eq!(relay(&mut renewals, None), (1, None), "the batches of earlier ticks count");
+    // The batches fail at once, because the transport knows no peer.
+    for _ in 0..100 {
+        tokio::task::yield_now().await;
+    }
+    for _ in 0..MAX_OVERLAPPING {
+        assert_eq!(relay(&mut renewals, None), (0, None), "finished batches do not count");
+    }
     member.end().await;
 }
 

@@ -6,7 +6,8 @@
 //!
 //! A relayed renewal needs no round if its follower and the leader are a quorum. The follower relays only to the leader of its current
 //! term, so neither had voted in a later term when the renewal arrived at the follower. Each later leader needs one of their votes. It is
-//! therefore elected after that arrival, and gives the lease a full TTL from a time after the holder sent the renewal.
+//! therefore elected after that arrival, and gives the lease its full TTL, or continues from a record that covers the renewal. Either way,
+//! the lease lasts its TTL from the time at which the holder sent the renewal.
 //!
 //! `lease_clock` tracks the deadlines. The leader proposes `LeaseExpire`, and each member deletes the attached keys when it applies that
 //! command. A large lease stays with the TTL 0 after each step, so that any leader proposes the next step.

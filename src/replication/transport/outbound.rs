@@ -267,7 +267,8 @@ impl Transport {
             };
             // Only Raft responses qualify. Piggybacked requests would make an unreachable peer appear reachable.
             let can_ride = is_response(&message) && peer.link.rides.is_any();
-            let queue = peer.link.queue(StreamKind::of(kind));
+            let stream = peer.link.append.backlog.lock().stream_for(&message);
+            let queue = peer.link.queue(stream);
             match queue.push(message, can_ride) {
                 Pushed::First => match wake.get_mut(waiting) {
                     Some(slot) => (*slot, waiting) = (Some(queue), waiting + 1),

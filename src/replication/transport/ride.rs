@@ -50,7 +50,10 @@ impl Rides {
     /// Whether a response may be waiting.
     pub(super) fn is_any(&self) -> bool {
         let places = self.0.lock();
-        places.append.is_some() || places.control.is_some()
+        [&places.append, &places.control]
+            .into_iter()
+            .flatten()
+            .any(|place| !place.is_closed())
     }
 
     /// Passes a batch to a waiting response, or returns it if none is waiting. A batch is never sent both ways.
@@ -90,7 +93,11 @@ pub(super) fn expects_response(messages: &[Message]) -> bool {
 pub(super) fn probes_reachability(message: &Message) -> bool {
     matches!(
         message.get_msg_type(),
-        MessageType::MsgHeartbeat | MessageType::MsgRequestVote | MessageType::MsgRequestPreVote | MessageType::MsgTimeoutNow
+        MessageType::MsgAppend
+            | MessageType::MsgHeartbeat
+            | MessageType::MsgRequestVote
+            | MessageType::MsgRequestPreVote
+            | MessageType::MsgTimeoutNow
     )
 }
 
@@ -132,6 +139,7 @@ mod tests {
     async fn timed_out_response_is_empty_and_consumes_no_batch() {
         let rides = Rides::default();
         assert_eq!(rides.wait(StreamKind::Control).await, Bytes::new());
+        assert!(!rides.is_any());
         assert_eq!(rides.give(Bytes::from_static(b"late")), Err(Bytes::from_static(b"late")));
     }
 }

@@ -1,11 +1,13 @@
 //! The latency of each kind of request, in round trips between members. Requests arrive independently, and no resource is busy.
 
+use metcd::replication::replica;
 use metcd::state::command::{Body, LeaseGrant};
+use raft::eraftpb::{Message, MessageType};
 
 use super::{Client, Intent, choose_read, write};
 use crate::calls::Request;
 use crate::network::Network;
-use crate::plan::{MS, Micros, Plan, SECOND, Settings};
+use crate::plan::{MS, Micros, Plan, Proxies, SECOND, Settings};
 use crate::rng::Rng;
 use crate::world::World;
 
@@ -31,6 +33,10 @@ struct Trial {
 
 impl Trial {
     fn new(members: u64, has_witness: bool) -> Trial {
+        Trial::behind(Proxies::None, members, has_witness)
+    }
+
+    fn behind(proxies: Proxies, members: u64, has_witness: bool) -> Trial {
         let settings = Settings {
             faults_until: 0,
             ..Settings::new(0)
@@ -39,7 +45,7 @@ impl Trial {
         let plan = Plan {
             initial_members: members,
             has_witness,
-            has_proxies: false,
+            proxies,
             has_busy_periods: false,
             // An unjustified wait must exceed the local work.
             batch_delay_ms: 100,
@@ -163,6 +169,23 @@ fn two_members_and_a_witness() {
     assert_round_trips(3, true, 1.0);
 }
 
+/// Such a path has one request for entries, which the commit index of the previous put must not occupy.
+#[test]
+fn sequential_puts_take_one_round_trip_without_duplex_requests() {
+    let mut trial = Trial::behind(Proxies::All, 3, false);
+    let leader = trial.world.leader().unwrap();
+    let began = trial.world.now;
+    for _ in 0..REQUESTS {
+        let client = trial.send(Kind::Put, leader);
+        while !trial.is_complete(Kind::Put, client) && trial.world.violation.is_none() {
+            trial.world.run_until(trial.world.now + MS);
+        }
+        assert!(trial.world.clients[client].has_written);
+    }
+    let mean = (trial.world.now - began) / REQUESTS as Micros;
+    assert!(mean <= ROUND_TRIP + LOCAL_WORK, "{mean} µs");
+}
+
 /// Returns whether a renewal succeeds through the only follower that the leader can reach.
 fn renews_with_one_follower(members: u64) -> bool {
     let mut trial = Trial::new(members, false);
@@ -178,4 +201,31 @@ fn renews_with_one_follower(members: u64) -> bool {
 #[test]
 fn follower_confirms_its_renewal_only_if_it_is_a_quorum_with_the_leader() {
     assert_eq!([3, 4, 5].map(renews_with_one_follower), [true, false, false]);
+}
+
+/// The leader would take the renewal as proof that the follower is still in its term.
+#[test]
+fn follower_in_a_later_term_relays_no_renewal_to_its_former_leader() {
+    let mut trial = Trial::new(3, false);
+    let leader = trial.world.leader().unwrap();
+    let follower = usize::from(leader == 0);
+    let candidate = 3 - leader - follower;
+    trial.world.hold(candidate);
+    trial.world.with_process(follower, |process, world| {
+        let request = Message {
+            msg_type: MessageType::MsgRequestVote,
+            from: candidate as u64 + 1,
+            to: process.id,
+            term: process.view.term + 1,
+            context: raft::CAMPAIGN_TRANSFER.into(),
+            ..Message::default()
+        };
+        process.replica.step(replica::Event::Message(request));
+        process.perform(world);
+    });
+    trial.send(Kind::Renewal, follower);
+    trial.world.run_until(trial.world.now + 2 * ROUND_TRIP);
+    assert_eq!(trial.world.stats.renewals, 0);
+    trial.world.run_until(trial.world.now + TIMEOUT);
+    assert_eq!(trial.world.stats.renewals, 1, "the next leader confirms it");
 }

@@ -132,7 +132,7 @@ impl Process {
     /// Executes all pending jobs. If that permits a read round, it starts immediately.
     pub fn perform(&mut self, world: &mut World) {
         self.perform_once(world);
-        while self.failed.is_none() && self.replica.can_begin_read() && (!self.gathering.is_empty() || self.replica.wants_read()) {
+        if self.replica.can_begin_read() && (!self.gathering.is_empty() || self.replica.wants_read()) {
             self.perform_once(world);
         }
         let deadline_ms = self.replica.batch_deadline_ms();

@@ -11,7 +11,7 @@ use raft::eraftpb::{Message, MessageType};
 
 use super::{Input, Process};
 use crate::network::{Fate, Packet, PacketBody};
-use crate::plan::{MS, Micros, SECOND};
+use crate::plan::{MS, Micros, Proxies, SECOND};
 use crate::world::{Event, World};
 
 /// Interval at which a narrow link reports progress.
@@ -335,7 +335,11 @@ impl World {
         if machine.is_paused {
             return machine.stalled.push(Event::Arrive(Box::new(flight)));
         }
-        let has_proxy = self.plan.has_proxies && machine.incarnation % 8 == 1;
+        let has_proxy = match self.plan.proxies {
+            Proxies::None => false,
+            Proxies::Quarter => machine.incarnation % 8 == 1,
+            Proxies::All => true,
+        };
         if id.carrier != Carrier::Single && (has_proxy || machine.boot != flight.peer_boot) {
             return self.respond(origin, id, Response::Broken);
         }

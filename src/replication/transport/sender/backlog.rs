@@ -79,6 +79,8 @@ pub(crate) struct Backlog {
     unanswered_since: Option<Duration>,
     /// An append did not fit, and earlier messages are still queued or in flight.
     has_overflowed: bool,
+    /// The path has passed no handshake, so each batch needs its own request.
+    pub(super) has_single_requests: bool,
     /// An empty batch is requested although the peer is not down.
     pub(crate) wants_probe: bool,
     /// Number of dropped messages.
@@ -99,6 +101,7 @@ impl Backlog {
             outage: None,
             unanswered_since: None,
             has_overflowed: false,
+            has_single_requests: false,
             wants_probe: false,
             dropped: 0,
             failures: 0,
@@ -125,6 +128,17 @@ impl Backlog {
         self.queued.bytes += bytes;
         self.queued.messages.push_back((message, bytes));
         if first { Pushed::First } else { Pushed::Behind }
+    }
+
+    /// Selects the stream of a message. This must be the backlog of the append stream.
+    pub(crate) fn stream_for(&self, message: &Message) -> StreamKind {
+        let is_empty_append = message.get_msg_type() == MessageType::MsgAppend && message.entries.is_empty();
+        // A new commit index would occupy the only request for appends, and delay the client's next write by a round trip. While that
+        // stream is idle, there are no entries to overtake.
+        if is_empty_append && self.has_single_requests && !self.is_busy() && !self.is_down() {
+            return StreamKind::Control;
+        }
+        StreamKind::of(message.get_msg_type())
     }
 
     /// Returns the number of queued messages.

@@ -185,6 +185,7 @@ impl Sender {
     /// Returns the next action. With `can_ride`, a response to the peer waits for a batch to piggyback.
     pub(crate) fn poll(&mut self, backlog: &mut Backlog, can_ride: bool, moment: Moment) -> Next {
         self.maybe_replace_duplex(backlog, moment);
+        backlog.has_single_requests = !self.mode.is_tested();
         if let Some(size) = self.next_batch_size(backlog, can_ride, moment.now)
             && let Some(batch) = backlog.take(size)
         {
@@ -221,9 +222,14 @@ impl Sender {
         let is_duplex = matches!(self.mode, Mode::Duplex { .. });
         match self.kind {
             StreamKind::Control => {
-                let max_in_flight = if is_duplex { MAX_IN_FLIGHT } else { MAX_SINGLE_IN_FLIGHT };
-                // A batch that can be piggybacked needs no request.
-                if self.in_flight.len() >= max_in_flight && !can_ride {
+                // A batch that can be piggybacked needs no request. It can still turn out to have a heartbeat.
+                let max_singles = if can_ride { 4 * MAX_SINGLE_IN_FLIGHT } else { MAX_SINGLE_IN_FLIGHT };
+                let is_full = if is_duplex {
+                    self.in_flight.len() >= MAX_IN_FLIGHT && !can_ride
+                } else {
+                    self.in_flight.iter().filter(|batch| !batch.is_duplex).count() >= max_singles
+                };
+                if is_full {
                     return None;
                 }
                 Some(self.limits.batch_bytes)

@@ -6,7 +6,7 @@ use std::time::Duration;
 use raft::eraftpb::{Entry, Message, MessageType};
 
 use super::{Backlog, Batch, BatchResult, Effect, Event, LinkFacts, MAX_BACKOFF, Mode, Moment, Next, Pushed, Route, Sender, StreamKind};
-use super::{MAX_IN_FLIGHT, TransportLimits, longest_transfer};
+use super::{MAX_IN_FLIGHT, MAX_SINGLE_IN_FLIGHT, TransportLimits, longest_transfer};
 use crate::testing::random::Random;
 
 const SEEDS: u64 = 40;
@@ -406,6 +406,24 @@ fn batches_wait_for_a_result_only_at_the_limit() {
         (0..MAX_IN_FLIGHT + 10).for_each(|_| run.push(1));
         assert_eq!(run.in_flight.len(), MAX_IN_FLIGHT);
         assert_eq!(run.backlog.messages(), 10);
+    }
+}
+
+#[test]
+fn control_messages_pass_an_outdated_duplex_request_up_to_a_limit() {
+    let mut run = Run::new(StreamKind::Control, 0, Network::Healthy);
+    while !matches!(run.sender.mode, Mode::Duplex { .. }) {
+        run.push(100);
+        run.pass(SECOND);
+    }
+    (0..10).for_each(|_| run.push(100));
+    run.route.known_boot += 1;
+    (0..10).for_each(|_| run.push(100));
+    assert_eq!(run.in_flight.len(), 10 + MAX_SINGLE_IN_FLIGHT);
+    let moment = run.moment();
+    while run.sender.next_batch_size(&run.backlog, true, run.now).is_some() {
+        run.sender.start(100, &mut run.backlog, moment);
+        assert!(run.sender.in_flight.len() < 20, "a waiting response lifts the limit");
     }
 }
 

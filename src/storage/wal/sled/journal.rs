@@ -187,6 +187,23 @@ impl Journal {
         Ok(bytes)
     }
 
+    /// Returns the half of the last append.
+    pub(super) fn current_half(&self) -> usize {
+        self.current
+    }
+
+    /// Reads a part of a frame. `O_DIRECT` needs whole blocks and an aligned buffer.
+    pub(super) fn read(&self, half: usize, offset: u64, length: usize) -> Result<Vec<u8>, WalError> {
+        let skipped = (offset % BLOCK_BYTES as u64) as usize;
+        let whole_blocks = (skipped + length).next_multiple_of(BLOCK_BYTES);
+        let mut buffer = vec![0; whole_blocks + BLOCK_BYTES];
+        let begin = buffer.as_ptr().align_offset(BLOCK_BYTES);
+        let blocks = &mut buffer[begin..begin + whole_blocks];
+        let read = self.halves[half].read_exact_at(blocks, offset - skipped as u64);
+        read.map_err(io_error("read", &self.paths[half]))?;
+        Ok(blocks[skipped..skipped + length].to_vec())
+    }
+
     /// fdatasyncs so far.
     pub(super) fn syncs(&self) -> u64 {
         self.syncs

@@ -3,7 +3,7 @@
 //! 1. When the half is started, it gets a segment number and an empty spare file. sled stores locations in that future segment.
 //! 2. When the half would be reused, the spare file gets the name of the segment, and both files exchange their names atomically.
 //!
-//! Before the exchange, the segment is missing or empty. Reads then use the records in memory, and a restart copies them from the journal,
+//! Before the exchange, the segment is missing or empty. Reads then use the journal, and a restart copies the records from there,
 //! as it does for each location that does not hold its record. Older releases therefore open the log in each state.
 //!
 //! Without an [`Exchanger`] for the file system, no half is kept.
@@ -230,7 +230,7 @@ mod tests {
     use bytes::Bytes;
     use raft::eraftpb::{Entry, HardState};
 
-    use super::super::SledBackend;
+    use super::super::{SledBackend, TailRecord};
     use super::*;
     use crate::storage::wal::LogStart;
     use crate::storage::wal::checked::Backend as _;
@@ -327,6 +327,20 @@ mod tests {
         assert!(first.iter().all(|half| segments.contains(half) == can_exchange));
         log.append(130, 100);
         assert_eq!(log.backend.kept.first_unreadable_seq(), u64::MAX);
+    }
+
+    #[test]
+    fn kept_records_are_read_from_the_journal_with_direct_io() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = Log {
+            backend: SledBackend::open(dir.path(), Options { sync: true, ..OPTIONS }).unwrap(),
+            records: Vec::new(),
+        };
+        log.append(14, LARGE);
+        let can_exchange = Exchanger::after_trial(&dir.path().join("trial")).is_some();
+        let mut tail = log.backend.tail.iter();
+        let has_copy = tail.any(|(.., record)| matches!(record, TailRecord::InMemory(bytes) if bytes.len() > LARGE));
+        assert_eq!(has_copy, !can_exchange);
     }
 
     #[test]

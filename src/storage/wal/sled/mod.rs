@@ -23,7 +23,7 @@
 //!
 //! `flush_async` is not used, because it can hang. `apply_batch` is not used, because it writes keys in random order and seals sled's
 //! buffer twice, and the journal already makes units atomic. Records are removed in steps of [`STEP_RECORDS`](table::STEP_RECORDS). Entries
-//! that are not in sled yet are read from memory, bounded by the journal size.
+//! that are not in sled yet are read from memory or from the journal.
 
 mod checkpointer;
 mod journal;
@@ -32,7 +32,11 @@ mod options;
 mod segments;
 mod table;
 
-use std::{collections::VecDeque, fs::File, path::Path};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    fs::File,
+    path::Path,
+};
 
 use bytes::Bytes;
 
@@ -49,7 +53,17 @@ use checkpointer::{Checkpointer, Journaled};
 use journal::Journal;
 use kept_halves::KeptHalves;
 pub(crate) use options::Options;
+use segments::RecordLocation;
 use table::Table;
+
+enum TailRecord {
+    InMemory(Bytes),
+    /// A large record stays in the tail until its half has become a segment. In memory, that would cost the size of the entire journal.
+    InJournal {
+        half: usize,
+        place: RecordLocation,
+    },
+}
 
 /// The sled [`Backend`]. The field order stops the thread first and releases the lock last.
 pub(crate) struct SledBackend {
@@ -57,7 +71,7 @@ pub(crate) struct SledBackend {
     journal: Journal,
     kept: KeptHalves,
     /// Records that sled may not have yet, as ascending (index, unit sequence number, record). They shadow sled from their first index on.
-    tail: VecDeque<(u64, u64, Bytes)>,
+    tail: VecDeque<(u64, u64, TailRecord)>,
     meta: Option<Vec<u8>>,
     table: Table,
     fence: DurabilityRecord,
@@ -99,13 +113,19 @@ impl SledBackend {
         })
     }
 
-    fn apply_to_tail(&mut self, unit: &Unit) {
+    fn apply_to_tail(&mut self, unit: &Unit, kept: &BTreeMap<u64, RecordLocation>) {
         let from = removed_at_once(unit.remove).map_or(u64::MAX, |(from, _)| from);
         while self.tail.back().is_some_and(|(index, ..)| *index >= from) {
             self.tail.pop_back();
         }
-        self.tail
-            .extend(unit.records.iter().map(|(index, record)| (*index, unit.seq, record.clone())));
+        let half = self.journal.current_half();
+        for (index, record) in &unit.records {
+            let record = match kept.get(index) {
+                Some(&place) => TailRecord::InJournal { half, place },
+                None => TailRecord::InMemory(record.clone()),
+            };
+            self.tail.push_back((*index, unit.seq, record));
+        }
     }
 }
 
@@ -133,7 +153,11 @@ impl Backend for SledBackend {
         }
         let skip = usize::try_from(low.saturating_sub(tail_first)).unwrap_or(usize::MAX);
         for (index, _, record) in self.tail.iter().skip(skip).take_while(|(index, ..)| *index < high) {
-            if visit(*index, record)?.is_break() {
+            let flow = match record {
+                TailRecord::InMemory(record) => visit(*index, record)?,
+                TailRecord::InJournal { half, place } => visit(*index, &self.journal.read(*half, place.offset, place.length as usize)?)?,
+            };
+            if flow.is_break() {
                 break;
             }
         }
@@ -152,7 +176,7 @@ impl Backend for SledBackend {
             self.tail.pop_front();
         }
         let bytes = self.journal.append(&unit)?;
-        self.apply_to_tail(&unit);
+        self.apply_to_tail(&unit, &kept);
         self.meta = None;
         self.checkpointer.enqueue(Journaled { unit, bytes, kept });
         Ok(())

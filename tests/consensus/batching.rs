@@ -178,11 +178,16 @@ fn reads_are_collected_for_an_interval_that_follows_the_load() {
 }
 
 #[test]
-fn each_follower_learns_of_a_commit_without_a_timer() {
+fn only_a_follower_without_waiting_clients_learns_of_a_commit_later() {
     let mut cluster = busy_cluster();
     let before = applied(&mut cluster, 3);
+    cluster.member(2).has_watches = true;
     cluster.queue(1, 1);
+    assert_eq!([2, 3].map(|id| applied(&mut cluster, id)), [before + 1, before]);
+    assert!(cluster.member(1).core.batch_deadline_ms().is_some());
+    cluster.pass_ms(2);
     assert_eq!(applied(&mut cluster, 3), before + 1);
+    assert_eq!(cluster.member(1).core.batch_deadline_ms(), None);
 }
 
 #[test]
@@ -200,6 +205,7 @@ fn commands_do_not_wait_for_a_log_that_the_followers_have_overtaken() {
 #[test]
 fn collected_command_keeps_its_deadline_if_another_caller_leaves() {
     let mut cluster = busy_cluster();
+    cluster.members.values_mut().for_each(|member| member.has_watches = true);
     cluster.member(1).holds_applies = true;
     for _ in 0..9 {
         cluster.queue(1, 1);

@@ -49,6 +49,7 @@ pub struct Member {
     pub applies_unsynced: bool,
     /// The index of an entry that needs the sync anyway, like an authentication change.
     pub needs_sync: Option<u64>,
+    pub has_watches: bool,
     /// Blocks the reads from the log.
     pub holds_fetches: bool,
     /// The input of the health check, which adds the pending sync.
@@ -212,6 +213,7 @@ impl Cluster {
             holds_applies: false,
             applies_unsynced: false,
             needs_sync: None,
+            has_watches: false,
             holds_fetches: false,
             vitals: Vitals::default(),
             callers: BTreeMap::new(),
@@ -377,12 +379,13 @@ impl Cluster {
     fn work(&mut self, id: u64) -> bool {
         let member = self.members.get_mut(&id).expect("a member");
         let Effects {
-            messages,
+            mut messages,
             persist,
             mut apply,
             fetch,
             ..
         } = member.core.drain();
+        member.core.mark_idle(&mut messages, || member.has_watches);
         if member.applies_unsynced {
             apply.extend(member.core.take_unsynced(|entry| member.needs_sync == Some(entry.index)));
         }

@@ -16,6 +16,9 @@ fn overwrite(message: &mut Message, number: u64, mark: i64) {
         message.log_term = number;
         message.commit_term = number;
     }
+    if kind == MsgAppendResponse {
+        message.commit_term = number;
+    }
     if [MsgAppendResponse, MsgHeartbeatResponse, MsgSnapshot].contains(&kind) {
         message.priority = mark;
     }

@@ -97,12 +97,14 @@ impl Consensus {
         self.collects_until(last.started_ms)
     }
 
-    /// Returns the time at which collected requests can start. The caller must submit its reads and call [`drain`](Self::drain) then.
+    /// Returns the time at which collected work can start. The caller must submit its reads and call [`drain`](Self::drain) then.
     pub fn batch_deadline_ms(&self) -> Option<u64> {
-        [self.batching.writes_at_ms, self.collects_reads_until()]
-            .into_iter()
-            .flatten()
-            .min()
+        let deadlines_ms = [
+            self.batching.writes_at_ms,
+            self.collects_reads_until(),
+            self.announcements.deadline_ms(),
+        ];
+        deadlines_ms.into_iter().flatten().min()
     }
 
     /// Queues the proposal of a follower. Only a leader that stores data accepts it. Otherwise, the sender retries in the next term.

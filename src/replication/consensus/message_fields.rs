@@ -8,6 +8,7 @@
 //! | `reject_hint` | the same | longest recent wait of the sender, in milliseconds | `health::report` |
 //! | `log_term` | the same | twice the number of the impaired resource, plus 1 for a stall | `health::report` |
 //! | `commit_term` | the same | duration of the impairment, in seconds | `health::report` |
+//! | `commit_term` | `MsgAppendResponse` | [`IDLE_MARK`]: no client of the sender waits for a commit | `announce` |
 //! | `priority` | `MsgAppendResponse`, `MsgHeartbeatResponse` | [`WITNESS_MARK`]: the sender is a witness | `witness` |
 //! | `priority` | `MsgSnapshot` | [`WITNESS_MARK`]: the snapshot has no keys | `witness` |
 //!
@@ -16,3 +17,5 @@
 
 /// Value of `Message::priority` in the responses of a witness and in snapshots for a witness. raft-rs reads the field only in vote requests.
 pub const WITNESS_MARK: i64 = -1;
+/// Value of `Message::commit_term` in the acknowledgements of a follower without waiting clients.
+pub(super) const IDLE_MARK: u64 = 1;

@@ -13,6 +13,7 @@
 //!
 //! Debug builds check the bookkeeping after each step ([`invariants`]).
 
+mod announce;
 mod batching;
 mod cluster_clock;
 mod contacts;
@@ -114,6 +115,7 @@ pub struct Consensus {
     health: health::Health,
     resignation: Option<resign::Resignation>,
     batching: batching::Batching,
+    announcements: announce::Announcements,
     sent: sent::Sent,
     leaving: leaving::Leaving,
     suspicion: Option<leader_crash::Suspicion>,
@@ -187,6 +189,7 @@ impl Consensus {
             delivery,
             resignation: None,
             batching: batching::Batching::default(),
+            announcements: announce::Announcements::default(),
             sent: sent::Sent::default(),
             leaving: leaving::Leaving::default(),
             suspicion: None,
@@ -341,6 +344,8 @@ impl Consensus {
         self.propose_queued();
         self.begin_read_round();
         self.handle_readies();
+        self.announce_commit();
+        self.handle_readies();
         self.draw_election_timeout();
         self.omit_sent_entries();
         self.mark_responses();
@@ -460,6 +465,7 @@ impl Consensus {
         self.contacts.note(message.from, self.tick, is_response(&message));
         self.note_alive(message.from);
         self.health.note(&message, self.node.raft.term);
+        self.announcements.note_received(&message);
         self.note_departing(&message);
         self.note_witness(&message);
         self.note_candidate(&message);
@@ -655,8 +661,7 @@ fn raft_config(options: &Options, applied_index: LogIndex) -> raft::Config {
         check_quorum: true,
         pre_vote: true,
         read_only_option: raft::ReadOnlyOption::Safe,
-        // Clients of any follower can wait for a commit, in a write, a watch or a lock.
-        skip_bcast_commit: false,
+        skip_bcast_commit: true,
         batch_append: true,
         priority: 0,
         max_uncommitted_size: MAX_UNCOMMITTED_BYTES,

@@ -49,6 +49,7 @@ impl Consensus {
             // the messages of later Readies.
             held.extend(messages);
         } else {
+            self.announcements.note_sent(&messages);
             self.effects.messages.extend(messages);
         }
 

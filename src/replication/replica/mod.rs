@@ -362,7 +362,7 @@ impl<F> Replica<F> {
         self.begin_renewals();
         self.begin_withdrawal();
         let Effects {
-            messages,
+            mut messages,
             persist,
             mut apply,
             reads,
@@ -371,6 +371,7 @@ impl<F> Replica<F> {
             witness_snapshots,
             expired,
         } = self.core.drain();
+        self.core.mark_idle(&mut messages, || self.reader.may_have_watches());
         self.send(messages);
         for unit in persist {
             // The acknowledgement of these entries can commit an authentication change, so requests must wait from now on (rule 31).

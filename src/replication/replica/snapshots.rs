@@ -547,6 +547,24 @@ mod tests {
         replica.step(Event::Unreachable(2));
     }
 
+    #[test]
+    fn acknowledgement_is_idle_only_without_a_watch() {
+        for (has_watch, mark) in [(false, 1), (true, 0)] {
+            let mut replica = follower();
+            let filter = crate::state::watch::WatchFilter::of(crate::state::command::KeySpan::prefix(b"k"));
+            let _watch = has_watch.then(|| replica.reader.watch(filter, replica.reader.revision()).unwrap());
+            replica.step(Event::Message(Message {
+                index: 1,
+                log_term: 1,
+                ..from_leader(MessageType::MsgAppend)
+            }));
+            let mut jobs = drain(&mut replica);
+            replica.step(Event::Persisted(1));
+            jobs.extend(drain(&mut replica));
+            assert!(jobs.iter().any(|job| matches!(job, Job::Send(sent) if sent[0].commit_term == mark)));
+        }
+    }
+
     fn drain(replica: &mut Replica<&'static str>) -> Vec<Job<&'static str>> {
         let mut jobs = Vec::new();
         replica.drain(&mut jobs);

@@ -391,6 +391,11 @@ impl StateReader {
         self.shared.with(|published| published.reports.lacks(report.member, report.index))
     }
 
+    /// Returns `false` only if no watch, long poll or lock waits for a change. It does not wait for the writer.
+    pub(crate) fn may_have_watches(&self) -> bool {
+        self.shared.hub.try_lock().is_none_or(|hub| hub.has_watchers())
+    }
+
     /// Opens a watch that delivers all revisions after `after_revision`. Can fail with `Compacted` or `FutureRevision`.
     pub fn watch(&self, filter: WatchFilter, after_revision: u64) -> Result<Watcher, ReadError> {
         let current = self.revision();

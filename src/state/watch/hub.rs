@@ -88,6 +88,10 @@ impl Hub {
         self.head
     }
 
+    pub(in crate::state) fn has_watchers(&self) -> bool {
+        !self.groups.is_empty()
+    }
+
     /// Appends the changes of one batch. Returns the groups to wake after the revision is published.
     pub(in crate::state) fn append(&mut self, head: u64, events: Vec<RowEvent>) -> Vec<Arc<Group>> {
         self.head = head;

@@ -1,7 +1,8 @@
 //! The latency of each kind of request, in round trips between members. Requests arrive independently, and no resource is busy.
 
 use metcd::replication::replica;
-use metcd::state::command::{Body, LeaseGrant};
+use metcd::state::command::{Body, KeySpan, LeaseGrant};
+use metcd::state::watch::{WatchFilter, Watcher};
 use raft::eraftpb::{Message, MessageType};
 
 use super::{Client, Intent, choose_read, write};
@@ -72,6 +73,16 @@ impl Trial {
         trial
     }
 
+    fn watch_on_all_members(&self) -> Vec<Watcher> {
+        let processes = self.world.machines.iter().filter_map(|machine| machine.process.as_ref());
+        let watches = processes.map(|process| {
+            process
+                .reader
+                .watch(WatchFilter::of(KeySpan::prefix(b"p")), process.reader.revision())
+        });
+        watches.map(Result::unwrap).collect()
+    }
+
     fn ask(&mut self, slot: usize, intent: Intent, request: Request) -> usize {
         let client = self.world.clients.len();
         self.world.clients.push(Client {
@@ -107,6 +118,7 @@ impl Trial {
     /// Returns the sorted latencies of requests that arrive at random, about four per round trip.
     fn latencies(&mut self, kind: Kind, slot: usize) -> Vec<Micros> {
         let mut latencies = Vec::new();
+        let _watches = matches!(kind, Kind::Event).then(|| self.watch_on_all_members());
         let mut pending: Vec<(usize, Micros)> = Vec::new();
         while latencies.len() < REQUESTS {
             if latencies.len() + pending.len() < REQUESTS && self.world.rng.chance(40) {
@@ -174,6 +186,7 @@ fn two_members_and_a_witness() {
 fn sequential_puts_take_one_round_trip_without_duplex_requests() {
     let mut trial = Trial::behind(Proxies::All, 3, false);
     let leader = trial.world.leader().unwrap();
+    let _watches = trial.watch_on_all_members();
     let began = trial.world.now;
     for _ in 0..REQUESTS {
         let client = trial.send(Kind::Put, leader);

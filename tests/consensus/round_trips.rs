@@ -66,3 +66,22 @@ fn reads_cause_no_appends_to_a_lagging_follower() {
         "a heartbeat still finds lost entries"
     );
 }
+
+/// While a read is pending, the heartbeats of ticks also have its context.
+#[test]
+fn paused_follower_gets_one_probe_per_tick_during_reads() {
+    let mut cluster = Cluster::led_by(1, &[1, 2, 3]);
+    cluster.isolate(3);
+    cluster.drops = Some(MessageType::MsgAppend);
+    cluster.member(1).core.step(Input::Unreachable(2));
+    cluster.propose(1);
+    cluster.sent.clear();
+    cluster.member(1).core.step(Input::Read(7));
+    let _lost = cluster.member(1).core.drain();
+    cluster.tick(1);
+    cluster.member(1).core.step(Input::Read(8));
+    cluster.settle();
+    cluster.propose(1);
+    let appends = cluster.sent_by(1, MessageType::MsgAppend);
+    assert_eq!(appends.iter().filter(|append| append.to == 2).count(), 1);
+}

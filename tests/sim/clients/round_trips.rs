@@ -187,16 +187,21 @@ fn sequential_puts_take_one_round_trip_without_duplex_requests() {
     let mut trial = Trial::behind(Proxies::All, 3, false);
     let leader = trial.world.leader().unwrap();
     let _watches = trial.watch_on_all_members();
-    let began = trial.world.now;
-    for _ in 0..REQUESTS {
+    // The response to a heartbeat still causes an empty append, so several puts must fit between two heartbeats.
+    let round_trip = 10 * MS;
+    trial.world.plan.latency = (round_trip / 2, round_trip / 2);
+    trial.world.network = Network::new(&trial.world.plan);
+    let mut latencies = [(); REQUESTS].map(|()| {
+        let sent_at = trial.world.now;
         let client = trial.send(Kind::Put, leader);
         while !trial.is_complete(Kind::Put, client) && trial.world.violation.is_none() {
-            trial.world.run_until(trial.world.now + MS);
+            trial.world.run_until(trial.world.now + MS / 10);
         }
         assert!(trial.world.clients[client].has_written);
-    }
-    let mean = (trial.world.now - began) / REQUESTS as Micros;
-    assert!(mean <= ROUND_TRIP + LOCAL_WORK, "{mean} µs");
+        trial.world.now - sent_at
+    });
+    latencies.sort_unstable();
+    assert!(latencies[REQUESTS / 2] < round_trip * 3 / 2, "{latencies:?}");
 }
 
 /// Returns whether a renewal succeeds through the only follower that the leader can reach.

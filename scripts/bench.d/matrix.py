@@ -1,8 +1,10 @@
 """18 workloads of etcd's benchmark tool with a fixed amount of work. The clients use all three members."""
 
+import contextlib
 import shutil
 import subprocess
 import time
+from pathlib import Path
 from typing import NamedTuple
 
 from clusters import Cluster, get
@@ -24,6 +26,18 @@ def benchmark(cluster: Cluster, arguments: str) -> None:
         raise SystemExit(f"benchmark {arguments!r} failed with {cluster.name}:\n{done.stdout[-1000:]}{done.stderr[-1000:]}")
 
 
+def thread_seconds(cluster: Cluster) -> dict[str, float]:
+    """Returns the leader's CPU time since its start in each thread that metcd has only once."""
+    seconds = {}
+    for thread in Path(f"/proc/{cluster.processes[cluster.leader_index].pid}/task").iterdir():
+        # A thread can exit.
+        with contextlib.suppress(OSError):
+            name = (thread / "comm").read_text().strip()
+            if name in ("peers", "log", "apply"):
+                seconds[f"{name}_thread_s"] = int((thread / "schedstat").read_text().split()[0]) / 1e9
+    return seconds
+
+
 class Workload(NamedTuple):
     label: str
     arguments: str
@@ -38,7 +52,7 @@ class Workload(NamedTuple):
             benchmark(cluster, FILL)
         begun, cpu_before = time.monotonic(), cluster.usage()[0]
         benchmark(cluster, self.arguments)
-        return {"run_s": time.monotonic() - begun, "cpu_s": cluster.usage()[0] - cpu_before}
+        return {"run_s": time.monotonic() - begun, "cpu_s": cluster.usage()[0] - cpu_before, **thread_seconds(cluster)}
 
 
 WORKLOADS = {

@@ -154,10 +154,11 @@ pub fn explore(from: u64, seeds: u64, asked: &RunOptions) -> Stats {
 /// Injects each known bug and counts the seeds until it is detected. Panics if a bug survives.
 #[cfg(feature = "mutants")]
 pub fn find_mutants(seeds: u64) {
+    use metcd::testing::mutants::{ALL, Mutant};
     let mut survivors = Vec::new();
-    // This bug is too rare for the seed budget. A unit test in `replica::snapshots` covers it.
-    let by_chance = |mutant: &&metcd::testing::mutants::Mutant| **mutant != metcd::testing::mutants::Mutant::InstallInFront;
-    for &mutant in metcd::testing::mutants::ALL.iter().filter(by_chance) {
+    // These bugs are too rare for the seed budget. Tests in `replica::snapshots` and `clients::round_trips` cover them.
+    let rare = [Mutant::InstallInFront, Mutant::RenewWithoutQuorum];
+    for &mutant in ALL.iter().filter(|mutant| !rare.contains(mutant)) {
         let found = (0..seeds).find_map(|seed| {
             let settings = Settings {
                 mutant: Some(mutant),
@@ -166,7 +167,7 @@ pub fn find_mutants(seeds: u64) {
             run(settings).violation.map(|what| (seed, what))
         });
         match found {
-            Some((seed, what)) => println!("| {mutant:?} | {} | {} |", seed + 1, what.lines().next().unwrap_or("")),
+            Some((seed, what)) => println!("| {mutant:?} | {seed} | {} |", what.lines().next().unwrap_or("")),
             None => survivors.push(mutant),
         }
     }

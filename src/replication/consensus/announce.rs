@@ -12,7 +12,7 @@ use super::Consensus;
 use super::message_fields::IDLE_MARK;
 use super::units::{LogIndex, Term};
 
-/// Time after which an idle follower gets the commit index without a further append. It bounds the age of its serializable reads.
+/// Time after which an idle follower gets the commit index without a further append. Its serializable reads lag that much more.
 const MAX_IDLE_LAG_MS: u64 = 2;
 
 #[derive(Debug, Default)]

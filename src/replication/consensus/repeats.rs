@@ -37,7 +37,7 @@ impl Consensus {
     }
 
     /// Steps the response to the heartbeat of a read round. raft-rs would send an append to a peer with entries in flight, or build a whole
-    /// probe for a lagging one. That finds losses, for which once per tick is enough.
+    /// probe for a lagging one. That finds losses, for which the peer's first response in a tick is enough.
     pub(super) fn step_without_append(&mut self, response: Message) -> raft::Result<()> {
         let peer = response.from;
         let Some(progress) = self.node.raft.mut_prs().get_mut(peer) else {

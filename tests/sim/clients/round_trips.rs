@@ -247,3 +247,10 @@ fn follower_in_a_later_term_relays_no_renewal_to_its_former_leader() {
     trial.world.run_until(trial.world.now + TIMEOUT);
     assert_eq!(trial.world.stats.renewals, 1, "the next leader confirms it");
 }
+
+#[cfg(feature = "mutants")]
+#[test]
+fn renewal_without_a_quorum_is_found() {
+    metcd::testing::mutants::switch(Some(metcd::testing::mutants::Mutant::RenewWithoutQuorum));
+    assert!(renews_with_one_follower(5));
+}

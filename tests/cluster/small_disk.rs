@@ -1,6 +1,6 @@
 //! A small file system that a test can fill. Mounting it requires root.
 
-use std::io::Write as _;
+use std::io::{Read as _, Write as _};
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -81,11 +81,11 @@ impl SmallDisk {
                 step /= 2;
             }
         }
-        self.sync();
-        let chunk = vec![1; 64 << 10];
-        while self.free_bytes() > leave {
-            let wanted = (self.free_bytes() - leave).min(chunk.len() as u64) as usize;
-            if file.write(&chunk[..wanted]).is_err() {
+        // btrfs counts written data only after a sync, so writing until the free space drops would fill far too much.
+        loop {
+            self.sync();
+            let excess = self.free_bytes().saturating_sub(leave);
+            if excess == 0 || std::io::copy(&mut std::io::repeat(1).take(excess), &mut file).is_err() {
                 return;
             }
         }

@@ -56,6 +56,7 @@ impl World {
             return;
         };
         let members: Vec<u64> = process.reader.members().iter().map(|member| member.id).collect();
+        let voters = process.view.voters.clone();
         let gone = members.iter().copied().find(|&id| is_lost(&self.machines[id as usize - 1]));
         let can_add = (self.machines.len() as u64) < self.plan.initial_members + MAX_EXTRA_MACHINES;
         let victim = gone.or_else(|| self.rng.pick(&members).copied());
@@ -64,6 +65,13 @@ impl World {
             return self.add_member(victim.filter(|_| is_replacement));
         }
         let Some(victim) = victim else { return };
+        // The removed member and the witness can commit further entries, which the last data member then needs from the witness. A real
+        // witness retains at least 100,000 entries.
+        let stays_with_data = |id: &&u64| **id != victim && !self.machines[**id as usize - 1].is_witness;
+        let leaves_one_copy = voters.iter().filter(stays_with_data).count() == 1;
+        if leaves_one_copy && gone.is_none() && self.has_witness() && !self.plan.witness_keeps_all {
+            return;
+        }
         self.oracle.removals.insert(victim);
         self.ask_for(LeaderRequest::Remove { id: victim, force: false });
         if self.rng.chance(300) {

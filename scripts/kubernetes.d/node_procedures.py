@@ -119,6 +119,9 @@ class NodeOperator(Operator):
         self.control.install(self.replicas, *self.values)
         assert self.started() == pods
         self.volume_deleted()
+        claims = [self.control.call("GET", f"persistentvolumeclaims/data-{pod.name}") for pod in pods]
+        sizes = [claim["spec"]["resources"]["requests"]["storage"] for claim in claims]
+        assert sizes.count("20Gi") == 1, f"only the new volume has the new size: {sizes}"
 
     def create_backup_volume(self) -> None:
         """All nodes see the same directory, as with NFS."""

@@ -111,11 +111,15 @@ compose_volume_lost() {
         docker compose up -d --wait
         within 300 is_replaced "$number" "$before"
         verify_members 1
+        # A manual restart resets the count.
+        has_no_crashes
         docker compose restart "metcd$number"
         verify_members 1
+        has_no_crashes
     done
-    prints $'0\n0\n0' docker inspect --format '{{.RestartCount}}' metcd-metcd{1,2,3}-1
 }
+
+has_no_crashes() { prints $'0\n0\n0' docker inspect --format '{{.RestartCount}}' metcd-metcd{1,2,3}-1; }
 
 is_replaced() { # ID PREVIOUS_VOTERS
     local after

@@ -65,8 +65,11 @@ destroy() { # MACHINE
 }
 
 enter() ( # MACHINE COMMAND...
+    pid=$(<"$STATE/$1/pid")
+    # After the end of a machine, another process can have its PID.
+    grep -qsx "$pid" "$(head -n 1 "$STATE/$1/groups")/cgroup.procs" || die "$1 has stopped. Run scripts/kubernetes nodes down"
     join_groups "$1"
-    exec "${environment[@]}" nsenter --target "$(<"$STATE/$1/pid")" --cgroup --net --mount --uts --ipc --pid --wdns="$PWD" -- "${@:2}"
+    exec "${environment[@]}" nsenter --target "$pid" --cgroup --net --mount --uts --ipc --pid --wdns="$PWD" -- "${@:2}"
 )
 
 # Restarts the program after its exit, as a service manager does. Its many threads must not starve the groups of the containers.
@@ -97,10 +100,10 @@ protect_kernel() {
     mount --bind /dev/null /dev/kmsg
 }
 
-# Only STATE stays writable.
+# Only STATE stays writable. Devices also work on a read-only mount.
 protect_files() {
     local target targets
-    mapfile -t targets < <(findmnt --list --noheadings --output TARGET | grep -vE '^/(proc|sys|dev|run)(/|$)')
+    mapfile -t targets < <(findmnt --list --noheadings --output TARGET | grep -vE '^/(proc|sys|dev/shm|run)(/|$)')
     mount --bind "$STATE" "$STATE"
     for target in "${targets[@]}"; do
         # Another mount can hide this one.

@@ -9,6 +9,8 @@ import { until } from './members.mjs';
 const VIEWS = [['#/keys'], ['#/folder/looks/'], ['#/folder/looks/', 'Delete folder'], ['#/value/looks/config'], ['#/value/looks/config', 'Delete'], ['#/edit/looks/config'],
   ['#/new/looks/'], ['#/history/looks/config'], ['#/find/looks'], ['#/leases'], ['#/usage/looks/'], ['#/cluster'], ['#/cluster', 'Add member'], ['#/keys', 'Keyboard'],
   ['#/locks'], ['#/users'], ['#/users', 'Edit… looks'], ['#/roles'], ['#/roles', 'Edit… looks'], ['#/tokens'], ['#/tokens', 'New token'], ['#/edit/looks/config', conflict]];
+/** The sample has each theme and each layout once. */
+const SAMPLED_WIDTH = { light: 1440, dark: 390 };
 const RULES = ['wcag2a', 'wcag2aa', 'wcag21a', 'wcag21aa', 'wcag22aa', 'best-practice'];
 
 /** Causes an edit conflict. */
@@ -19,7 +21,7 @@ async function conflict(page, put) {
   await shows(page, /Conflict: the key was modified/);
 }
 
-export async function looks({ page, cluster: { members: [member] }, axe, pictures }) {
+export async function looks({ page, cluster: { members: [member] }, axe, pictures, isSample }) {
   const put = (key, body, query = '') => fetch(`${member.url}/v1/kv/looks/${key}${query}`, { method: 'PUT', body });
   await put('config', '{"port":80,"hosts":["a","b"],"on":true}');
   await put('config', '{"port":81,"hosts":["a","b"],"on":true}', '?ttl=500s');
@@ -36,7 +38,7 @@ export async function looks({ page, cluster: { members: [member] }, axe, picture
   const found = [];
   for (const colorScheme of ['light', 'dark']) {
     await page.emulateMedia({ colorScheme });
-    for (const width of [320, 390, 1440]) {
+    for (const width of isSample ? [SAMPLED_WIDTH[colorScheme]] : [320, 390, 1440]) {
       await page.setViewportSize({ width, height: width < 640 ? 800 : 900 });
       for (const [view, press] of VIEWS) {
         await page.goto('about:blank');

@@ -14,6 +14,7 @@ const axe = readFileSync(require.resolve('axe-core/axe.min.js'), 'utf8');
 const wanted = process.argv.slice(2);
 const option = name => wanted.includes(name) && wanted.splice(wanted.indexOf(name), 1).length > 0;
 const withoutFaults = option('--no-faults');
+const isSample = option('--sample');
 const at = wanted.indexOf('--pictures');
 const pictures = at >= 0 ? wanted.splice(at, 2)[1] : undefined;
 const minutes = option('--figures') && Number(wanted.shift() ?? 10);
@@ -79,7 +80,7 @@ async function run(name, journey, fault) {
   const tolerated = [];
   let error;
   try {
-    await journey({ page, context, cluster, alone, secure, ownCluster, site, axe, pictures, tolerate: pattern => tolerated.push(pattern) });
+    await journey({ page, context, cluster, alone, secure, ownCluster, site, axe, pictures, isSample, tolerate: pattern => tolerated.push(pattern) });
     if (wrong.some(message => !tolerated.some(pattern => pattern.test(message)))) throw new Error(wrong.join('\n'));
   } catch (found) {
     error = found;

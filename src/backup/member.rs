@@ -17,7 +17,7 @@ use super::request::block_on;
 use super::throttle::Lane;
 use super::{BackupError, history, retention};
 use crate::config::BackupConfig;
-use crate::replication::raft_loop::{BackupShared, BackupStatus, CheckState, Event, NodeShared, PeerBackup};
+use crate::replication::raft_loop::{BackupShared, BackupStatus, CheckState, Event, NodeShared};
 use crate::state::SnapshotView;
 use crate::storage::disk;
 
@@ -143,12 +143,10 @@ impl BackupContext {
         Some(Role::Substitute)
     }
 
-    /// A peer without a report is assumed to upload, as a leader of 0.2.0 does.
+    /// A data member that has not responded is assumed to upload.
     fn can_upload(&self, id: u64) -> bool {
         match self.shared.peers.lock().get(&id) {
-            Some(PeerBackup::Enabled(report)) => !report.is_failing,
-            Some(PeerBackup::Disabled) => false,
-            Some(PeerBackup::Unknown) => true,
+            Some(peer) => peer.can_upload(),
             None => self.node.reader.member(id).is_none_or(|member| !member.witness),
         }
     }

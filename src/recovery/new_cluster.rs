@@ -392,6 +392,18 @@ mod tests {
     }
 
     #[test]
+    fn fingerprint_is_the_cluster_id_that_older_releases_derive() {
+        let member = |id: u64| crate::config::InitialMember {
+            id,
+            peer_url: format!("http://10.0.0.{id}:3380"),
+        };
+        let mut config = Config::default();
+        config.cluster.members = (1..=3).map(member).collect();
+        assert_eq!(new_cluster_id(&[7; 32], &config, false), 0x17ca_cd92_cd7e_1a38);
+        assert_eq!(new_cluster_id(&[7; 32], &config, true), 0x33fa_f781_dfa2_12b0);
+    }
+
+    #[test]
     fn restore_with_an_older_member_has_the_revision_of_that_release() {
         let saved = revision_clock(NOW_MS);
         assert_eq!(first_revision(saved, NOW_MS + 1, level::FOURTH), saved + 100_000_000_100);

@@ -79,6 +79,7 @@ mod tests {
     fn older_peer_without_a_report_is_not_taken_for_a_member_without_a_destination() {
         let peers = BTreeMap::from([(2, parse(&json!({"members": []}))), (3, parse(&json!({"backup": null})))]);
         assert_eq!(peers[&2], PeerBackup::Unknown);
+        assert!(peers[&2].can_upload() && !peers[&3].can_upload());
         assert!(without_destination(&peers, &[1, 2, 3]).unwrap().contains("on member 3:"));
     }
 }

@@ -305,7 +305,7 @@ impl Drop for Cluster {
         }
         if self.setup.is_routine && !std::thread::panicking() {
             let logs: Vec<String> = self.nodes.iter().map(Node::log_text).collect();
-            let unexpected: Vec<&str> = logs.iter().flat_map(|log| warnings::unexpected(log)).collect();
+            let unexpected = warnings::unexpected(&logs);
             assert!(unexpected.is_empty(), "unexpected warnings:\n{}", unexpected.join("\n"));
         }
     }

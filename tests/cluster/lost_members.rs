@@ -3,7 +3,7 @@
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, SOON, Setup, eventually};
+use crate::harness::{Cluster, SOON, Setup, eventually, nowhere};
 use crate::membership::voters_are;
 
 fn healing(members: u64) -> Setup {
@@ -44,6 +44,26 @@ async fn register(cluster: &Cluster, name: &str, peer_url: &str, incarnation: &s
         (response.0 < 500).then_some(response)
     })
     .await
+}
+
+/// A leader of 0.2.0 does not know `replace_lost`. A leader of this build accepts both calls, so only the traffic shows the difference.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_without_a_predecessor_is_relayed_as_an_ordinary_addition() {
+    let cluster = start(healing(2).proxied()).await;
+    for (name, expected) in [("node2", "replace_lost"), ("new", "add_member")] {
+        let call = eventually("a relayed registration", SOON, async || {
+            cluster.have_lead(1, 2).await;
+            let registration = async {
+                register(&cluster, name, &nowhere(), "77").await;
+            };
+            let traffic = cluster.links.record(registration).await;
+            ["replace_lost", "add_member"]
+                .into_iter()
+                .find(|call| traffic.contains(&format!("{{\"{call}\"")))
+        })
+        .await;
+        assert_eq!(call, expected, "{name}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

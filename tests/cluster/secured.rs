@@ -118,6 +118,35 @@ async fn peer_tls_is_enabled_rotated_and_disabled_under_load_without_errors() {
     cluster.same_content(&[1, 2, 3]).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restart_crash_and_pause_of_a_secured_leader_cause_no_false_warning() {
+    let mut cluster = Cluster::start(Setup::routine(3).secured(true)).await;
+    let stopped = cluster.leader().await;
+    cluster.node(stopped).terminate();
+    assert!(cluster.node(stopped).ended(SOON).await.success());
+    write_without(&cluster, stopped).await;
+    cluster.node(stopped).start();
+    cluster.all_ready().await;
+
+    let killed = cluster.leader().await;
+    cluster.node(killed).kill();
+    write_without(&cluster, killed).await;
+    cluster.node(killed).start();
+    cluster.all_ready().await;
+
+    let paused = cluster.leader().await;
+    cluster.node(paused).pause();
+    write_without(&cluster, paused).await;
+    cluster.node(paused).resume();
+    cluster.all_ready().await;
+    cluster.same_content(&[1, 2, 3]).await;
+}
+
+async fn write_without(cluster: &Cluster, absent: u64) {
+    let status = cluster.put(absent % 3 + 1, "k", "v").await.unwrap();
+    assert!(status.is_success(), "{status} without member {absent}");
+}
+
 /// Duration of a flood of unauthorized requests.
 const FLOOD: Duration = Duration::from_secs(3);
 

@@ -142,7 +142,7 @@ async fn said_until_closed(port: u16, sent: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_20_an_isolated_member_never_raises_the_term_and_a_minority_leader_steps_down() {
-    let cluster = Cluster::start(Setup::of(3).proxied()).await;
+    let cluster = Cluster::start(Setup::routine(3).proxied()).await;
     let writers = Writers::start(&cluster.urls(), 12, "w");
     writers.progress(100).await;
     // Retry, because a machine stall of one second also causes an election.

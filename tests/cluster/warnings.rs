@@ -4,7 +4,7 @@
 const PERMITTED: &[&str] = &[
     // A member is stopped, paused or not started yet.
     "peer is unreachable",
-    "writes are stalled",
+    "the leader cannot commit its entries",
     "process was paused",
     "stepped down to follower since quorum is not active",
     "configuration changes to apply",
@@ -13,20 +13,35 @@ const PERMITTED: &[&str] = &[
     "no leader has reached this member",
     "failed to send a snapshot",
     "membership change failed, retrying",
-    // The machine of the tests is small or busy.
-    "does not fit",
-    "shutdown grace period expired",
-    "graceful shutdown timed out",
-    "slow request",
-    "slow disk",
-    "resource=",
-    "this leader is impaired",
     "the leadership transfer failed",
+    "slow request",
+    // The machine of the tests is small.
+    "limits.max_store_bytes does not fit",
 ];
 
-/// Returns the warnings and errors of a log that are not permitted.
-pub fn unexpected(log: &str) -> impl Iterator<Item = &str> {
-    let is_warning = |line: &&str| line.contains(" WARN ") || line.contains(" ERROR ");
-    let is_unexpected = |line: &&str| !PERMITTED.iter().any(|passage| line.contains(passage));
-    log.lines().filter(is_warning).filter(is_unexpected)
+/// A member has measured that the machine of the tests is overloaded.
+const OVERLOAD: &[&str] = &["slow disk", "has been slow for", "the CPU of", "the disk of", "the store of"];
+
+/// These warnings are permitted only with evidence of an overload.
+const EFFECTS_OF_OVERLOAD: &[&str] = &[
+    "the peer network of",
+    "this leader is impaired",
+    "writes are stalled",
+    "shutdown grace period expired",
+    "graceful shutdown timed out",
+];
+
+fn has_any(line: &str, passages: &[&str]) -> bool {
+    passages.iter().any(|passage| line.contains(passage))
+}
+
+/// Returns the warnings and errors that are not permitted in the logs of one cluster.
+pub fn unexpected(logs: &[String]) -> Vec<&str> {
+    let lines = logs.iter().flat_map(|log| log.lines());
+    let mut warnings: Vec<&str> = lines.filter(|line| has_any(line, &[" WARN ", " ERROR "])).collect();
+    if warnings.iter().any(|line| has_any(line, OVERLOAD)) {
+        warnings.retain(|line| !has_any(line, OVERLOAD) && !has_any(line, EFFECTS_OF_OVERLOAD));
+    }
+    warnings.retain(|line| !has_any(line, PERMITTED));
+    warnings
 }

@@ -39,6 +39,17 @@ pub(crate) enum PeerBackup {
     Enabled(PeerReport),
 }
 
+impl PeerBackup {
+    pub(crate) fn can_upload(&self) -> bool {
+        match self {
+            PeerBackup::Disabled => false,
+            // A leader of 0.2.0 uploads without a report.
+            PeerBackup::Unknown => true,
+            PeerBackup::Enabled(report) => !report.is_failing,
+        }
+    }
+}
+
 /// The part of the status that peers receive with the member table. It replaces listings of the destination, which are billed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

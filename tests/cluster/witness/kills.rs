@@ -24,7 +24,7 @@ enum Failure {
 /// Runs the failures in turn and checks all writes. Returns the longest time without an acknowledged write for each failure.
 async fn run(failures: impl Iterator<Item = Failure>) -> Vec<Duration> {
     use Failure::{FollowerCrash, FollowerSilence, LeaderCrash, LeaderSilence, WitnessCrash};
-    let mut cluster = start_pair(Setup::default()).await;
+    let mut cluster = start_pair(Setup::routine(3)).await;
     let (mut pauses, mut records) = (Vec::new(), Vec::new());
     for (round, failure) in failures.enumerate() {
         wait_for_standby(&cluster).await;

@@ -65,7 +65,7 @@ fn assert_error(response: &(u16, Value), status: u16, text: &str) {
 
 #[tokio::test]
 async fn writes_that_exist_only_on_the_witness_reach_the_returning_member() {
-    let mut cluster = start_pair(Setup::default()).await;
+    let mut cluster = start_pair(Setup::routine(3)).await;
     wait_for_standby(&cluster).await;
     cluster.node(2).kill();
     let writers = Writers::start(&[cluster.url(1)], 4, "w");

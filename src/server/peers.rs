@@ -8,13 +8,13 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use raft::eraftpb::Message;
-use serde::Deserialize as _;
+use serde::{Deserialize as _, Serialize};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::cluster_check::Signals;
-use crate::api::node::Node;
-use crate::replication::raft_loop::{Event, NodeShared, Queued};
+use crate::api::node::{Alarms, Node};
+use crate::replication::raft_loop::{CheckReport, Event, NodeShared, PeerReport, Queued};
 use crate::replication::replica::admission::{Introduction, MemberTable, REINCARNATED};
 use crate::replication::replica::{self, Fatal, LeaderError, LeaderReply, LeaderRequest};
 use crate::replication::transport::{Busy, PeerEvents, PeerRejection, PeerService, SenderIdentity, Transport};
@@ -23,6 +23,20 @@ use crate::state::reader::Admission;
 
 /// Limit of queued peer messages. Above it, the sender gets `429` and treats this member as unreachable.
 const MAX_QUEUED_MESSAGES: usize = 16_384;
+
+/// The complete response of `GET /raft/members`.
+#[derive(Serialize)]
+struct MembersResponse {
+    #[serde(flatten)]
+    table: MemberTable,
+    check: CheckReport,
+    version: &'static str,
+    alarms: Alarms,
+    is_led: bool,
+    is_current: bool,
+    /// `null` without a backup. Peers take a missing field for an older release.
+    backup: Option<PeerReport>,
+}
 
 impl PeerEvents for Intake {
     fn unreachable(&self, peer: u64) {
@@ -232,14 +246,16 @@ impl PeerService for Service {
         // Read before the table, which is then at least as new.
         let is_current = shared.applied_index() >= shared.view().last_index || (shared.is_led() && shared.has_state().is_ok());
         let table = shared.admissions.lock().table(&shared.reader, || shared.view(), stopping);
-        let mut table = serde_json::to_value(table).unwrap_or_default();
-        table["check"] = serde_json::json!(shared.cluster_check.report());
-        table["version"] = env!("CARGO_PKG_VERSION").into();
-        table["alarms"] = serde_json::json!(self.node.alarms());
-        table["is_led"] = shared.is_led().into();
-        table["is_current"] = is_current.into();
-        table["backup"] = serde_json::json!(shared.backup.get().map(|backup| backup.report_for_peers()));
-        table
+        let response = MembersResponse {
+            table,
+            check: shared.cluster_check.report(),
+            version: env!("CARGO_PKG_VERSION"),
+            alarms: self.node.alarms(),
+            is_led: shared.is_led(),
+            is_current,
+            backup: shared.backup.get().map(|backup| backup.report_for_peers()),
+        };
+        serde_json::to_value(response).unwrap_or_default()
     }
 
     fn snapshot_dir(&self) -> PathBuf {

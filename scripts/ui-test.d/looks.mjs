@@ -9,8 +9,8 @@ import { until } from './members.mjs';
 const VIEWS = [['#/keys'], ['#/folder/looks/'], ['#/folder/looks/', 'Delete folder'], ['#/value/looks/config'], ['#/value/looks/config', 'Delete'], ['#/edit/looks/config'],
   ['#/new/looks/'], ['#/history/looks/config'], ['#/find/looks'], ['#/leases'], ['#/usage/looks/'], ['#/cluster'], ['#/cluster', 'Add member'], ['#/keys', 'Keyboard'],
   ['#/locks'], ['#/users'], ['#/users', 'Edit… looks'], ['#/roles'], ['#/roles', 'Edit… looks'], ['#/tokens'], ['#/tokens', 'New token'], ['#/edit/looks/config', conflict]];
-/** The sample has each theme and each layout once. */
-const SAMPLED_WIDTH = { light: 1440, dark: 390 };
+/** The sample has each width in one theme. */
+const SAMPLED_WIDTHS = { light: [1440], dark: [320, 390] };
 const RULES = ['wcag2a', 'wcag2aa', 'wcag21a', 'wcag21aa', 'wcag22aa', 'best-practice'];
 
 /** Causes an edit conflict. */
@@ -38,7 +38,7 @@ export async function looks({ page, cluster: { members: [member] }, axe, picture
   const found = [];
   for (const colorScheme of ['light', 'dark']) {
     await page.emulateMedia({ colorScheme });
-    for (const width of isSample ? [SAMPLED_WIDTH[colorScheme]] : [320, 390, 1440]) {
+    for (const width of isSample ? SAMPLED_WIDTHS[colorScheme] : [320, 390, 1440]) {
       await page.setViewportSize({ width, height: width < 640 ? 800 : 900 });
       for (const [view, press] of VIEWS) {
         await page.goto('about:blank');

@@ -13,19 +13,21 @@ const PERMITTED: &[&str] = &[
     "no leader has reached this member",
     "failed to send a snapshot",
     "membership change failed, retrying",
-    "the leadership transfer failed",
     "slow request",
-    // The machine of the tests is small.
+    // The machine of the tests is small or busy. A busy peer looks like a slow network.
+    "has been slow for",
     "limits.max_store_bytes does not fit",
 ];
 
 /// A member has measured that the machine of the tests is overloaded.
-const OVERLOAD: &[&str] = &["slow disk", "has been slow for", "the CPU of", "the disk of", "the store of"];
+const OVERLOAD: &[&str] = &["slow disk", "the CPU of", "the disk of", "the store of"];
 
 /// These warnings are permitted only with evidence of an overload.
 const EFFECTS_OF_OVERLOAD: &[&str] = &[
     "the peer network of",
     "this leader is impaired",
+    "the leadership transfer failed",
+    "no reachable member has caught up from the log of this witness",
     "writes are stalled",
     "shutdown grace period expired",
     "graceful shutdown timed out",

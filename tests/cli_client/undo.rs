@@ -403,6 +403,13 @@ fn a_long_restore_survives_concurrent_writes_a_compaction_and_an_interruption() 
     server.ok(&["snapshot", "save", &file]);
     fill("new");
 
+    // A list without a page token would count the remaining keys again, so the cost would be quadratic.
+    let (counted_tx, counted_rx) = mpsc::sync_channel(1);
+    let recount = Fault::Before("start=", Box::new(move || counted_tx.send(()).unwrap()));
+    let result = restore(&["restore", &good], &proxy(&server, recount), &["--dry-run"]);
+    assert_result(&result, 0, &[("written", 1100)], "");
+    assert!(counted_rx.try_recv().is_err(), "a later page started a new list");
+
     let (pid_tx, pid_rx) = mpsc::sync_channel(1);
     let stop = Fault::Before(TXN, Box::new(move || assert!(signal(pid_rx.recv().unwrap(), "TERM"))));
     let mut stopped = command(&["restore", &good], &proxy(&server, stop), &[]);
@@ -423,10 +430,10 @@ fn a_long_restore_survives_concurrent_writes_a_compaction_and_an_interruption() 
     assert_result(&restore(&["restore", &good], &server.url, &[]), 1, &[], "Nothing was written");
 
     // The current keys are compacted between their pages.
-    let fault = Fault::writes(&server, "start=", &["PUT /app/1052"], true);
+    let fault = Fault::writes(&server, "after=", &["PUT /app/1052"], true);
     let result = restore(&["snapshot", "restore", &file], &proxy(&server, fault), &[]);
     assert_result(&result, 1, &[("written", 2), ("kept_busy", 1)], "(app/1052) were changed");
-    let fault = Fault::writes(&server, "start=", &["DELETE /app/1052"], false);
+    let fault = Fault::writes(&server, "after=", &["DELETE /app/1052"], false);
     let result = restore(&["snapshot", "restore", &file], &proxy(&server, fault), &[]);
     assert_result(&result, 1, &[("written", 0), ("kept_busy", 1)], "(app/1052) were changed");
 }

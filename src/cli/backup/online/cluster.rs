@@ -63,29 +63,35 @@ impl<'a> Cluster<'a> {
 
     /// Copies the keys of the start revision, with the [`digest`] of each value.
     pub(in crate::cli::backup) fn copy_current_keys(&self) -> Result<KeyCopy, CliError> {
-        let mut revision = Some(self.start_revision);
-        self.copy("reading the current keys", digest, |range| match self.page(range, revision) {
-            // Later puts still have a higher revision than the start.
-            Err(error) if error.code() == Some("compacted") => {
+        let mut is_compacted = false;
+        self.copy("reading the current keys", digest, |rest| {
+            if !is_compacted {
+                match self.page_at(rest, self.start_revision) {
+                    Err(error) if error.code() == Some("compacted") => is_compacted = true,
+                    page => return Ok(page?),
+                }
                 warn("warning: the history was compacted while the current keys were read. A key that was deleted in that time can return");
-                revision = None;
-                Ok(self.page(range, None)?)
             }
-            page => Ok(page?),
+            // Later puts still have a higher revision than the start. A page token would be bound to one revision.
+            Ok(self.list(&rest.range, &ListOptions::default())?)
         })
     }
 
-    /// Copies the keys of the prefix. `read` returns the first page of a range, and `stored` the part of a value that the copy needs.
+    /// Copies the keys of the prefix. `read` returns the next page, and `stored` the part of a value that the copy needs.
     pub(super) fn copy(
         &self,
         step: &'static str,
         stored: fn(&[u8]) -> Bytes,
-        mut read: impl FnMut(&Range) -> Result<Page, CliError>,
+        mut read: impl FnMut(&UnreadKeys) -> Result<Page, CliError>,
     ) -> Result<KeyCopy, CliError> {
         let mut copy = CopyWriter::new();
-        let mut page = read(&Range::prefix(self.prefix))?;
+        let mut page = read(&UnreadKeys {
+            range: Range::prefix(self.prefix),
+            token: None,
+        })?;
         let total = page.count;
         let mut progress = Progress::new(step, total);
+        let mut copied = 0;
         loop {
             for kv in &page.kvs {
                 copy.push(&with_value(kv, stored(&kv.value)))?;
@@ -93,23 +99,37 @@ impl<'a> Cluster<'a> {
             let (true, Some(last)) = (page.more, page.kvs.last()) else {
                 return copy.finish();
             };
+            copied += page.kvs.len() as u64;
+            progress.reach(copied.min(total));
             self.interrupt.check()?;
-            // A page token would be bound to one revision.
-            page = read(&Range::Between {
+            let range = Range::Between {
                 start: key_after(&last.key),
                 end: KeySpan::prefix(self.prefix).end.map(|end| end.to_vec()),
-            })?;
-            progress.reach(total.saturating_sub(page.count));
+            };
+            page = read(&UnreadKeys { range, token: page.next })?;
         }
     }
 
-    pub(super) fn page(&self, range: &Range, revision: Option<u64>) -> Result<Page, ClientError> {
+    /// Without the token, the member would count the remaining keys for each page. At a past revision, that can read all of them.
+    pub(super) fn page_at(&self, rest: &UnreadKeys, revision: u64) -> Result<Page, ClientError> {
         let options = ListOptions {
-            revision,
+            revision: Some(revision),
+            after: rest.token.clone(),
             ..ListOptions::default()
         };
-        self.runtime.block_on(self.session.client.list(range, &options))
+        self.list(&Range::prefix(self.prefix), &options)
     }
+
+    fn list(&self, range: &Range, options: &ListOptions) -> Result<Page, ClientError> {
+        self.runtime.block_on(self.session.client.list(range, options))
+    }
+}
+
+/// The keys of the prefix after the previous page.
+pub(super) struct UnreadKeys {
+    range: Range,
+    /// Continues the list of the previous page, at its revision.
+    token: Option<String>,
 }
 
 /// Returns the next possible key, if there is one. The server rejects a range that starts with a longer key than it can store.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::args::{OnlineArgs, time_ms};
-use super::cluster::Cluster;
+use super::cluster::{Cluster, UnreadKeys};
 use super::write::{self, Coverage, OldKeys};
 use crate::backup::{Target, format_time};
 use crate::cli::CliError;
@@ -30,7 +30,7 @@ pub(in crate::cli) fn run(client: &ClientArgs, args: &OnlineArgs) -> Result<(), 
             ));
         }
         // The next compaction can remove the old keys, so they are copied first.
-        let read = |range: &Range| cluster.page(range, Some(revision)).map_err(explain);
+        let read = |rest: &UnreadKeys| cluster.page_at(rest, revision).map_err(explain);
         let old = OldKeys {
             keys: cluster.copy("reading the history", Bytes::copy_from_slice, read)?,
             revision,

@@ -229,6 +229,22 @@ def helm_test_retries_until_its_deadline(release: Release) -> None:
     run(shell, flags, f"{pause}; metcd() {{ [[ $* != *{NAME}-2.* ]]; }}\nif ({script}); then exit 1; fi")
 
 
+def root_token_is_checked_until_the_member_responds(release: Release) -> None:
+    token = release.work / "token"
+    token.write_text("mct_1_0")
+    for verdict, expected in [("(unauthenticated)", "2 1"), ("(permission_denied)", "2 0"), ("", "2 0")]:
+        script = f"""
+            . "$1"
+            calls=0 warnings=0
+            log() {{ ((++warnings)); }}
+            call_at() {{ error='{verdict}'; ((++calls > 1)) || error='dns error'; [[ -z $error ]]; }}
+            for _ in 1 2 3; do check_root_token "$2"; done
+            echo $calls $warnings
+        """
+        counts = run("bash", "-c", script, "bash", CHART / "files" / "maintain.sh", token).strip()
+        assert counts == expected, f"calls and warnings for {verdict!r}: {counts}"
+
+
 def certificate_has_each_form_of_each_name(release: Release) -> None:
     release.install()
     for host in [f"{NAME}-1.{NAME}", f"{NAME}-client"]:
@@ -266,6 +282,7 @@ def main() -> None:
             test(release)
         each_pod_has_resources_labels_and_annotations(release)
         helm_test_retries_until_its_deadline(release)
+        root_token_is_checked_until_the_member_responds(release)
         certificate_has_each_form_of_each_name(release)
         upgrades(release, CHART)
         for released in map(Path, sys.argv[1:]):

@@ -63,7 +63,7 @@ publish_join_token() {
     [[ $members == *"\"leader\":$member_id,"* ]] || return 0
     call --local auth status || return
     [[ $output == *'"enabled":true'* ]] || return 0
-    check_root_token
+    check_root_token /run/metcd/root/token
     read_join_token || return
     [[ -z $join_token ]] || is_rejected "$join_token" || return 0
     log "publishing a new token of the user $join_user in the Secret $SET_NAME-join"
@@ -73,13 +73,17 @@ publish_join_token() {
     [[ $output =~ mct_[0-9a-f_]+ ]] && write_join_token "${BASH_REMATCH[0]}"
 }
 
-# Checks each token once, because a rejection is written to the audit log.
+# Checks each token until the member responds, because the name of a new pod may not resolve yet. More checks would fill the audit log.
 check_root_token() {
-    local file=/run/metcd/root/token
-    [[ -r $file && $(<$file) != "${checked_token:-}" ]] || return 0
-    checked_token=$(<$file)
-    ! is_rejected "$checked_token" ||
+    local file=$1 token error=''
+    [[ -r $file && $(<"$file") != "${checked_token:-}" ]] || return 0
+    token=$(<"$file")
+    if is_rejected "$token"; then
         log "the cluster rejects the root token of the release (auth.rootTokenSecret): store the output of \`metcd --local token new root\` in that Secret"
+    elif [[ -n $error && $error != *'(permission_denied)'* ]]; then
+        return 0
+    fi
+    checked_token=$token
 }
 
 # Removes one surplus member, and succeeds only if there was none. All pods select the same member, so removals do not overlap.

@@ -222,7 +222,8 @@ data:
         [[ $output =~ mct_[0-9a-f_]+ ]] && write_join_token "${BASH_REMATCH[0]}"
     }
 
-    # Checks each token until the member responds, because the name of a new pod may not resolve yet. More checks would fill the audit log.
+    # Repeats the check until the member accepts or rejects the token, because the name of a new pod may not resolve yet.
+    # It then ends, because each rejection is written to the audit log.
     check_root_token() {
         local file=$1 token error=''
         [[ -r $file && $(<"$file") != "${checked_token:-}" ]] || return 0
@@ -563,7 +564,7 @@ spec:
       labels:
         app: metcd
       annotations:
-        checksum/config: 1d7f40cf0756dd6ae0f26586923fb8ccf2868c3b383c31b4bc8fe776d4eef513
+        checksum/config: 8ea0549f1f0cd3f03ddd43ed542bced988818b5515c04e83b6b54d76fe4a8cad
     spec:
       serviceAccountName: metcd
       terminationGracePeriodSeconds: 90

@@ -235,13 +235,14 @@ def root_token_is_checked_until_the_member_responds(release: Release) -> None:
     for verdict, expected in [("(unauthenticated)", "2 1"), ("(permission_denied)", "2 0"), ("", "2 0")]:
         script = f"""
             . "$1"
-            calls=0 warnings=0
+            calls=0 warnings=0 error=stale CLIENT_URL=https://a POD_NAME=a DOMAIN=a
             log() {{ ((++warnings)); }}
-            call_at() {{ error='{verdict}'; ((++calls > 1)) || error='dns error'; [[ -z $error ]]; }}
+            fail() {{ error=$1 && false; }}
+            call_at() {{ if ((++calls == 1)); then fail 'dns error'; else [[ -z '{verdict}' ]] || fail '{verdict}'; fi; }}
             for _ in 1 2 3; do check_root_token "$2"; done
             echo $calls $warnings
         """
-        counts = run("bash", "-c", script, "bash", CHART / "files" / "maintain.sh", token).strip()
+        counts = run("bash", "-uc", script, "bash", CHART / "files" / "maintain.sh", token).strip()
         assert counts == expected, f"calls and warnings for {verdict!r}: {counts}"
 
 

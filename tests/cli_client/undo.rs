@@ -433,9 +433,16 @@ fn a_long_restore_survives_concurrent_writes_a_compaction_and_an_interruption() 
     let fault = Fault::writes(&server, "after=", &["PUT /app/1052"], true);
     let result = restore(&["snapshot", "restore", &file], &proxy(&server, fault), &[]);
     assert_result(&result, 1, &[("written", 2), ("kept_busy", 1)], "(app/1052) were changed");
+    assert_eq!(result.0.stderr.matches("the history was compacted").count(), 1);
     let fault = Fault::writes(&server, "after=", &["DELETE /app/1052"], false);
     let result = restore(&["snapshot", "restore", &file], &proxy(&server, fault), &[]);
     assert_result(&result, 1, &[("written", 0), ("kept_busy", 1)], "(app/1052) were changed");
+
+    // The old keys are compacted between their pages.
+    let latest = format!("--revision={}", revision_of(&server));
+    let fault = Fault::writes(&server, "after=", &["PUT /app/1052"], true);
+    let result = restore(&["restore", &latest], &proxy(&server, fault), &[]);
+    assert_result(&result, 1, &[], "Nothing was written");
 }
 
 #[test]

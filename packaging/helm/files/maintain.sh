@@ -73,7 +73,8 @@ publish_join_token() {
     [[ $output =~ mct_[0-9a-f_]+ ]] && write_join_token "${BASH_REMATCH[0]}"
 }
 
-# Checks each token until the member responds, because the name of a new pod may not resolve yet. More checks would fill the audit log.
+# Repeats the check until the member accepts or rejects the token, because the name of a new pod may not resolve yet.
+# It then ends, because each rejection is written to the audit log.
 check_root_token() {
     local file=$1 token error=''
     [[ -r $file && $(<"$file") != "${checked_token:-}" ]] || return 0

@@ -63,6 +63,8 @@ pub struct Setup {
     pub is_alone: bool,
     /// The test fails if a member logs a warning that `warnings.rs` does not permit.
     pub is_routine: bool,
+    /// Passages of further warnings that are correct in this test.
+    pub permitted_warnings: Vec<&'static str>,
 }
 
 impl Default for Setup {
@@ -77,6 +79,7 @@ impl Default for Setup {
             secured: false,
             is_alone: false,
             is_routine: false,
+            permitted_warnings: Vec::new(),
         }
     }
 }
@@ -115,6 +118,11 @@ impl Setup {
 
     pub fn proxied(mut self) -> Setup {
         self.proxied = true;
+        self.permitting("this requires a proxy or port forwarding")
+    }
+
+    pub fn permitting(mut self, warning: &'static str) -> Setup {
+        self.permitted_warnings.push(warning);
         self
     }
 
@@ -305,7 +313,7 @@ impl Drop for Cluster {
         }
         if self.setup.is_routine && !std::thread::panicking() {
             let logs: Vec<String> = self.nodes.iter().map(Node::log_text).collect();
-            let unexpected = warnings::unexpected(&logs);
+            let unexpected = warnings::unexpected(&logs, &self.setup.permitted_warnings);
             assert!(unexpected.is_empty(), "unexpected warnings:\n{}", unexpected.join("\n"));
         }
     }

@@ -68,7 +68,13 @@ async fn member_without_a_predecessor_is_relayed_as_an_ordinary_addition() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn initial_member_with_an_empty_directory_replaces_itself() {
-    let mut cluster = start(healing(3)).await;
+    let setup = Setup {
+        is_routine: true,
+        // The loss of a data directory is a real problem.
+        permitted_warnings: vec!["the data directory is empty", "replacing a lost member", "wrong_receiver"],
+        ..healing(3)
+    };
+    let mut cluster = start(setup).await;
     wipe(&mut cluster, 2);
     cluster.node(2).start();
     voters_are(&cluster, 1, &[1, 3, 4]).await;

@@ -39,7 +39,7 @@ async fn cluster_changes_from_the_secret_to_certificates_under_load_without_erro
     let secret_file = dir.path().join("secret");
     std::fs::write(&secret_file, PeerSecret::random().reveal()).unwrap();
     let secret = format!("tls.peer.secret_file={}", secret_file.display());
-    let mut cluster = Cluster::start(Setup::default().set(&secret)).await;
+    let mut cluster = Cluster::start(Setup::routine(3).set(&secret)).await;
     let files = [1, 2, 3].map(|id| save(dir.path(), &format!("member{id}"), &ca, &for_host(&authority, "127.0.0.1")));
     let load = Load::start(&cluster.urls(), 8);
     // The way back has the same pairs of neighbouring steps.

@@ -335,7 +335,7 @@ async fn moved_member_is_reached_at_its_updated_url() {
 /// Changed flags are published at startup.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changed_client_url_and_name_are_published_at_startup() {
-    let mut cluster = Cluster::start(Setup::of(3)).await;
+    let mut cluster = Cluster::start(Setup::routine(3)).await;
     let leader = cluster.leader().await;
     let changed = leader % 3 + 1;
     let advertised = cluster.node(changed).data_dir.join("advertised.toml");

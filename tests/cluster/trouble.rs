@@ -20,7 +20,7 @@ async fn code_of(response: reqwest::Response) -> (u16, String, String) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn quorum_loss_reports_accurate_outcomes_and_recovers_automatically() {
-    let mut cluster = Cluster::start(Setup::of(3)).await;
+    let mut cluster = Cluster::start(Setup::routine(3)).await;
     let put = async |cluster: &Cluster, id: u64, key: &str| {
         let url = format!("{}/{key}?timeout=800ms", cluster.url(id));
         code_of(cluster.http.put(url).body("during").send().await.unwrap()).await
@@ -142,7 +142,7 @@ async fn said_until_closed(port: u16, sent: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_20_an_isolated_member_never_raises_the_term_and_a_minority_leader_steps_down() {
-    let cluster = Cluster::start(Setup::routine(3).proxied()).await;
+    let cluster = Cluster::start(Setup::routine(3).permitting("the peer network of").proxied()).await;
     let writers = Writers::start(&cluster.urls(), 12, "w");
     writers.progress(100).await;
     // Retry, because a machine stall of one second also causes an election.

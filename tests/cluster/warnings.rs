@@ -38,12 +38,12 @@ fn has_any(line: &str, passages: &[&str]) -> bool {
 }
 
 /// Returns the warnings and errors that are not permitted in the logs of one cluster.
-pub fn unexpected(logs: &[String]) -> Vec<&str> {
+pub fn unexpected<'a>(logs: &'a [String], also_permitted: &[&str]) -> Vec<&'a str> {
     let lines = logs.iter().flat_map(|log| log.lines());
     let mut warnings: Vec<&str> = lines.filter(|line| has_any(line, &[" WARN ", " ERROR "])).collect();
     if warnings.iter().any(|line| has_any(line, OVERLOAD)) {
         warnings.retain(|line| !has_any(line, OVERLOAD) && !has_any(line, EFFECTS_OF_OVERLOAD));
     }
-    warnings.retain(|line| !has_any(line, PERMITTED));
+    warnings.retain(|line| !has_any(line, PERMITTED) && !has_any(line, also_permitted));
     warnings
 }

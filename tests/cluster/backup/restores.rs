@@ -122,7 +122,7 @@ async fn revisions_inside_one_log_entry_are_restored_exactly() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_graceful_shutdown_uploads_the_last_changes() {
     let store = Store::directory();
-    let mut cluster = Cluster::start(store.configure(Setup::of(1)).set("backup.max_lag=1h")).await;
+    let mut cluster = Cluster::start(store.configure(Setup::routine(1)).set("backup.max_lag=1h")).await;
     status_where(&cluster, "a verified backup", |status| status["verification"] == "passed").await;
     let writers = Writers::start(&cluster.urls(), 2, "w");
     writers.progress(20).await;
@@ -176,7 +176,7 @@ async fn all_members_report_a_verification_on_demand() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_prefix_is_restored_with_ordinary_transactions() {
     let store = Store::directory();
-    let cluster = Cluster::start(store.configure(Setup::of(1))).await;
+    let cluster = Cluster::start(store.configure(Setup::routine(1))).await;
     caught_up(&cluster).await;
     // More than one page on both sides.
     for batch in 0..11 {

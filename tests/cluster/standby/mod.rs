@@ -200,7 +200,7 @@ async fn age_covers_each_missing_write_and_the_first_site_does_not_wait() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn planned_move_from_a_site_with_a_witness_loses_no_write() {
-    let mut cluster = Cluster::prepare(Setup::default().proxied()).await;
+    let mut cluster = Cluster::prepare(Setup::routine(3).proxied()).await;
     cluster.node(3).add_args(&["--set", "node.witness=true"]);
     cluster.nodes.iter_mut().for_each(|node| node.start());
     cluster.all_ready().await;

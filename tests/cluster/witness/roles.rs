@@ -28,7 +28,7 @@ async fn assert_online_restore(cluster: &Cluster, ids: &[u64]) {
 
 #[tokio::test]
 async fn commands_mark_the_witness_and_a_restore_skips_it() {
-    let mut cluster = start_pair(Setup::default()).await;
+    let mut cluster = start_pair(Setup::routine(3)).await;
     let marked = |table: String| -> Vec<bool> { table.lines().skip(1).map(|row| row.contains("witness")).collect() };
     assert_eq!(marked(command(&cluster, 1, &["member", "list"]).0), [false, false, true]);
     let list: Value = serde_json::from_str(&command(&cluster, 1, &["member", "list", "--output", "json"]).0).unwrap();

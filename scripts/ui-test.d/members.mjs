@@ -22,21 +22,19 @@ const listen = port => new Promise((resolve, reject) => {
 });
 const close = servers => Promise.all(servers.map(server => new Promise(resolve => server.close(resolve))));
 
+/** The ports are below the ephemeral range, so no connection takes one before its member starts. The Rust tests use those from 18000. */
+const [FIRST_PORT, PAIRS] = [14000, 2000];
+let nextPair = Math.floor(Math.random() * PAIRS);
+
 /** Returns free client ports. The peer port of each member is the following port. */
 export async function freePairs(count) {
-  const servers = [];
   const ports = [];
   while (ports.length < count) {
-    const first = await listen(0);
-    servers.push(first);
-    const { port } = first.address();
-    const next = await listen(port + 1).catch(() => undefined);
-    if (next) {
-      servers.push(next);
-      ports.push(port);
-    }
+    const port = FIRST_PORT + 2 * (nextPair++ % PAIRS);
+    const servers = await Promise.all([port, port + 1].map(each => listen(each).catch(() => undefined)));
+    await close(servers.filter(Boolean));
+    if (servers.every(Boolean)) ports.push(port);
   }
-  await close(servers);
   return ports;
 }
 

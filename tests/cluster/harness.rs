@@ -61,7 +61,7 @@ pub struct Setup {
     pub secured: bool,
     /// No other cluster runs at the same time.
     pub is_alone: bool,
-    /// The test fails if a member logs a warning that `warnings.rs` does not permit.
+    /// The test fails if a member logs a warning that neither `warnings.rs` nor `permitted_warnings` permits.
     pub is_routine: bool,
     /// Passages of further warnings that are correct in this test.
     pub permitted_warnings: Vec<&'static str>,

@@ -142,6 +142,7 @@ async fn said_until_closed(port: u16, sent: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_20_an_isolated_member_never_raises_the_term_and_a_minority_leader_steps_down() {
+    // A partition is a real fault of the network.
     let cluster = Cluster::start(Setup::routine(3).permitting("the peer network of").proxied()).await;
     let writers = Writers::start(&cluster.urls(), 12, "w");
     writers.progress(100).await;

@@ -541,6 +541,8 @@ fn program_from_the_archive_serves_outside_the_checkout() {
     let directory = tempfile::tempdir().expect("a directory");
     let script = "archive=$(\"$0\" --archive \"$1\" .) && tar -xzf \"$archive\" --strip-components 1";
     let mut unpack = Command::new("sh");
+    // The default compression of a debug build takes longer than all other tests of this file.
+    unpack.env("GZIP", "-1");
     unpack.args(["-c", script]).arg(root().join("scripts/package"));
     let unpacked = unpack.arg(env!("CARGO_BIN_EXE_metcd")).current_dir(&directory).status();
     assert!(unpacked.expect("sh runs").success() && directory.path().join("LICENSE").exists());

@@ -3,9 +3,9 @@
 use reqwest::Method;
 use serde_json::json;
 
+use crate::engines::stores_or;
 use crate::harness::{Cluster, SOON, Setup, eventually};
 use crate::identity::{back_up, restore, start_with, wipe};
-use crate::recovery::{STORES, built};
 
 const VALUE_BYTES: usize = 120_000;
 
@@ -28,7 +28,7 @@ async fn check(cluster: &Cluster, keys: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn compressed_values_survive_an_upgrade_a_crash_a_snapshot_transfer_and_a_restore() {
-    for store in built(&STORES) {
+    for store in stores_or("memory") {
         let setup = Setup::of(3)
             .engines("sled", store)
             .set("raft.snapshot_entries=10")

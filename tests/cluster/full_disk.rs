@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use reqwest::Method;
 use serde_json::json;
 
+use crate::engines::is_sampled;
 use crate::harness::{Cluster, SOON, Setup, eventually};
 use crate::noise::noise;
 use crate::small_disk::SmallDisk;
@@ -230,6 +231,9 @@ async fn starts_without_room(wal: &'static str, store: &'static str, step: usize
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failed_start_on_a_full_disk_loses_no_data() {
     starts_without_room("sled", "memory", 4 << 10).await;
+    if is_sampled() {
+        return;
+    }
     starts_without_room("sled", "sled", 16 << 10).await;
     starts_without_room("raft-engine", "memory", 16 << 10).await;
     #[cfg(feature = "rocksdb")]
@@ -271,6 +275,9 @@ async fn takes_writes_again_when_all_is_deleted(wal: &'static str, store: &'stat
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn small_disk_accepts_writes_after_all_keys_are_deleted() {
     takes_writes_again_when_all_is_deleted("sled", "memory").await;
+    if is_sampled() {
+        return;
+    }
     takes_writes_again_when_all_is_deleted("raft-engine", "memory").await;
     #[cfg(feature = "rocksdb")]
     takes_writes_again_when_all_is_deleted("rocksdb", "rocksdb").await;

@@ -312,14 +312,19 @@ impl Drop for Cluster {
             }
         }
         if self.setup.is_routine && !std::thread::panicking() {
-            let logs: Vec<String> = self.nodes.iter().map(Node::log_text).collect();
-            let unexpected = warnings::unexpected(&logs, &self.setup.permitted_warnings);
-            assert!(unexpected.is_empty(), "unexpected warnings:\n{}", unexpected.join("\n"));
+            self.assert_only_permitted_warnings();
         }
     }
 }
 
 impl Cluster {
+    /// For a test that continues with a mistake. A routine cluster calls it at its end.
+    pub fn assert_only_permitted_warnings(&self) {
+        let logs: Vec<String> = self.nodes.iter().map(Node::log_text).collect();
+        let unexpected = warnings::unexpected(&logs, &self.setup.permitted_warnings);
+        assert!(unexpected.is_empty(), "unexpected warnings:\n{}", unexpected.join("\n"));
+    }
+
     /// Bootstraps a cluster and waits until every member is ready.
     pub async fn start(setup: Setup) -> Cluster {
         let mut cluster = Cluster::prepare(setup).await;

@@ -6,10 +6,10 @@ use metcd::snapshot::files;
 use metcd::tls::PeerSecret;
 use serde_json::Value;
 
+use crate::engines::built;
 use crate::harness::{Cluster, SOON, Setup, binary, copy_dir, eventually};
 use crate::noise::noise;
 use crate::program::program;
-use crate::recovery::built;
 use crate::secured::write_secrets;
 use crate::small_disk::SmallDisk;
 

@@ -8,6 +8,7 @@
 
 #[path = "../common/mod.rs"]
 mod common;
+mod engines;
 mod gateway;
 mod harness;
 mod identity;

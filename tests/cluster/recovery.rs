@@ -4,22 +4,12 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
+use crate::engines::{STORES, built, logs_with_stores, stores_or};
 use crate::harness::{Cluster, SOON, Seed, Setup, eventually, free_port};
 use crate::load::{Writers, check};
 use crate::noise::noise;
 
-const WALS: [&str; 3] = ["sled", "raft-engine", "rocksdb"];
-pub const STORES: [&str; 3] = ["memory", "sled", "rocksdb"];
-
-/// Returns the engines of this build.
-pub fn built(engines: &'static [&'static str]) -> impl Iterator<Item = &'static str> {
-    engines
-        .iter()
-        .copied()
-        .filter(|&engine| cfg!(feature = "rocksdb") || engine != "rocksdb")
-}
-
-/// `METCD_TEST_ROUNDS` makes the loops longer: 2 in CI, 20 for a release.
+/// `METCD_TEST_ROUNDS` makes the loops longer.
 fn rounds() -> u64 {
     std::env::var("METCD_TEST_ROUNDS")
         .ok()
@@ -30,30 +20,28 @@ fn rounds() -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_13_single_member_keeps_acknowledged_writes_after_random_kills() {
     let mut seed = Seed(7);
-    for wal in built(&WALS) {
-        for store in built(&STORES) {
-            let setup = Setup::of(1)
-                .engines(wal, store)
-                .set("raft.snapshot_entries=200")
-                .set("raft.keep_entries=50");
-            let mut cluster = Cluster::start(setup).await;
-            let mut records = Vec::new();
-            for round in 0..rounds() {
-                let prefix = format!("r{round}-");
-                let writers = Writers::start(&cluster.urls(), 8, &prefix);
-                writers.progress(20).await;
-                tokio::time::sleep(Duration::from_millis(seed.below(400))).await;
-                cluster.node(1).kill();
-                let record = writers.stop().await;
-                cluster.node(1).start();
-                cluster.ready(1).await;
-                records.push((prefix, record));
-                for (prefix, record) in &records {
-                    check(&cluster, 1, prefix, record).await;
-                }
+    for (wal, store) in logs_with_stores() {
+        let setup = Setup::of(1)
+            .engines(wal, store)
+            .set("raft.snapshot_entries=200")
+            .set("raft.keep_entries=50");
+        let mut cluster = Cluster::start(setup).await;
+        let mut records = Vec::new();
+        for round in 0..rounds() {
+            let prefix = format!("r{round}-");
+            let writers = Writers::start(&cluster.urls(), 8, &prefix);
+            writers.progress(20).await;
+            tokio::time::sleep(Duration::from_millis(seed.below(400))).await;
+            cluster.node(1).kill();
+            let record = writers.stop().await;
+            cluster.node(1).start();
+            cluster.ready(1).await;
+            records.push((prefix, record));
+            for (prefix, record) in &records {
+                check(&cluster, 1, prefix, record).await;
             }
-            println!("FIG {wal} × {store}: {} restarts", records.len());
         }
+        println!("FIG {wal} × {store}: {} restarts", records.len());
     }
 }
 
@@ -129,7 +117,7 @@ async fn rule_13_sled_store_is_rebuilt_only_after_a_crash() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_28_a_member_that_missed_a_compacted_log_catches_up_by_snapshot_under_load() {
-    for store in built(&STORES) {
+    for store in stores_or("memory") {
         let setup = Setup::of(3)
             .engines("sled", store)
             .set("raft.snapshot_entries=100")
@@ -362,7 +350,7 @@ async fn changed_client_url_and_name_are_published_at_startup() {
 /// Most of a long log, including membership changes, is applied before Raft starts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn long_log_is_replayed_completely() {
-    for store in built(&STORES) {
+    for store in stores_or("memory") {
         let mut cluster = Cluster::start(Setup::of(1).engines("sled", store)).await;
         let value = |round: u32| format!("{round}-{}", noise(1 << 20));
         for round in 0..26 {
@@ -419,7 +407,7 @@ async fn member_without_its_log_does_not_start() {
 /// RocksDB aborts if a task closes the store while exit handlers run.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shutdown_directly_after_startup_exits_with_0() {
-    for store in built(&STORES) {
+    for store in stores_or("rocksdb") {
         let mut cluster = Cluster::start(Setup::of(1).engines("sled", store)).await;
         for _ in 0..8 {
             assert!(cluster.put(1, "k", "v").await.unwrap().is_success());

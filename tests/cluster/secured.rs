@@ -93,6 +93,8 @@ async fn peer_tls_is_enabled_rotated_and_disabled_under_load_without_errors() {
         .await;
         load.progress(100).await;
     }
+    cluster.assert_only_permitted_warnings();
+
     // A member with only the old secret is excluded.
     write_secrets(&files[2], &[&old]);
     let node = cluster.node(3);

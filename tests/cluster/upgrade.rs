@@ -256,6 +256,7 @@ async fn rolling_upgrade_and_rollback_fail_no_request() {
     }
     cluster.same_content(&cluster.ids()).await;
     none_quarantined(&cluster).await;
+    cluster.assert_only_permitted_warnings();
     println!("{acknowledged} writes acknowledged, none failed, none lost");
 }
 

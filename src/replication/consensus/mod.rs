@@ -442,7 +442,7 @@ impl Consensus {
         self.proposals.requeue(self.node.raft.term, self.tick.0, max_age);
         // The commands of a leader are in its log.
         if !self.is_leader() && !self.options.witness {
-            self.proposals.mark_overdue(self.tick.0, timeout);
+            self.proposals.mark_overdue(self.tick, timeout);
         }
     }
 

@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use bytes::Bytes;
 use prost::Message as _;
 
+use super::units::{Term, Tick};
 use crate::state::command::{Body, Command, Evict};
 use crate::state::level::{self, NotYet};
 use crate::state::{compression, facts};
@@ -125,7 +126,7 @@ struct Pending {
     body: Bytes,
     level: u32,
     gate: Arc<Gate>,
-    deadline_tick: u64,
+    deadline_tick: Tick,
     /// `None` if the command has not been proposed or Raft dropped it.
     handed: Option<Attempt>,
 }
@@ -133,8 +134,8 @@ struct Pending {
 /// The last proposal of a command.
 #[derive(Debug, Clone, Copy)]
 struct Attempt {
-    tick: u64,
-    term: u64,
+    tick: Tick,
+    term: Term,
     /// The commands from this sequence number on were proposed later.
     later_seq: u64,
 }
@@ -155,7 +156,7 @@ pub struct Proposals {
     /// Highest sequence number that was applied.
     applied_seq: u64,
     /// Tick of the last marker.
-    marked_tick: u64,
+    marked_tick: Tick,
     /// The caller's clock, for [`Gate::handed_ms`] only.
     now_ms: u64,
     pending: BTreeMap<u64, Pending>,
@@ -173,7 +174,7 @@ impl Proposals {
             boot,
             next_seq: 1,
             applied_seq: 0,
-            marked_tick: 0,
+            marked_tick: Tick(0),
             now_ms: 0,
             pending: BTreeMap::new(),
             queue: BTreeSet::new(),
@@ -190,7 +191,7 @@ impl Proposals {
     pub fn add(&mut self, proposal: Proposal, tick: u64) -> u64 {
         let seq = self.next_seq;
         self.next_seq += 1;
-        let deadline_tick = tick.saturating_add(proposal.ttl_ticks);
+        let deadline_tick = Tick(tick.saturating_add(proposal.ttl_ticks));
         self.pending.insert(
             seq,
             Pending {
@@ -254,7 +255,7 @@ impl Proposals {
     }
 
     /// Returns the ticks since the oldest command in flight was last proposed, or 0.
-    pub(super) fn in_flight_ticks(&self, tick: u64) -> u64 {
+    pub(super) fn in_flight_ticks(&self, tick: Tick) -> u64 {
         let oldest = self.pending.values().find_map(|pending| pending.handed);
         oldest.map_or(0, |attempt| tick - attempt.tick)
     }
@@ -269,7 +270,7 @@ impl Proposals {
         let expired: Vec<u64> = self
             .pending
             .iter()
-            .filter(|(_, p)| p.deadline_tick <= tick || p.gate.is_cancelled())
+            .filter(|(_, p)| p.deadline_tick <= Tick(tick) || p.gate.is_cancelled())
             .map(|(&seq, _)| seq)
             .collect();
         for seq in &expired {
@@ -279,7 +280,7 @@ impl Proposals {
     }
 
     /// Queues a marker if a command has been in flight for `timeout` ticks. A marker can be lost too, so it is repeated.
-    pub(super) fn mark_overdue(&mut self, tick: u64, timeout: u64) {
+    pub(super) fn mark_overdue(&mut self, tick: Tick, timeout: u64) {
         let interval = timeout.div_ceil(2);
         let is_overdue = |(seq, pending): (&u64, &Pending)| {
             pending.handed.is_some_and(|attempt| tick - attempt.tick >= timeout) && !self.queue.contains(seq)
@@ -295,12 +296,13 @@ impl Proposals {
         };
         // The marker expires before it is overdue itself. It still counts if it is applied later.
         if let Ok(marker) = Proposal::new(&void, level::FIRST, Arc::default(), interval) {
-            self.add(marker, tick);
+            self.add(marker, tick.0);
         }
     }
 
     /// Requeues commands that a later command has overtaken, or that were proposed in another term or `timeout` ticks ago (rule 18).
-    pub fn requeue(&mut self, term: u64, tick: u64, timeout: u64) {
+    pub fn requeue(&mut self, term: Term, tick: u64, timeout: u64) {
+        let tick = Tick(tick);
         if mutant!(NewSequence) {
             return self.requeue_as_new(term, tick, timeout);
         }
@@ -309,10 +311,10 @@ impl Proposals {
         }
     }
 
-    fn stale(&self, term: u64, tick: u64, timeout: u64) -> Vec<u64> {
+    fn stale(&self, term: Term, tick: Tick, timeout: u64) -> Vec<u64> {
         let is_stale = |pending: &Pending| {
             pending.handed.is_some_and(|attempt| {
-                attempt.term != term || self.applied_seq >= attempt.later_seq || tick.saturating_sub(attempt.tick) >= timeout
+                attempt.term != term || self.applied_seq >= attempt.later_seq || tick.0.saturating_sub(attempt.tick.0) >= timeout
             })
         };
         self.pending
@@ -323,10 +325,10 @@ impl Proposals {
     }
 
     #[cfg(not(feature = "mutants"))]
-    fn requeue_as_new(&mut self, _term: u64, _tick: u64, _timeout: u64) {}
+    fn requeue_as_new(&mut self, _term: Term, _tick: Tick, _timeout: u64) {}
 
     #[cfg(feature = "mutants")]
-    fn requeue_as_new(&mut self, term: u64, tick: u64, timeout: u64) {
+    fn requeue_as_new(&mut self, term: Term, tick: Tick, timeout: u64) {
         for seq in self.stale(term, tick, timeout) {
             if let Some(pending) = self.pending.remove(&seq) {
                 self.pending.insert(self.next_seq, pending);
@@ -338,7 +340,7 @@ impl Proposals {
 
     /// Packs queued commands into an entry payload of at most `max_bytes` and marks them as proposed. A larger command gets its own entry.
     /// Returns `None` if no command is left.
-    pub fn pack(&mut self, max_bytes: usize, term: u64, tick: u64) -> Option<(Vec<u8>, Vec<u64>)> {
+    pub fn pack(&mut self, max_bytes: usize, term: Term, tick: u64) -> Option<(Vec<u8>, Vec<u64>)> {
         let low_water = self.pending.keys().next().copied().unwrap_or(self.next_seq);
         if self.queue.is_empty() {
             return None;
@@ -362,7 +364,7 @@ impl Proposals {
                 continue;
             }
             pending.handed = Some(Attempt {
-                tick,
+                tick: Tick(tick),
                 term,
                 later_seq: self.next_seq,
             });

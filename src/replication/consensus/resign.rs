@@ -64,7 +64,7 @@ impl Consensus {
             applied_current_term: raft.apply_to_current_term(),
             is_saturated: self.is_apply_behind() || self.is_installing(),
             awaits_disk: self.entry_that_awaits_disk(),
-            in_flight_ticks: self.proposals.in_flight_ticks(self.tick.0),
+            in_flight_ticks: self.proposals.in_flight_ticks(self.tick),
             peers,
             is_quorum: &|counts| is_quorum(raft.prs(), counts),
         };

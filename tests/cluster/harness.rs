@@ -169,6 +169,10 @@ impl Node {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 
+    pub fn clear_log(&self) {
+        std::fs::write(&self.log, "").unwrap();
+    }
+
     pub fn start(&mut self) {
         assert!(!self.is_running(), "member {} is already running", self.id);
         let log = OpenOptions::new().create(true).append(true).open(&self.log).unwrap();
@@ -318,7 +322,7 @@ impl Drop for Cluster {
 }
 
 impl Cluster {
-    /// For a test that continues with a mistake. A routine cluster calls it at its end.
+    /// Checks the logs of all members against `warnings.rs` and the permitted warnings of the setup.
     pub fn assert_only_permitted_warnings(&self) {
         let logs: Vec<String> = self.nodes.iter().map(Node::log_text).collect();
         let unexpected = warnings::unexpected(&logs, &self.setup.permitted_warnings);

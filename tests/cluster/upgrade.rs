@@ -146,6 +146,10 @@ pub async fn start_old(has_witness: bool) -> (Cluster, OsString, OsString) {
         .engines(wal, store)
         .set("raft.snapshot_entries=2000")
         .set("raft.keep_entries=100");
+    // 0.4.0 logs these false warnings.
+    let setup = setup
+        .permitting("request between peers was rejected")
+        .permitting("contradicts committed entries");
     let mut cluster = Cluster::prepare(setup).await;
     if has_witness {
         cluster.node(WITNESS).add_args(&AS_WITNESS);
@@ -330,6 +334,7 @@ async fn cluster_with_a_witness_is_upgraded_and_rolled_back() {
     relay_through_the_witness(&mut cluster, "relayed").await;
     cluster.same_content(&[1, 2]).await;
     none_quarantined(&cluster).await;
+    cluster.assert_only_permitted_warnings();
 }
 
 /// Simulates a future release with a build of this source that has a higher feature level and no new features.

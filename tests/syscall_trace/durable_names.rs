@@ -31,7 +31,7 @@ struct Seen {
     names: BTreeMap<PathBuf, usize>,
     /// Time of the last write to each file.
     written: BTreeMap<PathBuf, usize>,
-    /// Start time of the last successful sync of each path.
+    /// Latest start time of a successful sync of each path.
     synced: BTreeMap<PathBuf, usize>,
     /// Renames whose directory is not synced yet.
     renamed: Vec<(usize, PathBuf)>,
@@ -62,7 +62,9 @@ impl Seen {
         } else if let (true, Some(path)) = (call.is_one_of(&["unlink", "unlinkat", "rmdir"]), paths.first()) {
             self.names.remove(*path);
         } else if let (true, Some(file)) = (call.is_one_of(&["fsync", "fdatasync"]), call.file()) {
-            self.synced.insert(file.to_owned(), call.begun);
+            // The syncs of two threads can return in either order.
+            let latest = self.synced.entry(file.to_owned()).or_default();
+            *latest = call.begun.max(*latest);
             self.renamed
                 .retain(|(renamed, to)| to.parent() != Some(file) || call.begun < *renamed);
         } else if let (true, Some(file)) = (call.is_one_of(&WRITES), call.file()) {
@@ -221,4 +223,18 @@ fn checker_detects_a_name_that_is_not_durable() {
     assert!(!found(&early).is_empty(), "a sync that began before the rename");
     let gone = [made, parent, opened, "7 unlink(\"/p/data/f.tmp\") = 0", response];
     assert_eq!(found(&gone), [""; 0], "a deleted file need not be durable");
+}
+
+#[test]
+fn checker_accepts_a_sync_that_overtakes_an_earlier_one() {
+    let trace = [
+        "7 openat(AT_FDCWD</x>, \"/p/data/f.tmp\", O_WRONLY|O_CREAT|O_TRUNC|O_CLOEXEC, 0666) = 9</p/data/f.tmp>",
+        "7 fsync(9</p/data/f.tmp>) = 0",
+        "8 fsync(10</p/data> <unfinished ...>",
+        "7 rename(\"/p/data/f.tmp\", \"/p/data/f\") = 0",
+        "7 fsync(9</p/data>) = 0",
+        "8 <... fsync resumed>) = 0",
+        "6 writev(5<socket:[1]>, [{iov_base=\"HTTP/1.1 201 Created\"}], 1) = 50",
+    ];
+    assert_eq!(faults(&trace.join("\n"), Path::new("/p/data")), [""; 0]);
 }

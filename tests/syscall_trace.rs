@@ -18,6 +18,8 @@ mod exchange;
 mod failing_sync;
 #[path = "syscall_trace/gradual_snapshots.rs"]
 mod gradual_snapshots;
+#[path = "syscall_trace/kill_points.rs"]
+mod kill_points;
 #[path = "syscall_trace/killed_recovery.rs"]
 mod killed_recovery;
 #[path = "syscall_trace/killed_start.rs"]

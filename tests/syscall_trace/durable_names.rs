@@ -117,6 +117,13 @@ fn faults(trace: &str, root: &Path) -> Vec<String> {
     seen.faults
 }
 
+/// Whether each new `identity.toml` is renamed and durable. A rename takes effect before strace logs its return.
+fn is_settled(trace: &str, root: &Path) -> bool {
+    let temporary = root.join("identity.toml.tmp");
+    let last_use = calls(trace).into_iter().rfind(|call| call.paths().contains(&temporary.as_path()));
+    last_use.is_some_and(|call| call.name().starts_with("rename") && call.succeeded()) && faults(trace, root) == [NONE_ACKNOWLEDGED]
+}
+
 fn snapshots_written(trace: &str, root: &Path) -> usize {
     let dir = root.join("snapshots");
     let is_snapshot = |call: &&Call| call.name() == "rename" && call.succeeded() && call.paths().iter().all(|path| path.starts_with(&dir));
@@ -129,11 +136,11 @@ fn every_name_is_durable(wal: &str, store: &str, snapshots: usize) {
     let serve = ["--wal", wal, "--store", store, "--set", "raft.snapshot_entries=20"];
     let traced = place.start(&serve, &["-e".to_owned(), TRACED.to_owned()]);
     let root = place.data();
-    // About a second after startup, the member records the feature level with a rename. The first response must not overlap it.
+    // During or after startup, the member records the feature level with a rename. The first response must not overlap it.
     wait_for("the feature level was not recorded", || {
         let identity = std::fs::read_to_string(root.join("identity.toml")).unwrap();
         let is_noted = !identity.contains("\nformat = 1\n");
-        (is_noted && faults(&place.trace(), &root) == [NONE_ACKNOWLEDGED]).then_some(())
+        (is_noted && is_settled(&place.trace(), &root)).then_some(())
     });
     let deadline = Instant::now() + SOON;
     let mut puts = 0;
@@ -237,4 +244,17 @@ fn checker_accepts_a_sync_that_overtakes_an_earlier_one() {
         "6 writev(5<socket:[1]>, [{iov_base=\"HTTP/1.1 201 Created\"}], 1) = 50",
     ];
     assert_eq!(faults(&trace.join("\n"), Path::new("/p/data")), [""; 0]);
+}
+
+#[test]
+fn identity_is_settled_only_after_its_rename_and_sync() {
+    let trace = [
+        "7 openat(AT_FDCWD</x>, \"/d/identity.toml.tmp\", O_WRONLY|O_CREAT, 0666) = 9</d/identity.toml.tmp>",
+        "7 fsync(9</d/identity.toml.tmp>) = 0",
+        "7 rename(\"/d/identity.toml.tmp\", \"/d/identity.toml\" <unfinished ...>",
+        "7 <... rename resumed>) = 0",
+        "7 fsync(9</d>) = 0",
+    ];
+    let settled = [3, 4, 5].map(|lines| is_settled(&trace[..lines].join("\n"), Path::new("/d")));
+    assert_eq!(settled, [false, false, true]);
 }

@@ -7,7 +7,8 @@ use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-use super::killed_start::{CHANGES, copy, copy_content};
+use super::kill_points::{KillPoint, TRACE_CHANGES, assert_most_points_killed, kill_points, sampled};
+use super::killed_start::{copy, copy_content};
 use super::traced::{Place, calls};
 
 /// An unprivileged user.
@@ -94,10 +95,16 @@ impl Volume {
         command.stdin(Stdio::null()).current_dir("/").uid(USER).gid(USER).output().unwrap()
     }
 
-    /// Like [`run`](Self::run), but kills the tool before change number `moment`. Returns its last call, or `None` if it completed.
-    fn run_killed(&self, tool: &[&str], moment: usize) -> Option<String> {
-        let inject = format!("inject={CHANGES}:signal=KILL:when={moment}");
-        let killed = self.run(tool, &["-e", &format!("trace={CHANGES}"), "-e", &inject]);
+    /// Runs a tool to its end, and returns the points before its changes.
+    fn run_whole(&self, tool: &[&str]) -> Vec<KillPoint> {
+        let whole = self.run(tool, &[TRACE_CHANGES]);
+        assert!(whole.status.success(), "{}", String::from_utf8_lossy(&whole.stderr));
+        kill_points(&fs::read_to_string(self.beside("trace-of-tool")).unwrap(), &[self.place.data()])
+    }
+
+    /// Like [`run`](Self::run), but kills the tool. Returns its last call, or `None` if it completed.
+    fn run_killed(&self, tool: &[&str], point: &KillPoint) -> Option<String> {
+        let killed = self.run(tool, &point.strace_options().each_ref().map(String::as_str));
         if killed.status.success() {
             return None;
         }
@@ -138,15 +145,14 @@ fn recovery_on_a_mount_point_is_atomic_if_killed() {
     };
 
     again();
-    let whole = volume.run(&RECOVER, &NONE);
-    assert!(whole.status.success(), "{}", String::from_utf8_lossy(&whole.stderr));
+    let points = sampled(volume.run_whole(&RECOVER), 3);
     assert!(holds_it("after the recovery"), "the previous data is retained");
 
     let (mut old, mut new) = (0, 0);
-    for moment in 1.. {
+    for point in &points {
         again();
-        let Some(last) = volume.run_killed(&RECOVER, moment) else { break };
-        match holds_it(&format!("killed before change {moment}, after {last}")) {
+        let Some(last) = volume.run_killed(&RECOVER, point) else { continue };
+        match holds_it(&format!("killed at {point:?}, in {last}")) {
             true => new += 1,
             false => old += 1,
         }
@@ -156,6 +162,7 @@ fn recovery_on_a_mount_point_is_atomic_if_killed() {
         old + new
     );
     assert!(old > 0 && new > 0);
+    assert_most_points_killed(old + new, points.len());
 }
 
 #[test]
@@ -173,18 +180,22 @@ fn killed_restore_to_a_mount_point_is_complete_or_can_be_repeated() {
     fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();
     let restore = ["snapshot", "restore", file.to_str().unwrap()];
 
-    let (mut rejected, mut whole) = (0, 0);
-    for moment in 1.. {
+    let reset = || {
         empty(&data);
         give_away(&data);
-        let last = volume.run_killed(&restore, moment);
-        let when = format!("killed before change {moment}, after {last:?}");
-        let is_cut_off = last.is_some();
+    };
+    reset();
+    let points = volume.run_whole(&restore);
+    assert!(volume.serve().unwrap().ends_with("before"));
+
+    let (mut rejected, mut killed) = (0, 0);
+    for point in &points {
+        reset();
+        let Some(last) = volume.run_killed(&restore, point) else { continue };
+        let when = format!("killed at {point:?}, in {last}");
+        killed += 1;
         // Before the first change, the directory is indistinguishable from an empty directory.
-        if is_cut_off
-            && fs::read_dir(&data).unwrap().all(|entry| entry.unwrap().file_name() != "restoring")
-            && !data.join("identity.toml").exists()
-        {
+        if fs::read_dir(&data).unwrap().all(|entry| entry.unwrap().file_name() != "restoring") && !data.join("identity.toml").exists() {
             continue;
         }
         let response = volume.serve().or_else(|reported| {
@@ -195,15 +206,12 @@ fn killed_restore_to_a_mount_point_is_complete_or_can_be_repeated() {
             assert!(again.status.success(), "{when}: {}", String::from_utf8_lossy(&again.stderr));
             volume.serve()
         });
-        whole += 1;
         assert!(
             response.as_ref().is_ok_and(|response| response.ends_with("before")),
             "{when}: {response:?}"
         );
-        if !is_cut_off {
-            break;
-        }
     }
-    println!("{whole} restores, {rejected} of them repeated");
+    println!("{killed} restores killed, {rejected} of them repeated");
     assert!(rejected > 0);
+    assert_most_points_killed(killed, points.len());
 }

@@ -62,6 +62,8 @@ impl Place {
             .args(serve)
             .arg("--data-dir")
             .arg(self.data())
+            // A stall of the disk must not decide a test.
+            .env("METCD__LIMITS__REQUEST_TIMEOUT", "60s")
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(reported)

@@ -22,10 +22,9 @@ pub fn stores_or(sample: &'static str) -> Vec<&'static str> {
     if is_sampled() && all.contains(&sample) { vec![sample] } else { all }
 }
 
-/// Returns each log with each store. A sampled run has each log and each store once.
+/// Returns each log with each store. A sampled run has the default log with each store, and each other log once.
 pub fn logs_with_stores() -> Vec<(&'static str, &'static str)> {
-    if is_sampled() {
-        return built(&WALS).zip(built(&STORES)).collect();
-    }
-    built(&WALS).flat_map(|wal| built(&STORES).map(move |store| (wal, store))).collect()
+    let all = built(&WALS).flat_map(|wal| built(&STORES).map(move |store| (wal, store)));
+    all.filter(|pair| !is_sampled() || matches!(pair, ("sled", _) | ("raft-engine", "sled") | ("rocksdb", "rocksdb")))
+        .collect()
 }

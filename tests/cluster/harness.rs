@@ -2,7 +2,7 @@
 //! member's log.
 
 #[path = "warnings.rs"]
-mod warnings;
+pub mod warnings;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -150,6 +150,14 @@ pub struct Node {
     envs: Vec<(&'static str, OsString)>,
     program: OsString,
     child: Option<Running>,
+    /// The program of each start, and the length of the log before it.
+    starts: Vec<(OsString, usize)>,
+}
+
+/// One process of a member.
+pub struct Run {
+    pub program: OsString,
+    pub log: String,
 }
 
 impl Node {
@@ -169,13 +177,20 @@ impl Node {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    pub fn clear_log(&self) {
-        std::fs::write(&self.log, "").unwrap();
+    /// Returns each start of this member, newest first.
+    pub fn runs(&self) -> Vec<Run> {
+        let mut text = self.log_text();
+        let split_off = |(program, offset): &(OsString, usize)| Run {
+            program: program.clone(),
+            log: text.split_off(*offset),
+        };
+        self.starts.iter().rev().map(split_off).collect()
     }
 
     pub fn start(&mut self) {
         assert!(!self.is_running(), "member {} is already running", self.id);
         let log = OpenOptions::new().create(true).append(true).open(&self.log).unwrap();
+        self.starts.push((self.program.clone(), log.metadata().unwrap().len() as usize));
         let mut command = match &self.open_files {
             Some(limit) => {
                 let mut shell = program("/bin/sh");
@@ -413,6 +428,7 @@ impl Cluster {
                 .collect(),
             program: binary(),
             child: None,
+            starts: Vec::new(),
         }
     }
 

@@ -13,10 +13,11 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 use crate::figures::sample;
-use crate::harness::{Cluster, Node, SOON, Setup, eventually};
+use crate::harness::{Cluster, Node, SOON, Setup, eventually, warnings};
 use crate::upgrade::Load;
 
 const WRITERS: u64 = 32;
+const ACCEPTS_PLAINTEXT: &str = "plaintext connections are also accepted";
 
 /// Restarts a member gracefully with these `[tls.peer]` settings.
 pub async fn restart(cluster: &mut Cluster, load: &Load, id: u64, settings: &[String]) {
@@ -60,7 +61,7 @@ pub fn write_secrets(path: &Path, secrets: &[&PeerSecret]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peer_tls_is_enabled_rotated_and_disabled_under_load_without_errors() {
-    let mut cluster = Cluster::start(Setup::default().permitting("plaintext connections are also accepted")).await;
+    let mut cluster = Cluster::start(Setup::default().permitting(ACCEPTS_PLAINTEXT)).await;
     let (old, new) = (PeerSecret::random(), PeerSecret::random());
     let file = |id: u64| cluster.dir().join(format!("peer{id}.secret"));
     let files: Vec<_> = (1..=3).map(file).collect();
@@ -114,12 +115,13 @@ async fn peer_tls_is_enabled_rotated_and_disabled_under_load_without_errors() {
     for id in 1..=3 {
         restart(&mut cluster, &load, id, &[secret(id), accept.clone()]).await;
     }
-    // The warnings about the old secret were correct.
-    cluster.nodes.iter().for_each(Node::clear_log);
     for id in 1..=3 {
         restart(&mut cluster, &load, id, &[]).await;
     }
-    cluster.assert_only_permitted_warnings();
+    // The warnings about the old secret in the earlier runs were correct.
+    let last_two_runs = |node: &Node| node.runs().into_iter().take(2).map(|run| run.log);
+    let logs = Vec::from_iter(cluster.nodes.iter().flat_map(last_two_runs));
+    assert_eq!(warnings::unexpected(&logs, &[ACCEPTS_PLAINTEXT]), [""; 0]);
     let acknowledged = load.end().await;
     let found = cluster.all(1, "load/").await.len() as u64;
     assert!(found >= acknowledged, "{found} of {acknowledged} writes exist");

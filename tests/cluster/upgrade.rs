@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use reqwest::Method;
 use tokio::task::JoinSet;
 
-use crate::harness::{Cluster, SOON, Setup, eventually};
+use crate::harness::{Cluster, Node, SOON, Setup, eventually, warnings};
 use crate::load::Writers;
 use crate::membership::{remove, voters_are};
 use crate::program::program;
@@ -111,6 +111,18 @@ async fn none_quarantined(cluster: &Cluster) {
     }
 }
 
+/// Permits the false warnings of 0.4.0 only while a member runs an older release.
+fn assert_no_new_warnings(cluster: &Cluster) {
+    const CORRECTED: [&str; 2] = ["request between peers was rejected", "contradicts committed entries"];
+    let mut logs = Vec::new();
+    for run in cluster.nodes.iter().flat_map(Node::runs) {
+        let is_old = run.program != env!("CARGO_BIN_EXE_metcd");
+        let is_known = |line: &str| is_old && warnings::has_any(line, &CORRECTED);
+        logs.push(run.log.split_inclusive('\n').filter(|line| !is_known(line)).collect());
+    }
+    assert_eq!(warnings::unexpected(&logs, &[]), [""; 0]);
+}
+
 /// Writes until the members have compared their hashes with the current mix of releases.
 async fn compared(cluster: &Cluster, load: &Load) {
     let applied = async |id| cluster.status(id).await["applied_index"].as_u64();
@@ -146,10 +158,6 @@ pub async fn start_old(has_witness: bool) -> (Cluster, OsString, OsString) {
         .engines(wal, store)
         .set("raft.snapshot_entries=2000")
         .set("raft.keep_entries=100");
-    // 0.4.0 logs these false warnings.
-    let setup = setup
-        .permitting("request between peers was rejected")
-        .permitting("contradicts committed entries");
     let mut cluster = Cluster::prepare(setup).await;
     if has_witness {
         cluster.node(WITNESS).add_args(&AS_WITNESS);
@@ -260,7 +268,7 @@ async fn rolling_upgrade_and_rollback_fail_no_request() {
     }
     cluster.same_content(&cluster.ids()).await;
     none_quarantined(&cluster).await;
-    cluster.assert_only_permitted_warnings();
+    assert_no_new_warnings(&cluster);
     println!("{acknowledged} writes acknowledged, none failed, none lost");
 }
 
@@ -334,7 +342,7 @@ async fn cluster_with_a_witness_is_upgraded_and_rolled_back() {
     relay_through_the_witness(&mut cluster, "relayed").await;
     cluster.same_content(&[1, 2]).await;
     none_quarantined(&cluster).await;
-    cluster.assert_only_permitted_warnings();
+    assert_no_new_warnings(&cluster);
 }
 
 /// Simulates a future release with a build of this source that has a higher feature level and no new features.

@@ -33,7 +33,7 @@ const EFFECTS_OF_OVERLOAD: &[&str] = &[
     "graceful shutdown timed out",
 ];
 
-fn has_any(line: &str, passages: &[&str]) -> bool {
+pub fn has_any(line: &str, passages: &[&str]) -> bool {
     passages.iter().any(|passage| line.contains(passage))
 }
 

@@ -118,10 +118,12 @@ async fn peer_tls_is_enabled_rotated_and_disabled_under_load_without_errors() {
     for id in 1..=3 {
         restart(&mut cluster, &load, id, &[]).await;
     }
-    // The warnings about the old secret in the earlier runs were correct.
-    let last_two_runs = |node: &Node| node.runs().into_iter().take(2).map(|run| run.log);
-    let logs = Vec::from_iter(cluster.nodes.iter().flat_map(last_two_runs));
-    assert_eq!(warnings::unexpected(&logs, &[ACCEPTS_PLAINTEXT]), [""; 0]);
+    // The warnings about the old secret in the earlier runs were correct. Those runs still count as evidence of an overload.
+    let logs = Vec::from_iter(cluster.nodes.iter().map(Node::log_text));
+    let last_runs = Vec::from_iter(cluster.nodes.iter().flat_map(|node| node.runs().into_iter().take(2)));
+    let mut unexpected = warnings::unexpected(&logs, &[ACCEPTS_PLAINTEXT]);
+    unexpected.retain(|line| last_runs.iter().any(|run| run.log.contains(line)));
+    assert_eq!(unexpected, [""; 0]);
     let acknowledged = load.end().await;
     let found = cluster.all(1, "load/").await.len() as u64;
     assert!(found >= acknowledged, "{found} of {acknowledged} writes exist");

@@ -1,4 +1,4 @@
-//! Kills `metcd recover` and `metcd snapshot restore` before each file system change. The data directory is a mount point whose parent the
+//! Kills `metcd recover` and `metcd snapshot restore` before their changes to files. The data directory is a mount point whose parent the
 //! user does not own. A member that starts afterwards must have all data or report the remedy.
 
 use std::fs;
@@ -145,7 +145,7 @@ fn recovery_on_a_mount_point_is_atomic_if_killed() {
     };
 
     again();
-    let points = sampled(volume.run_whole(&RECOVER), 3);
+    let points = sampled(volume.run_whole(&RECOVER));
     assert!(holds_it("after the recovery"), "the previous data is retained");
 
     let (mut old, mut new) = (0, 0);

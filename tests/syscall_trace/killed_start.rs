@@ -1,4 +1,4 @@
-//! Kills startup before each change to the files of the log or store. The next start must find all acknowledged writes.
+//! Kills startup before the changes to the files of the log or store. The next start must find all acknowledged writes.
 
 use std::fs;
 use std::os::unix::process::ExitStatusExt as _;
@@ -80,7 +80,7 @@ fn survives_a_killed_first_start(wal: &str, store: &str) {
     let data = place.data();
     let serve = ["--wal", wal, "--store", store];
     drop(place.start(&serve, &[TRACE_CHANGES.to_owned()]));
-    let points = sampled(kill_points(&place.trace(), std::slice::from_ref(&data)), 5);
+    let points = sampled(kill_points(&place.trace(), std::slice::from_ref(&data)));
     let accepts_a_write = |next: &Traced<'_>| assert!(next.request("PUT /k", "v").unwrap().starts_with("HTTP/1.1 201"));
     kill_at_each(&points, &place, &serve, || fs::remove_dir_all(&data).unwrap(), accepts_a_write);
 }

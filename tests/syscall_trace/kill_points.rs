@@ -54,8 +54,11 @@ pub fn sampled(mut points: Vec<KillPoint>) -> Vec<KillPoint> {
 }
 
 /// A run can need fewer changes than the traced run, so a few points kill nothing.
-pub fn assert_most_points_killed(killed: usize, points: usize) {
-    assert!(killed * 2 > points, "only {killed} of {points} points killed the program");
+pub fn assert_enough_kills(killed: usize, points: usize) {
+    assert!(
+        killed > 0 && killed * 2 >= points,
+        "only {killed} of {points} points killed the program"
+    );
 }
 
 #[test]

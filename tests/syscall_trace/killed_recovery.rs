@@ -7,7 +7,7 @@ use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-use super::kill_points::{KillPoint, TRACE_CHANGES, assert_most_points_killed, kill_points, sampled};
+use super::kill_points::{KillPoint, TRACE_CHANGES, assert_enough_kills, kill_points, sampled};
 use super::killed_start::{copy, copy_content};
 use super::traced::{Place, calls};
 
@@ -162,7 +162,7 @@ fn recovery_on_a_mount_point_is_atomic_if_killed() {
         old + new
     );
     assert!(old > 0 && new > 0);
-    assert_most_points_killed(old + new, points.len());
+    assert_enough_kills(old + new, points.len());
 }
 
 #[test]
@@ -213,5 +213,5 @@ fn killed_restore_to_a_mount_point_is_complete_or_can_be_repeated() {
     }
     println!("{killed} restores killed, {rejected} of them repeated");
     assert!(rejected > 0);
-    assert_most_points_killed(killed, points.len());
+    assert_enough_kills(killed, points.len());
 }

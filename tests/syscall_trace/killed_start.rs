@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 
-use super::kill_points::{KillPoint, TRACE_CHANGES, assert_most_points_killed, kill_points, sampled};
+use super::kill_points::{KillPoint, TRACE_CHANGES, assert_enough_kills, kill_points, sampled};
 use super::traced::{Place, Traced, calls};
 
 const KEYS: usize = 60;
@@ -45,7 +45,7 @@ fn kill_at_each(points: &[KillPoint], place: &Place, serve: &[&str], reset: impl
         check(&next.unwrap_or_else(|_| panic!("killed at {point:?}, in {last:?}: {}", place.said())));
     }
     println!("{serve:?}: {killed} starts killed at {} points", points.len());
-    assert_most_points_killed(killed, points.len());
+    assert_enough_kills(killed, points.len());
 }
 
 fn survives_a_killed_start(wal: &str, store: &str) {

@@ -217,14 +217,13 @@ impl LeaseClock {
         if self.term.is_none() {
             return RenewOutcome::NotLeader;
         }
-        let is_too_early =
-            |record: Record| (record.covers_until_ms < cluster_ms() || mutant!(WithdrawEachRecord)) && !mutant!(KeepRecordedExpiry);
+        let is_too_early = |record: Record| record.covers_until_ms < cluster_ms() || mutant!(WithdrawEachRecord);
         match self.leases.get(&id).copied() {
             None | Some(Running { ttl_ms: 0, .. }) => RenewOutcome::Gone,
             Some(lease) if mutant!(RenewNothing) => RenewOutcome::Renewed { ttl_ms: lease.ttl_ms },
             Some(lease) if lease.expiring.is_some() && !mutant!(RenewExpiring) => RenewOutcome::Expiring,
             // The next leader would expire the lease at the recorded time.
-            Some(lease) if lease.record.is_some_and(is_too_early) => RenewOutcome::Recorded,
+            Some(lease) if lease.record.is_some_and(is_too_early) && !mutant!(KeepRecordedExpiry) => RenewOutcome::Recorded,
             Some(Running { ttl_ms, .. }) => {
                 self.update(id, |lease| {
                     lease.ends_ms = end_of(ttl_ms, left_ms, now_ms);

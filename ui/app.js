@@ -63,8 +63,10 @@ let name = '';
 let hasAccount = false;
 
 /** Shows the view for the current URL. Unsaved changes require a confirmation. */
-async function navigate() {
-  if (!hasAccount || (location.hash === shown && view)) return;
+async function navigate(event = /** @type {HashChangeEvent} */ (undefined)) {
+  // If the URL changes and returns before this event, the view is recreated, because a saved editor cannot be reused.
+  const wasLeft = event !== undefined && new URL(event.oldURL).hash === shown && !view?.dirty?.();
+  if (!hasAccount || (view && location.hash === shown && !wasLeft)) return;
   const wanted = location.hash;
   if (view?.dirty?.()) {
     history.replaceState(null, '', shown);
@@ -177,7 +179,7 @@ const whyReadOnly = () => ask({
 const search = findBox();
 
 function keyDown(event) {
-  if (document.querySelector('dialog')) return;
+  if (document.querySelector('dialog[open]')) return;
   if (event.key === 'Enter' && (event.ctrlKey || event.metaKey) && view?.save) {
     event.preventDefault();
     return view.save();

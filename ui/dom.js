@@ -142,7 +142,7 @@ export async function copy(text, what) {
     const area = h('textarea', { value: text, class: 'hidden' });
     const focused = /** @type {any} */ (document.activeElement);
     // An open dialog makes the rest of the page inert.
-    (document.querySelector('dialog') ?? document.body).append(area);
+    (document.querySelector('dialog[open]') ?? document.body).append(area);
     area.select();
     document.execCommand('copy');
     area.remove();

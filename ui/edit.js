@@ -7,6 +7,20 @@ import { merge, showDiff } from './diff.js';
 import { comparable, crumbs, pair, readKey } from './kv.js';
 import { isJson, formatJson, jsonError } from './syntax.js';
 
+/**
+ * Reads the lease of a key, if the key has a lease.
+ * @param {{lease?: string}} [kv]
+ */
+async function readLease(kv) {
+  try {
+    return kv?.lease && await get(`v1/leases/${kv.lease}`);
+  } catch (problem) {
+    // The server hides a lease if the user cannot read all attached keys. If the lease has expired instead, the save is rejected.
+    if (problem.status === 404) return { owned: false };
+    throw problem;
+  }
+}
+
 /** `#/edit/KEY` edits a key, `#/edit/KEY?from=REVISION` restores a version, and `#/new/PREFIX` creates a key. */
 export function edit(path, query, isNew) {
   const from = query.get('from');
@@ -21,6 +35,7 @@ export function edit(path, query, isNew) {
   /** The last write with an unknown outcome: {what, bytes, id}. */
   let unknown;
   let isSaved = false;
+  let hasChosenLifetime = false;
 
   const name = h('input', { value: decode(bytesOf(path)) ?? '', class: 'mono', autocomplete: 'off', spellcheck: 'false', required: true });
   const area = h('textarea', { rows: '14', class: 'mono', spellcheck: 'false', 'aria-label': 'Value', oninput: compareSoon });
@@ -32,13 +47,14 @@ export function edit(path, query, isNew) {
   const warning = h('p', { class: 'error small' });
   const state = h('p', { class: 'small', role: 'status' });
   const save = h('button', { class: 'primary' }, 'Save');
-  const form = h('form', { onsubmit: submit },
+  // The form is inert until it has loaded. An earlier save would lack the value or the lease.
+  const form = h('form', { onsubmit: submit, inert: true },
     isNew && h('label', {}, 'Key', name),
     notice, from ? difference : area, warning,
     h('div', { class: 'actions' }, save, link('Cancel', path && !isNew ? `#/value/${path}` : '#/keys', { class: 'button' }),
       button('Format JSON', format),
       button('Upload file…', () => upload.click()), upload,
-      h('label', { class: 'inline' }, 'Expires ', lifetime, seconds)),
+      h('label', { class: 'inline', oninput: () => (hasChosenLifetime = true) }, 'Expires ', lifetime, seconds)),
     state, from ? area : difference);
 
   const text = () => (lineEnd === '\n' ? area.value : area.value.replaceAll('\n', lineEnd));
@@ -68,23 +84,26 @@ export function edit(path, query, isNew) {
       base = isNew ? undefined : await readKey(path);
       const old = from ? await readKey(path, from) : base;
       if (from && !old) throw new Error(`The key did not exist at revision ${from}.`);
+      offerLifetimes(await readLease(base));
       if (old) setValue(valueOf(old));
       begun = bytes();
-      await offerLifetimes(base);
       compare();
+      form.inert = false;
       (isNew ? name : from ? save : area).focus();
     } catch (problem) {
-      fill(form, h('p', { class: 'error' }, problem.message));
+      form.replaceWith(h('p', { class: 'error' }, problem.message));
     }
   }
 
   /** Preselects the current lease or TTL, because a put without one detaches the key from its lease. */
-  async function offerLifetimes(kv) {
-    const lease = kv?.lease && await get(`v1/leases/${kv.lease}`).catch(() => undefined);
+  function offerLifetimes(lease) {
+    const selected = lifetime.value;
     const shared = lease && !lease.owned;
-    fill(lifetime, shared && h('option', { value: 'lease' }, `with lease ${kv.lease}`),
+    fill(lifetime, shared && h('option', { value: 'lease' }, `with lease ${base.lease}`),
       h('option', { value: '' }, 'never'), h('option', { value: 'ttl', selected: Boolean(lease?.owned) }, 'in seconds:'));
-    if (lease?.owned) seconds.value = lease.ttl;
+    // A conflict keeps the user's selection, and the TTL of a key that was deleted.
+    if (selected !== 'lease' && (hasChosenLifetime || !base)) lifetime.value = selected;
+    else if (lease?.owned) seconds.value = lease.ttl;
     seconds.hidden = lifetime.value !== 'ttl';
   }
 
@@ -122,7 +141,7 @@ export function edit(path, query, isNew) {
 
   async function submit(event) {
     event.preventDefault();
-    if (saving || !key()) return;
+    if (form.inert || saving || !key()) return;
     const error = brokenJson();
     const body = error && h('div', {}, h('p', {}, 'The current value is valid JSON. Programs that read this key may fail.'), h('p', { class: 'error' }, error));
     if (error && !await ask({ title: 'Save invalid JSON?', body, yes: 'Save anyway', no: 'Keep editing', danger: true })) return;
@@ -130,7 +149,12 @@ export function edit(path, query, isNew) {
     save.disabled = true;
     const ends = { ttl: `?ttl=${seconds.value}s`, lease: `?lease=${base?.lease}` }[lifetime.value] ?? '';
     const giveUp = button('Stop retrying', () => saving.abort(), { class: 'quiet' });
-    const waiting = problem => fill(state, `${problem.message} Retrying… `, giveUp);
+    const cause = h('span');
+    const waiting = problem => {
+      cause.textContent = `${problem.message} Retrying… `;
+      // Inserting the button again would cancel a click.
+      if (!giveUp.isConnected) fill(state, cause, giveUp);
+    };
     try {
       const headers = unchanged(base);
       const what = JSON.stringify([key(), ends, headers]);
@@ -143,24 +167,27 @@ export function edit(path, query, isNew) {
     } catch (problem) {
       unknown = problem.unknown && { ...unknown, id: problem.id };
       state.textContent = problem.unknown ? 'The write may have been applied. Your edit is kept. Check the key before you save again.' : '';
-      if (problem.status === 412) await conflict();
-      else {
-        const isFull = problem.code === 'quota_exceeded' && link('Free up space', '#/cluster', { target: '_blank' });
-        fill(notice, h('p', { class: 'error', role: 'alert' }, `${problem.unknown ? 'Outcome unknown' : 'Not saved'}: ${problem.message} `, isFull));
-      }
+      if (problem.status === 412) await conflict().catch(showFailure);
+      else showFailure(problem);
     }
     saving = undefined;
     save.disabled = false;
   }
 
+  function showFailure(problem) {
+    const isFull = problem.code === 'quota_exceeded' && link('Free up space', '#/cluster', { target: '_blank' });
+    fill(notice, h('p', { class: 'error', role: 'alert' }, `${problem.unknown ? 'Outcome unknown' : 'Not saved'}: ${problem.message} `, isFull));
+  }
+
   /** Shows a concurrent change next to the user's edit and offers resolutions. */
   async function conflict() {
     const theirs = await readKey(key());
+    const lease = await readLease(theirs);
     if (theirs?.mod_revision === base?.mod_revision) return;
     const [was, mine, other] = [comparable(base) ?? '', content(), comparable(theirs)];
     const isText = !file && [base, theirs].every(kv => !kv || kv.value !== undefined);
     const both = isText && theirs && base ? merge(was, mine, other) : undefined;
-    const go = (value, kept) => () => resolveConflict(theirs, value, kept);
+    const go = (value, kept) => () => resolveConflict(theirs, lease, value, kept);
     const begun = base ? `Changes since revision ${base.mod_revision}:` : 'The key did not exist when you started editing.';
     fill(notice, h('section', { class: 'conflict', role: 'alert' },
       h('h2', {}, theirs ? `Conflict: the key was modified at revision ${theirs.mod_revision}` : 'Conflict: the key was deleted'),
@@ -174,8 +201,9 @@ export function edit(path, query, isNew) {
         theirs && button('Keep theirs', go(other, mine)))));
   }
 
-  function resolveConflict(theirs, value, kept) {
+  function resolveConflict(theirs, lease, value, kept) {
     base = theirs;
+    offerLifetimes(lease);
     if (value !== undefined) setValue(theirs.value === undefined ? valueOf(theirs) : { text: value });
     fill(notice, kept !== undefined && h('details', { class: 'notice' }, h('summary', {}, 'Your original edit'),
       h('pre', { class: 'value' }, kept), button('Copy', () => copy(kept, 'your text')), button('Restore my edit', () => (setText(kept), compare()))));
@@ -191,14 +219,14 @@ export function edit(path, query, isNew) {
     compare();
   }
 
-  begin();
+  const loaded = begin();
   return {
     title: isNew ? 'New key' : `Edit ${readable(path)}`,
     node: [isNew ? h('h1', { tabindex: '-1' }, 'New key') : crumbs(path), from && h('p', { class: 'notice' }, `Save to restore the value of revision ${from}.`), form],
     path,
     dirty: () => !isSaved && begun !== undefined && !sameBytes(bytes(), begun),
     close: () => saving?.abort(),
-    changed: keys => !saving && !isSaved && (!keys || keys.has(path)) && save.isConnected && conflict().catch(() => {}),
+    changed: keys => !saving && !isSaved && (!keys || keys.has(path)) && loaded.then(() => save.isConnected && conflict()).catch(() => {}),
     save: () => form.requestSubmit(),
   };
 }

@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 
-import { button, logIn, open, PASSWORD, put, shows, startWithUsers } from './helpers.mjs';
+import { arrives, button, logIn, open, PASSWORD, put, shows, startWithUsers } from './helpers.mjs';
 import { until } from './members.mjs';
 
 const contents = page => page.getByRole('table', { name: 'Contents' });
@@ -37,7 +37,7 @@ export const folders = {
     // The updates have kept the focus.
     await page.keyboard.press('Enter');
     await row(page, 'de 19').getByRole('link').click();
-    await page.waitForURL(/#\/value\/shop\/tax\/de$/);
+    await arrives(page, /#\/value\/shop\/tax\/de$/);
     // The search links to prefixes that end within a name.
     await open(page, member, '#/folder/shop/cur');
     await row(page, 'currency CHF').waitFor();

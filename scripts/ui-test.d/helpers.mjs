@@ -1,19 +1,60 @@
 // Browser and API helpers for the tests.
 
 import assert from 'node:assert/strict';
+import { randomUUID } from 'node:crypto';
 
-export const put = (member, key, body, query = '') => fetch(`${member.url}/v1/kv/${key}${query}`, { method: 'PUT', body });
+import { until } from './members.mjs';
 
-export async function read(member, key) {
-  const response = await fetch(`${member.url}/v1/kv/${key}`, { headers: { accept: 'application/json' } });
-  return response.ok ? response.json() : undefined;
+/** Retries a request during an election, which a busy machine can cause at any time. */
+async function send(url, options) {
+  let response;
+  await until(`a result of ${url}`, async () => ![503, 504].includes((response = await fetch(url, options)).status));
+  return response;
 }
 
-export const open = (page, member, view) => page.goto(`${member.url}/ui${view}`);
+export async function put(member, key, body, query = '') {
+  const response = await send(`${member.url}/v1/kv/${key}${query}`, { method: 'PUT', body, headers: { 'idempotency-key': randomUUID() } });
+  assert.ok(response.ok, `PUT ${key}: ${response.status}`);
+  return response;
+}
+
+/** Returns undefined if the key does not exist. */
+export async function read(member, key) {
+  const response = await send(`${member.url}/v1/kv/${key}`, { headers: { accept: 'application/json' } });
+  if (response.status === 404) return undefined;
+  assert.ok(response.ok, `GET ${key}: ${response.status}`);
+  return response.json();
+}
+
+/** Runs in the browser. The URL changes before the event `hashchange`, and the previous view stays until that event. */
+export function trackNavigation() {
+  window.handledHash = location.hash;
+  addEventListener('hashchange', () => (window.handledHash = location.hash));
+}
+
+const navigated = page => until('the event hashchange', () => page.evaluate(() => window.handledHash === location.hash));
+
+export const open = (page, member, view) => page.goto(`${member.url}/ui${view}`).then(() => navigated(page));
+/** Waits until the page has the URL, and has left the previous view. */
+export const arrives = (page, url) => page.waitForURL(url).then(() => navigated(page));
+/** Waits until the first poll has loaded the members. */
+export const knowsMembers = page => until('the members', () => page.evaluate(async () => Boolean((await import('/ui/live.js')).now.cluster)));
 export const button = (page, name) => page.getByRole('button', { name, exact: false });
 export const tree = page => page.getByRole('navigation', { name: 'Keys' });
 export const area = page => page.getByRole('textbox', { name: 'Value' });
 export const shows = (page, text) => page.getByText(text).first().waitFor();
+
+/** Opens a dialog until it has the text. A dialog keeps the state of one poll, in which a slow member can appear unreachable. */
+export const opensWith = (page, name, text) => until(`a dialog with "${text}"`, async () => {
+  const dialog = page.getByRole('dialog');
+  await button(page, name).click();
+  if ((await dialog.textContent()).includes(text)) return true;
+  await button(dialog, 'Cancel').click();
+  return false;
+});
+
+/** Options of a cluster that keeps its leader while a busy machine pauses a member. */
+export const STABLE_LEADER = { settings: ['raft.election_ticks=100'] };
 
 export const PASSWORD = 'correct horse';
 

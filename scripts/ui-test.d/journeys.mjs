@@ -3,8 +3,9 @@
 import assert from 'node:assert/strict';
 
 import { access } from './access.mjs';
+import { editor } from './editor.mjs';
 import { folders } from './folders.mjs';
-import { area, button, open, put, read, shows, tree } from './helpers.mjs';
+import { area, arrives, button, knowsMembers, open, opensWith, put, read, shows, STABLE_LEADER, tree } from './helpers.mjs';
 import { looks } from './looks.mjs';
 import { freePairs, pause, until } from './members.mjs';
 import { operations } from './operations.mjs';
@@ -25,13 +26,12 @@ export const journeys = {
     assert.equal(await page.locator('main img, main b').count(), 0);
 
     await page.getByRole('button', { name: 'browse/', exact: true }).focus();
-    for (const key of ['ArrowDown', 'ArrowRight', 'ArrowDown', 'Enter']) {
-      await page.keyboard.press(key);
-      await pause(300);
-    }
+    for (const key of ['ArrowDown', 'ArrowRight']) await page.keyboard.press(key);
+    await tree(page).getByRole('link', { name: 'er', exact: true }).waitFor();
+    for (const key of ['ArrowDown', 'Enter']) await page.keyboard.press(key);
     await page.locator('pre', { hasText: 'down here' }).waitFor();
     await page.keyboard.press('h');
-    await page.waitForURL(/#\/history\/browse\/deep\/er/);
+    await arrives(page, /#\/history\/browse\/deep\/er/);
   },
 
   /** The area of a tile is the size of its prefix, and a click opens the prefix. */
@@ -44,9 +44,9 @@ export const journeys = {
     assert.equal(Math.round(large.width * large.height / (small.width * small.height)), 3);
     await tile('large/').click();
     await tile('<b>/').click();
-    await page.waitForURL(/#\/usage\/usage\/large\/%3Cb%3E\/$/);
+    await arrives(page, /#\/usage\/usage\/large\/%3Cb%3E\/$/);
     await page.getByRole('rowheader', { name: '1', exact: true }).getByRole('link').click();
-    await page.waitForURL(/#\/value\/usage\/large\/%3Cb%3E\/1$/);
+    await arrives(page, /#\/value\/usage\/large\/%3Cb%3E\/1$/);
   },
 
   /** Changes appear automatically. A hidden tab sends no requests. */
@@ -66,10 +66,11 @@ export const journeys = {
       Object.defineProperty(document, 'visibilityState', { value: state, configurable: true });
       document.dispatchEvent(new Event('visibilitychange'));
     }, state);
+    await knowsMembers(page);
     await see('visible');
     await until('a watch', () => streams.size === 1);
     await see('hidden');
-    await until('the end of the watch', () => streams.size === 0, 3000);
+    await until('the end of the watch', () => streams.size === 0);
     await pause(2500);
     const asked = [];
     page.on('request', request => asked.push(request.url()));
@@ -86,9 +87,11 @@ export const journeys = {
     await open(page, member, '');
     await page.getByRole('searchbox').fill('find/n');
     await page.keyboard.press('Enter');
+    await page.getByRole('heading', { name: 'Search find/n' }).waitFor();
     await page.getByRole('link', { name: 'find/needle' }).first().waitFor();
     await page.getByRole('searchbox').fill('NEEDLE');
     await page.keyboard.press('Enter');
+    await page.getByRole('heading', { name: 'Search NEEDLE' }).waitFor();
     await shows(page, /Searched all .* 1 found/);
     await page.getByLabel('Include values').check();
     await shows(page, /Searched all .* 2 found/);
@@ -108,14 +111,14 @@ export const journeys = {
       await area(window).fill(text);
     }
     await second.keyboard.press('Control+Enter');
-    await second.waitForURL(/#\/value\/conflict/);
+    await arrives(second, /#\/value\/conflict/);
     await page.keyboard.press('Control+Enter');
     await shows(page, /Conflict: the key was modified/);
     assert.equal((await read(member, 'conflict')).value, 'one\ntwo\nthree\ntheirs\n');
     await shows(page, 'theirs');
     await button(page, 'Merge').click();
     await page.keyboard.press('Control+Enter');
-    await page.waitForURL(/#\/value\/conflict/);
+    await arrives(page, /#\/value\/conflict/);
     assert.equal((await read(other, 'conflict')).value, 'mine\ntwo\nthree\ntheirs\n');
   },
 
@@ -127,7 +130,7 @@ export const journeys = {
     await area(page).press('Control+Home');
     await page.keyboard.type('b');
     await button(page, 'Save over').click();
-    await page.waitForURL(/#\/value\/bytes/);
+    await arrives(page, /#\/value\/bytes/);
     const kv = await read(member, 'bytes');
     assert.equal(kv.value, 'ba\r\n{"n":12345678901234567890}\r\n');
     assert.ok(kv.lease);
@@ -152,7 +155,7 @@ export const journeys = {
       await until('the value', async () => (await area(page).inputValue()) === stored);
     };
     const saved = async value => {
-      await page.waitForURL(/#\/value\/json/);
+      await arrives(page, /#\/value\/json/);
       assert.equal((await read(member, 'json')).value, value);
     };
     await begin('{"port":1}');
@@ -184,7 +187,7 @@ export const journeys = {
     await page.getByRole('link', { name: 'Restore' }).click();
     await page.locator('.diff .added', { hasText: '"port": 1' }).waitFor();
     await button(page, 'Save over').click();
-    await page.waitForURL(/#\/value\/history/);
+    await arrives(page, /#\/value\/history/);
     assert.equal((await read(member, 'history')).value, '{"port":1}');
   },
 
@@ -217,7 +220,7 @@ export const journeys = {
     await page.keyboard.press('Enter');
     await until('the old value', async () => (await area(page).inputValue()) === 'old');
     await page.keyboard.press('Control+Enter');
-    await page.waitForURL(/#\/value\/keyboard/);
+    await arrives(page, /#\/value\/keyboard/);
     assert.equal((await read(member, 'keyboard/port')).value, 'old');
 
     await page.keyboard.press('Tab');
@@ -261,7 +264,7 @@ export const journeys = {
     await page.getByRole('dialog').getByRole('button', { name: 'Delete' }).click();
     await page.getByRole('link', { name: 'Undo' }).click();
     await button(page, 'Save as a new key').click();
-    await page.waitForURL(/#\/value\/remove/);
+    await arrives(page, /#\/value\/remove/);
     assert.equal((await read(member, 'remove/all/7')).value, 'value 7');
 
     await open(page, member, '#/folder/remove/all/');
@@ -291,7 +294,8 @@ export const journeys = {
   },
 
   /** Leadership transfer, and adding and removing a learner. The dialog shows the effect on the quorum. */
-  async members({ page, cluster }) {
+  async members({ page, ownCluster }) {
+    const cluster = await ownCluster(STABLE_LEADER);
     const member = cluster.members[0];
     await open(page, member, '#/cluster');
     const next = cluster.members.find(({ id }) => id !== 1 && id !== 0);
@@ -302,9 +306,8 @@ export const journeys = {
     await until('the transfer', async () => (await cluster.leader()).id === to.id);
     await shows(page, `node${to.id} is the leader in term`);
 
-    await button(page, 'Add member').click();
+    await opensWith(page, 'Add member', '3 voters, tolerates 1 failure. After the change: 4 voters, tolerates 1 failure.');
     const dialog = page.getByRole('dialog');
-    await dialog.getByText('3 voters, tolerates 1 failure. After the change: 4 voters, tolerates 1 failure.').waitFor();
     // Cancel works although a required field is empty.
     await button(dialog, 'Cancel').click();
     await button(page, 'Add member').click();
@@ -366,7 +369,7 @@ export const journeys = {
     await area(page).fill('after');
     await leader.kill();
     await page.keyboard.press('Control+Enter');
-    await page.waitForURL(/#\/value\/failover/);
+    await arrives(page, /#\/value\/failover/);
     const kv = await read(member, 'failover');
     assert.deepEqual([kv.value, kv.version], ['after', 2]);
     await leader.start();
@@ -379,17 +382,18 @@ export const journeys = {
     await put(member, 'gone', 'still here');
     await open(page, member, '#/value/gone');
     await shows(page, 'still here');
-    await pause(2500);
+    await knowsMembers(page);
     await member.kill();
     await shows(page, /has been unreachable for/);
     await shows(page, 'still here');
     await page.getByRole('link', { name: 'node1' }).click();
-    await page.waitForURL(`${first.url}/ui#/value/gone`);
+    await arrives(page, `${first.url}/ui#/value/gone`);
     await shows(page, 'still here');
     await member.start();
     await member.ready();
   },
 
+  ...editor,
   ...folders,
   ...states,
   ...sessions,

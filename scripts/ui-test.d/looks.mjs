@@ -44,6 +44,7 @@ export async function looks({ page, cluster: { members: [member] }, axe, picture
         await page.goto('about:blank');
         await open(page, member, view);
         await page.locator('main h1').waitFor();
+        await page.locator('form[inert]').waitFor({ state: 'detached' });
         await page.waitForTimeout(500);
         if (typeof press === 'string') await button(page, press).first().click().then(() => page.getByRole('dialog').waitFor());
         else await press?.(page, put);

@@ -4,8 +4,11 @@ import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { mkdirSync } from 'node:fs';
 
-import { button, logIn, open, put, read, shows } from './helpers.mjs';
+import { button, logIn, open, opensWith, put, read, shows, STABLE_LEADER } from './helpers.mjs';
 import { freePairs, until } from './members.mjs';
+
+/** Milliseconds. After one slow response, the list of locks waits up to 30 s before it reloads. */
+const LOCKS_TIMEOUT = 50000;
 
 const json = async (member, path) => (await fetch(`${member.url}${path}`)).json();
 const verdict = (page, text) => page.locator('.verdict', { hasText: text }).waitFor();
@@ -40,8 +43,7 @@ export const operations = {
     await row(page, 'node3').getByRole('cell', { name: 'witness', exact: true }).waitFor();
     await second.kill();
     await verdict(page, /Tolerates no further failure.*Unreachable: node2/);
-    await button(page, 'Remove… node3').click();
-    await shows(page, 'Current cluster: 3 voters, 1 unreachable, tolerates no further failure. After the change: 2 voters, 1 unreachable, has no quorum.');
+    await opensWith(page, 'Remove… node3', 'Current cluster: 3 voters, 1 unreachable, tolerates no further failure. After the change: 2 voters, 1 unreachable, has no quorum.');
     await button(page, 'Cancel').click();
     await witness.kill();
     await verdict(page, 'No leader');
@@ -114,7 +116,8 @@ export const operations = {
   },
 
   /** A cluster that was converted from etcd has 64-bit member IDs, which the web UI shows and sends exactly. */
-  async largeIds({ page, cluster }) {
+  async largeIds({ page, ownCluster }) {
+    const cluster = await ownCluster(STABLE_LEADER);
     const leader = await cluster.leader();
     const { id } = cluster.members.find(member => member !== leader);
     const LARGE = '18446744073709551557';
@@ -143,7 +146,8 @@ export const operations = {
     await page.getByRole('img', { name: /Changes per second, at most [1-9]/ }).waitFor();
     const labels = await page.locator('main svg text').allTextContents();
     for (const label of ['changes/s', 'lag', '0', 'now']) assert.ok(labels.includes(label), `${label} in ${labels}`);
-    assert.ok((await page.locator('path.rate').boundingBox()).height > 20);
+    // Each poll replaces the chart, so one call finds and measures the line.
+    assert.ok(await page.evaluate(() => document.querySelector('path.rate').getBoundingClientRect().height) > 20);
   },
 
   /** The commands for an added and for a replacing member work as shown, also with TLS and authentication. */
@@ -197,6 +201,7 @@ export const operations = {
 
   /** Holders and queues update live. A release passes the lock to the first waiter. Names and values stay text. */
   async locks({ page, cluster: { members: [member] } }) {
+    page.setDefaultTimeout(LOCKS_TIMEOUT);
     const name = 'locks/../<b>job';
     const url = `${member.url}/v1/locks/${encodeURIComponent(name)}`;
     const acquire = async body => (await fetch(`${url}?ttl=5m&wait=2m`, { method: 'POST', body })).json();
@@ -232,7 +237,7 @@ export const operations = {
     const { members: [member], shell } = await ownCluster();
     shell(`metcd --endpoints ${member.url} lock job`);
     await open(page, member, '#/locks');
-    await page.getByRole('row', { name: /lock\/job holder .*, process \d+, since / }).waitFor();
+    await page.getByRole('row', { name: /lock\/job holder .*, process \d+, since / }).waitFor({ timeout: LOCKS_TIMEOUT });
   },
 
   // METCD_OLD is the program of the previous release.

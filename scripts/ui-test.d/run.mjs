@@ -4,6 +4,7 @@ import { readFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
 
 import { figures } from './figures.mjs';
+import { trackNavigation } from './helpers.mjs';
 import { faults, journeys } from './journeys.mjs';
 import { startAlone, startCluster, startSecure, startSite } from './members.mjs';
 
@@ -40,6 +41,7 @@ async function openWindow(fault, options = {}) {
   const context = await browser.newContext({ viewport: { width: 1440, height: 900 }, ignoreHTTPSErrors: true, ...options });
   const wrong = [];
   await context.addInitScript(reportStrayZeros);
+  await context.addInitScript(trackNavigation);
   if (fault) {
     await context.route(`**/ui/${fault.file}`, async route => {
       const response = await route.fetch();

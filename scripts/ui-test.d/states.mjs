@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 
-import { area, button, open, put, read, shows, tree } from './helpers.mjs';
+import { area, arrives, button, open, put, read, shows, tree } from './helpers.mjs';
 import { pause, until } from './members.mjs';
 
 const problem = (status, code, outcome) => ({ status, contentType: 'application/problem+json', body: JSON.stringify({ status, code, outcome, title: code, detail: `injected: ${code}` }) });
@@ -11,6 +11,7 @@ export const states = {
   /** During quorum loss, reads are marked as stale. A write is retried and applied once. */
   async leaderless({ page, cluster }) {
     const [member, ...others] = cluster.members;
+    await put(member, 'leaderless-ttl', '', '?ttl=1h');
     await put(member, 'leaderless', 'before');
     await open(page, member, '#/edit/leaderless');
     await until('the value', async () => (await area(page).inputValue()) === 'before');
@@ -20,11 +21,13 @@ export const states = {
     await page.keyboard.press('Control+Enter');
     await shows(page, /Retrying/);
     const second = await page.context().newPage();
+    await open(second, member, '#/edit/leaderless-ttl');
+    await until('the TTL', async () => (await second.getByLabel('Seconds').inputValue()) === '3600');
     await open(second, member, '#/value/leaderless');
     await second.locator('pre', { hasText: 'before' }).waitFor();
     for (const other of others) other.start();
     await Promise.all(others.map(other => other.ready()));
-    await page.waitForURL(/#\/value\/leaderless/);
+    await arrives(page, /#\/value\/leaderless/);
     assert.deepEqual(Object.values(await read(member, 'leaderless')).slice(1, 2), ['after']);
     assert.equal((await read(member, 'leaderless')).version, 2);
     // Stale data is refreshed after the election.
@@ -51,7 +54,7 @@ export const states = {
     await shows(page, /The write may have been applied/);
     isLost = false;
     await page.keyboard.press('Control+Enter');
-    await page.waitForURL(/#\/value\/unknown/);
+    await arrives(page, /#\/value\/unknown/);
     assert.equal(names.size, 1);
     assert.equal((await read(member, 'unknown')).version, 2);
   },
@@ -113,12 +116,12 @@ export const states = {
     await page.locator('pre', { hasText: 'secret' }).waitFor();
     await shows(page, /by root/);
     run('put', 'other', 'changed');
-    await page.locator('pre', { hasText: 'changed' }).waitFor({ timeout: 5000 });
+    await page.locator('pre', { hasText: 'changed' }).waitFor();
     await page.getByRole('link', { name: 'Edit' }).click();
     await until('the value', async () => (await area(page).inputValue()) === 'changed');
     await area(page).fill('edited');
     await page.keyboard.press('Control+Enter');
-    await page.waitForURL(/#\/value\/other/);
+    await arrives(page, /#\/value\/other/);
     assert.equal(run('get', 'other'), 'edited');
 
     await page.getByRole('button', { name: 'Log out' }).click();
@@ -154,7 +157,7 @@ export const states = {
     await page.keyboard.press('Control+A');
     await page.keyboard.press('Control+V');
     await page.keyboard.press('Control+Enter');
-    await page.waitForURL(/#\/value\/named/);
+    await arrives(page, /#\/value\/named/);
     assert.equal((await read(member, 'named')).value, `curl '${named.url}/v1/kv/named'`);
   },
 

@@ -216,5 +216,5 @@ fn all_web_ui_files_are_served_and_within_the_size_budget() {
             }
         }
     }
-    assert!(bytes <= 179 << 10, "{bytes} bytes");
+    assert!(bytes <= 181 << 10, "{bytes} bytes");
 }

@@ -1,0 +1,159 @@
+// Journeys in the editor with slow responses and late browser events.
+
+import assert from 'node:assert/strict';
+
+import { area, arrives, button, logIn, open, PASSWORD, put, read, shows, startWithUsers } from './helpers.mjs';
+import { until } from './members.mjs';
+
+/** Delays the matching requests until `release` is called. */
+async function hold(page, pattern) {
+  let release;
+  let isRequested = false;
+  const released = new Promise(resolve => (release = resolve));
+  await page.route(pattern, route => {
+    isRequested = true;
+    return released.then(() => route.continue());
+  });
+  return { release, requested: () => until(`a request for ${pattern}`, () => isRequested) };
+}
+
+export const editor = {
+  /** A save before the editor has loaded neither removes the TTL nor restores an empty value. */
+  async earlySave({ page, cluster: { members: [member] } }) {
+    await put(member, 'early/ttl', 'kept', '?ttl=1h');
+    const revision = (await put(member, 'early/deleted', 'kept')).headers.get('metcd-revision');
+    await fetch(`${member.url}/v1/kv/early/deleted`, { method: 'DELETE' });
+    for (const [key, query, slow] of [['ttl', '', /\/v1\/leases\//], ['deleted', `?from=${revision}`, /deleted\?revision=/]]) {
+      const request = await hold(page, slow);
+      await open(page, member, `#/edit/early/${key}${query}`);
+      await request.requested();
+      await page.keyboard.press('Control+Enter');
+      request.release();
+      await shows(page.getByRole('main'), /Unsaved changes|since revision/);
+      await page.keyboard.press('Control+Enter');
+      await arrives(page, /#\/value\/early/);
+    }
+    const [withTtl, restored] = [await read(member, 'early/ttl'), await read(member, 'early/deleted')];
+    assert.deepEqual({ hasTtl: Boolean(withTtl.lease), restored: restored.value }, { hasTtl: true, restored: 'kept' });
+  },
+
+  /** If the lease of a key cannot be read, a save does not detach the key. */
+  async unreadableLease({ page, alone }) {
+    const { member, auth, root, as } = await startWithUsers(alone);
+    const { id } = await (await as(root, 'POST', '/v1/leases', '{"ttl":3600}')).json();
+    for (const key of ['app/port', 'secret']) await as(root, 'PUT', `/${key}?lease=${id}`, 'before');
+    await auth('PUT', '/roles/app', { permissions: [{ access: 'read', prefix: 'app/' }, { access: 'write', prefix: '' }] });
+    await auth('PUT', '/users/bob', { roles: ['app'], password: PASSWORD });
+    await open(page, member, '#/edit/app/port');
+    await logIn(page, 'bob');
+    await button(page, 'Save over').click();
+    await arrives(page, /#\/value\/app/);
+    await shows(page, `2 versions since revision 3 · attached to lease ${id}`);
+
+    await page.route(/\/v1\/leases\//, route => route.abort());
+    await open(page, member, '#/edit/app/port');
+    await shows(page.getByRole('main'), 'The member is unreachable.');
+    assert.equal(await button(page, 'Save').count(), 0);
+  },
+
+  /** A change of the key while the editor loads is a conflict with the loaded version. */
+  async earlyChange({ page, cluster: { members: [member] } }) {
+    const revision = (await put(member, 'early-change', 'before', '?ttl=1h')).headers.get('metcd-revision');
+    const request = await hold(page, /\/v1\/leases\//);
+    await open(page, member, '#/edit/early-change');
+    await request.requested();
+    await put(member, 'early-change', 'theirs');
+    // The tree shows this key after the editor has received the change.
+    await put(member, 'early-marker', '');
+    await shows(page, 'early-marker');
+    request.release();
+    await shows(page, `Changes since revision ${revision}`);
+    await button(page, 'Merge').press('Enter');
+    assert.equal(await area(page).inputValue(), 'theirs');
+  },
+
+  /** After a conflict, the key expires like the concurrent version, unless the user has selected an expiry. A deleted key keeps its TTL. */
+  async conflictingExpiry({ page, cluster: { members: [member] } }) {
+    const { id } = await (await fetch(`${member.url}/v1/leases`, { method: 'POST', body: '{"ttl":900}' })).json();
+    const cases = [
+      { before: '', theirs: '?ttl=600s', ttl: 600 },
+      { before: '?ttl=600s', theirs: '' },
+      { before: `?lease=${id}`, theirs: '' },
+      { before: '', theirs: `?lease=${id}`, ttl: 900 },
+      { before: '?ttl=600s', selected: '700', theirs: '?ttl=800s', ttl: 700 },
+      { before: '?ttl=600s', isDeleted: true, ttl: 600 },
+    ];
+    for (const [at, { before, selected, theirs, isDeleted, ttl }] of cases.entries()) {
+      const key = `expiry/${at}`;
+      await put(member, key, 'before', before);
+      await open(page, member, `#/edit/${key}`);
+      await button(page, 'Save over').waitFor();
+      if (selected) await page.getByLabel('Seconds', { exact: true }).fill(selected);
+      await (isDeleted ? fetch(`${member.url}/v1/kv/${key}`, { method: 'DELETE' }) : put(member, key, 'theirs', theirs));
+      await button(page, 'Keep mine').press('Enter');
+      await page.keyboard.press('Control+Enter');
+      await arrives(page, /#\/value\/expiry/);
+      const { lease } = await read(member, key);
+      assert.equal(lease && (await (await fetch(`${member.url}/v1/leases/${lease}`)).json()).ttl, ttl, key);
+    }
+  },
+
+  /** If the concurrent version cannot be read, the editor shows the error and the user can save again. */
+  async unreadableConflict({ page, cluster: { members: [member] } }) {
+    await put(member, 'taken', 'theirs');
+    let isFailing = true;
+    await page.route(/\/v1\/kv\/taken\?/, route => (isFailing ? route.abort() : route.continue()));
+    await open(page, member, '#/new/taken');
+    await button(page, 'Save as a new key').click();
+    await shows(page, 'Not saved: The member is unreachable.');
+    isFailing = false;
+    await page.keyboard.press('Control+Enter');
+    await shows(page, 'Conflict: the key was modified');
+  },
+
+  /** Reopening the editor right after a save loads the new version. Before the save, reopening keeps the edit. */
+  async quickReturn({ page, cluster: { members: [member] } }) {
+    await put(member, 'return', 'before');
+    await open(page, member, '#/edit/return');
+    await button(page, 'Save over').waitFor();
+    await area(page).fill('after');
+    await page.evaluate(() => new Promise(resolve => {
+      addEventListener('hashchange', ({ newURL }) => newURL === location.href && resolve());
+      location.hash = '#/keys';
+      location.hash = '#/edit/return';
+    }));
+    assert.equal(await page.getByRole('dialog').count(), 0);
+    // The observer runs after the save has changed the URL, and before the browser reports that change.
+    await page.evaluate(() => new MutationObserver(() => (location.hash = '#/edit/return')).observe(document.querySelector('.notifications'), { childList: true }));
+    await page.keyboard.press('Control+Enter');
+    await until('the save', async () => (await read(member, 'return')).value === 'after');
+    await button(page, `Save over revision ${(await read(member, 'return')).mod_revision}`).waitFor();
+  },
+
+  /** A shortcut works as soon as a dialog is closed, although the browser sends the event `close` later. */
+  async keyAfterDialog({ page, cluster: { members: [member] } }) {
+    await open(page, member, '#/new/after-dialog');
+    await area(page).fill('saved');
+    await button(page, 'Keyboard shortcuts').click();
+    await page.getByRole('dialog').evaluate(dialog => {
+      dialog.close();
+      dispatchEvent(new KeyboardEvent('keydown', { key: 'Enter', ctrlKey: true }));
+    });
+    await arrives(page, /#\/value\/after-dialog/);
+    assert.equal((await read(member, 'after-dialog')).value, 'saved');
+  },
+
+  /** A retry between the press and the release of the mouse button does not cancel the click. */
+  async slowClick({ page, cluster: { members: [member] } }) {
+    let attempts = 0;
+    await page.route('**/v1/kv/slow-click', route => route.abort().then(() => attempts++));
+    await open(page, member, '#/new/slow-click');
+    await button(page, 'Save as a new key').click();
+    await button(page, 'Stop retrying').hover();
+    await page.mouse.down();
+    const before = attempts;
+    await until('two retries', () => attempts >= before + 2);
+    await page.mouse.up();
+    await shows(page, 'The write may have been applied');
+  },
+};

@@ -36,6 +36,9 @@ export function edit(path, query, isNew) {
   let unknown;
   let isSaved = false;
   let hasChosenLifetime = false;
+  let offeredLease;
+  /** Counts the checks for a conflict. Only the latest check shows its result. */
+  let checks = 0;
 
   const name = h('input', { value: decode(bytesOf(path)) ?? '', class: 'mono', autocomplete: 'off', spellcheck: 'false', required: true });
   const area = h('textarea', { rows: '14', class: 'mono', spellcheck: 'false', 'aria-label': 'Value', oninput: compareSoon });
@@ -98,12 +101,13 @@ export function edit(path, query, isNew) {
   /** Preselects the current lease or TTL, because a put without one detaches the key from its lease. */
   function offerLifetimes(lease) {
     const selected = lifetime.value;
+    offeredLease = base?.lease;
     const shared = lease && !lease.owned;
-    fill(lifetime, shared && h('option', { value: 'lease' }, `with lease ${base.lease}`),
+    fill(lifetime, shared && h('option', { value: 'lease' }, `with lease ${offeredLease}`),
       h('option', { value: '' }, 'never'), h('option', { value: 'ttl', selected: Boolean(lease?.owned) }, 'in seconds:'));
-    // A conflict keeps the user's selection, and the TTL of a key that was deleted.
-    if (selected !== 'lease' && (hasChosenLifetime || !base)) lifetime.value = selected;
-    else if (lease?.owned) seconds.value = lease.ttl;
+    // A conflict keeps the user's selection.
+    if (hasChosenLifetime && selected !== 'lease') lifetime.value = selected;
+    else if (lease?.owned) seconds.value = Math.ceil(lease.ttl);
     seconds.hidden = lifetime.value !== 'ttl';
   }
 
@@ -147,7 +151,7 @@ export function edit(path, query, isNew) {
     if (error && !await ask({ title: 'Save invalid JSON?', body, yes: 'Save anyway', no: 'Keep editing', danger: true })) return;
     saving = new AbortController();
     save.disabled = true;
-    const ends = { ttl: `?ttl=${seconds.value}s`, lease: `?lease=${base?.lease}` }[lifetime.value] ?? '';
+    const ends = { ttl: `?ttl=${seconds.value}s`, lease: `?lease=${offeredLease}` }[lifetime.value] ?? '';
     const giveUp = button('Stop retrying', () => saving.abort(), { class: 'quiet' });
     const cause = h('span');
     const waiting = problem => {
@@ -181,9 +185,10 @@ export function edit(path, query, isNew) {
 
   /** Shows a concurrent change next to the user's edit and offers resolutions. */
   async function conflict() {
+    const check = ++checks;
     const theirs = await readKey(key());
     const lease = await readLease(theirs);
-    if (theirs?.mod_revision === base?.mod_revision) return;
+    if (check !== checks || theirs?.mod_revision === base?.mod_revision) return;
     const [was, mine, other] = [comparable(base) ?? '', content(), comparable(theirs)];
     const isText = !file && [base, theirs].every(kv => !kv || kv.value !== undefined);
     const both = isText && theirs && base ? merge(was, mine, other) : undefined;
@@ -203,7 +208,7 @@ export function edit(path, query, isNew) {
 
   function resolveConflict(theirs, lease, value, kept) {
     base = theirs;
-    offerLifetimes(lease);
+    if (theirs) offerLifetimes(lease);
     if (value !== undefined) setValue(theirs.value === undefined ? valueOf(theirs) : { text: value });
     fill(notice, kept !== undefined && h('details', { class: 'notice' }, h('summary', {}, 'Your original edit'),
       h('pre', { class: 'value' }, kept), button('Copy', () => copy(kept, 'your text')), button('Restore my edit', () => (setText(kept), compare()))));

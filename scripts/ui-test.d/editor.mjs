@@ -2,11 +2,16 @@
 
 import assert from 'node:assert/strict';
 
-import { area, arrives, button, logIn, open, PASSWORD, put, read, shows, startWithUsers } from './helpers.mjs';
+import { area, arrives, button, logIn, open, PASSWORD, put, read, send, shows, startWithUsers } from './helpers.mjs';
 import { until } from './members.mjs';
 
 /** Delays the matching requests until `release` is called. */
 async function hold(page, pattern) {
+  // The page would abort a delayed request after its timeout.
+  await page.addInitScript(() => {
+    const original = window.fetch;
+    window.fetch = (path, options) => original(path, { ...options, signal: undefined });
+  });
   let release;
   let isRequested = false;
   const released = new Promise(resolve => (release = resolve));
@@ -22,7 +27,7 @@ export const editor = {
   async earlySave({ page, cluster: { members: [member] } }) {
     await put(member, 'early/ttl', 'kept', '?ttl=1h');
     const revision = (await put(member, 'early/deleted', 'kept')).headers.get('metcd-revision');
-    await fetch(`${member.url}/v1/kv/early/deleted`, { method: 'DELETE' });
+    await send(`${member.url}/v1/kv/early/deleted`, { method: 'DELETE' });
     for (const [key, query, slow] of [['ttl', '', /\/v1\/leases\//], ['deleted', `?from=${revision}`, /deleted\?revision=/]]) {
       const request = await hold(page, slow);
       await open(page, member, `#/edit/early/${key}${query}`);
@@ -72,9 +77,9 @@ export const editor = {
     assert.equal(await area(page).inputValue(), 'theirs');
   },
 
-  /** After a conflict, the key expires like the concurrent version, unless the user has selected an expiry. A deleted key keeps its TTL. */
+  /** After a conflict, the key expires like the concurrent version, unless the user has selected an expiry. A deleted key keeps its expiry. */
   async conflictingExpiry({ page, cluster: { members: [member] } }) {
-    const { id } = await (await fetch(`${member.url}/v1/leases`, { method: 'POST', body: '{"ttl":900}' })).json();
+    const { id } = await (await send(`${member.url}/v1/leases`, { method: 'POST', body: '{"ttl":900}' })).json();
     const cases = [
       { before: '', theirs: '?ttl=600s', ttl: 600 },
       { before: '?ttl=600s', theirs: '' },
@@ -82,6 +87,8 @@ export const editor = {
       { before: '', theirs: `?lease=${id}`, ttl: 900 },
       { before: '?ttl=600s', selected: '700', theirs: '?ttl=800s', ttl: 700 },
       { before: '?ttl=600s', isDeleted: true, ttl: 600 },
+      { before: `?lease=${id}`, isDeleted: true, ttl: 900 },
+      { before: '', theirs: '?ttl=600500ms', ttl: 601 },
     ];
     for (const [at, { before, selected, theirs, isDeleted, ttl }] of cases.entries()) {
       const key = `expiry/${at}`;
@@ -89,13 +96,30 @@ export const editor = {
       await open(page, member, `#/edit/${key}`);
       await button(page, 'Save over').waitFor();
       if (selected) await page.getByLabel('Seconds', { exact: true }).fill(selected);
-      await (isDeleted ? fetch(`${member.url}/v1/kv/${key}`, { method: 'DELETE' }) : put(member, key, 'theirs', theirs));
+      await (isDeleted ? send(`${member.url}/v1/kv/${key}`, { method: 'DELETE' }) : put(member, key, 'theirs', theirs));
       await button(page, 'Keep mine').press('Enter');
       await page.keyboard.press('Control+Enter');
       await arrives(page, /#\/value\/expiry/);
       const { lease } = await read(member, key);
-      assert.equal(lease && (await (await fetch(`${member.url}/v1/leases/${lease}`)).json()).ttl, ttl, key);
+      assert.equal(lease && (await (await send(`${member.url}/v1/leases/${lease}`)).json()).ttl, ttl, key);
     }
+  },
+
+  /** A slow response for an older conflict does not replace the newer conflict. */
+  async lateConflict({ page, cluster: { members: [member] } }) {
+    await put(member, 'late', 'before');
+    const request = await hold(page, /\/v1\/leases\//);
+    await open(page, member, '#/edit/late');
+    await button(page, 'Save over').waitFor();
+    await put(member, 'late', 'older', '?ttl=1h');
+    await request.requested();
+    await put(member, 'late', 'newer');
+    await shows(page, 'newer');
+    request.release();
+    await put(member, 'late-marker', '');
+    await shows(page, 'late-marker');
+    await button(page, 'Keep theirs').press('Enter');
+    assert.equal(await area(page).inputValue(), 'newer');
   },
 
   /** If the concurrent version cannot be read, the editor shows the error and the user can save again. */
@@ -149,6 +173,8 @@ export const editor = {
     await page.route('**/v1/kv/slow-click', route => route.abort().then(() => attempts++));
     await open(page, member, '#/new/slow-click');
     await button(page, 'Save as a new key').click();
+    // The banner of an election would move the button.
+    await page.locator('.banner').evaluate(banner => banner.remove());
     await button(page, 'Stop retrying').hover();
     await page.mouse.down();
     const before = attempts;

@@ -6,7 +6,7 @@ import { randomUUID } from 'node:crypto';
 import { until } from './members.mjs';
 
 /** Retries a request during an election, which a busy machine can cause at any time. */
-async function send(url, options) {
+export async function send(url, options) {
   let response;
   await until(`a result of ${url}`, async () => ![503, 504].includes((response = await fetch(url, options)).status));
   return response;

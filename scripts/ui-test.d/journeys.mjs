@@ -5,7 +5,7 @@ import assert from 'node:assert/strict';
 import { access } from './access.mjs';
 import { editor } from './editor.mjs';
 import { folders } from './folders.mjs';
-import { area, arrives, button, knowsMembers, open, opensWith, put, read, shows, STABLE_LEADER, tree } from './helpers.mjs';
+import { area, arrives, button, knowsMembers, open, opensWith, put, read, send, shows, STABLE_LEADER, tree } from './helpers.mjs';
 import { looks } from './looks.mjs';
 import { freePairs, pause, until } from './members.mjs';
 import { operations } from './operations.mjs';
@@ -238,7 +238,7 @@ export const journeys = {
   async rows({ page, cluster: { members: [member] } }) {
     for (let n = 0; n < 2400; n += 120) {
       const then = Array.from({ length: 120 }, (_, at) => ({ put: { key: `rows/${n + at}`, value: '' } }));
-      await fetch(`${member.url}/v1/txn`, { method: 'POST', body: JSON.stringify({ compare: [], then }) });
+      await send(`${member.url}/v1/txn`, { method: 'POST', body: JSON.stringify({ compare: [], then }) });
     }
     await open(page, member, '');
     await page.getByRole('button', { name: 'rows/', exact: true }).click();
@@ -252,7 +252,7 @@ export const journeys = {
     }
     await shows(page, '2,000 rows are shown');
     assert.equal(await rows.count(), 2000);
-    await fetch(`${member.url}/v1/kv?prefix=rows/`, { method: 'DELETE' });
+    await send(`${member.url}/v1/kv?prefix=rows/`, { method: 'DELETE' });
     await until('the removal of the rows', async () => await rows.count() < 100);
   },
 
@@ -283,7 +283,7 @@ export const journeys = {
   },
 
   async leases({ page, cluster: { members: [member] } }) {
-    const { id } = await (await fetch(`${member.url}/v1/leases`, { method: 'POST', body: '{"ttl":500}' })).json();
+    const { id } = await (await send(`${member.url}/v1/leases`, { method: 'POST', body: '{"ttl":500}' })).json();
     await put(member, 'leases', 'x', `?lease=${id}`);
     await open(page, member, '#/leases');
     await page.getByRole('button', { name: `Revoke lease ${id}`, exact: true }).click();
@@ -319,7 +319,7 @@ export const journeys = {
     await page.getByRole('button', { name: 'Remove… visitor' }).click();
     await dialog.getByRole('textbox').fill('visitor');
     await dialog.getByRole('button', { name: 'Remove' }).click();
-    await until('the removal', async () => (await (await fetch(`${member.url}/members`)).json()).members.length === 3);
+    await until('the removal', async () => (await (await send(`${member.url}/members`)).json()).members.length === 3);
   },
 
   /** If authentication is enabled, a login is required. Logging out revokes the login token. */
@@ -327,7 +327,7 @@ export const journeys = {
     let root;
     const auth = async (method, path, body) => {
       const headers = root ? { authorization: `Bearer ${root}` } : {};
-      const response = await fetch(`${first.url}/v1/auth${path}`, { method, headers, body: JSON.stringify(body) });
+      const response = await send(`${first.url}/v1/auth${path}`, { method, headers, body: JSON.stringify(body) });
       assert.ok(response.ok, `${method} ${path}: ${response.status}`);
       return response.json();
     };

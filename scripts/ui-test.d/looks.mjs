@@ -27,6 +27,8 @@ export async function looks({ page, cluster: { members: [member] }, axe, picture
   await put('config', '{"port":81,"hosts":["a","b"],"on":true}', '?ttl=500s');
   await put(`long-${'name-'.repeat(30)}`, 'x');
   const send = (method, path, body) => fetch(`${member.url}/v1/${path}`, { method, body: typeof body === 'string' ? body : JSON.stringify(body) });
+  const { id: lease } = await (await send('POST', 'leases', { ttl: 3600 })).json();
+  for (const key of ['worker-1', 'worker-2']) await put(key, '', `?lease=${lease}`);
   await send('PUT', 'auth/roles/looks', { permissions: [{ access: 'readwrite', prefix: 'looks/' }, { access: 'read', key: 'config/app' }, { access: 'read', start: 'a', end: 'c' }] });
   await send('PUT', 'auth/users/looks', { roles: ['looks', 'monitor'] });
   await send('POST', 'auth/tokens', { user: 'looks', label: 'deployment', ttl: '8h' });

@@ -4,6 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Stdio;
 
+#[path = "common/ports.rs"]
+mod ports;
 #[path = "common/program.rs"]
 mod program;
 
@@ -114,4 +116,26 @@ fn runner_kills_the_descendants_of_a_test_over_its_limit() {
     assert_eq!(finished.results(), ["FAILED tests"]);
     assert!(finished.read("out").contains("test slow exceeded its time limit"));
     until("the grandchild is killed", || !is_running(finished.pid()));
+}
+
+#[test]
+fn cluster_script_tells_a_slow_start_from_an_exit() {
+    let port = wait_for("two adjacent ports", || {
+        let [client, peer] = ports::free_ports();
+        (peer == client + 1).then_some(client)
+    });
+    // The slow process never reaches its exec, and only the second probe succeeds.
+    let finished = run(&format!(
+        r#"
+        export METCD_BIN=/bin/false METCD_CLUSTER_DIR=$PWD METCD_CLUSTER_PORTS='{port} {port} {port}'
+        step exit "$scripts/../cluster" start 1
+        setsid() {{ exec sleep 303; }}
+        curl() {{ ! mkdir probed; }}
+        export -f setsid curl
+        step slow "$scripts/../cluster" start 1
+        kill "$(<node1.pid)"
+    "#
+    ));
+    assert_eq!(finished.results(), ["FAILED exit", "ok slow"]);
+    assert!(finished.read("err").contains("node1 has exited"));
 }

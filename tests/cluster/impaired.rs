@@ -76,7 +76,9 @@ async fn a_leader_that_receives_no_writes_resigns() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stopping_leader_selects_the_successor_at_its_site() {
-    let mut cluster = Cluster::prepare(Setup::of(3).proxied()).await;
+    // The leader skips a member that a busy machine pauses for five ticks.
+    let setup = Setup::of(3).proxied().set("raft.tick=100ms").set("raft.heartbeat_ticks=1");
+    let mut cluster = Cluster::prepare(setup).await;
     cluster.links.set_remote_site(&[2], Duration::from_millis(100));
     cluster.nodes.iter_mut().for_each(|node| node.start());
     cluster.all_ready().await;

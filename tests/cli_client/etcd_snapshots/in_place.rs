@@ -240,10 +240,15 @@ fn three_members_and_a_learner_keep_their_data_and_identities_in_both_directions
     let root = tempfile::tempdir().unwrap();
     let ([mut a, mut b, mut c], mut learner) = (three(root.path(), Etcd), Member::new(root.path(), "d"));
     a.call("cluster/member/add", json!({"peerURLs": [learner.peer_url], "isLearner": true}));
+    // The learner exits if the first peer that responds has not applied the change.
+    b.range();
+    c.range();
     let joins = [list([&a, &b, &c, &learner]), "--initial-cluster-state=existing".to_owned()];
     learner.flags.extend(joins);
     learner.start(Etcd).reports("published");
-    let (members, lease) = (a.members(), a.call("lease/grant", json!({"TTL": 600}))["ID"].clone());
+    let lease = a.call("lease/grant", json!({"TTL": 600}))["ID"].clone();
+    // The list is a local read. After the grant, the member has applied the name of the learner.
+    let members = a.members();
 
     // A rolling change stops at its first member, which can return.
     a.start(Metcd).reports("etcd is running at the address of a peer");
@@ -924,6 +929,11 @@ fn check_and_start_accept_the_databases_on_which_etcd_runs() {
         assert_eq!(a.start(Metcd).keys(), "first", "{change}");
         a.kill();
     }
+
+    // A revert of an unfinished conversion can return the original files.
+    a.start(Metcd).put("second");
+    until("the conversion is complete", || !metcd::datadir::etcd::is_converting(&a.dir));
+    a.kill();
 
     // The keys of a revert are in no entry.
     shell("cp -a a converted");

@@ -90,6 +90,17 @@ var accountChanges = map[string]struct {
 	}},
 }
 
+// reportingWatcher calls created when the server has created a watch.
+type reportingWatcher struct {
+	clientv3.Watcher
+	created func()
+}
+
+func (w reportingWatcher) Watch(ctx context.Context, key string, options ...clientv3.OpOption) clientv3.WatchChan {
+	defer w.created()
+	return w.Watcher.Watch(ctx, key, options...)
+}
+
 func TestWatchesAndLockWaitersSurviveAccountChanges(t *testing.T) {
 	for name, change := range accountChanges {
 		t.Run(name, func(t *testing.T) {
@@ -113,8 +124,13 @@ func TestWatchesAndLockWaitersSurviveAccountChanges(t *testing.T) {
 				}
 			}
 			locked := make(chan error, 2)
-			mutex := concurrency.NewMutex(must(concurrency.NewSession(connect())), "/app/lock")
+			waiter := connect()
+			watching, created := context.WithCancel(ctx)
+			waiter.Watcher = reportingWatcher{waiter.Watcher, created}
+			mutex := concurrency.NewMutex(must(concurrency.NewSession(waiter)), "/app/lock")
 			go func() { locked <- errors.Join(mutex.Lock(ctx), mutex.Unlock(ctx)) }()
+			// The mutex fails if the compaction precedes its watch.
+			<-watching.Done()
 			expectQueue(2)
 			session := must(concurrency.NewSession(connect()))
 			go func() {

@@ -37,8 +37,8 @@ export function edit(path, query, isNew) {
   let isSaved = false;
   let hasChosenLifetime = false;
   let offeredLease;
-  /** Counts the checks for a conflict. Only the latest check shows its result. */
-  let checks = 0;
+  /** Counts the checks for a conflict. A slow check must not replace the result of a later check. */
+  const checks = { begun: 0, finished: 0 };
 
   const name = h('input', { value: decode(bytesOf(path)) ?? '', class: 'mono', autocomplete: 'off', spellcheck: 'false', required: true });
   const area = h('textarea', { rows: '14', class: 'mono', spellcheck: 'false', 'aria-label': 'Value', oninput: compareSoon });
@@ -185,10 +185,12 @@ export function edit(path, query, isNew) {
 
   /** Shows a concurrent change next to the user's edit and offers resolutions. */
   async function conflict() {
-    const check = ++checks;
+    const check = ++checks.begun;
     const theirs = await readKey(key());
     const lease = await readLease(theirs);
-    if (check !== checks || theirs?.mod_revision === base?.mod_revision) return;
+    if (check < checks.finished) return;
+    checks.finished = check;
+    if (theirs?.mod_revision === base?.mod_revision) return;
     const [was, mine, other] = [comparable(base) ?? '', content(), comparable(theirs)];
     const isText = !file && [base, theirs].every(kv => !kv || kv.value !== undefined);
     const both = isText && theirs && base ? merge(was, mine, other) : undefined;

@@ -22,6 +22,8 @@ async function hold(page, pattern) {
   return { release, requested: () => until(`a request for ${pattern}`, () => isRequested) };
 }
 
+const grant = async member => (await (await send(`${member.url}/v1/leases`, { method: 'POST', body: '{"ttl":900}' })).json()).id;
+
 export const editor = {
   /** A save before the editor has loaded neither removes the TTL nor restores an empty value. */
   async earlySave({ page, cluster: { members: [member] } }) {
@@ -79,7 +81,7 @@ export const editor = {
 
   /** After a conflict, the key expires like the concurrent version, unless the user has selected an expiry. A deleted key keeps its expiry. */
   async conflictingExpiry({ page, cluster: { members: [member] } }) {
-    const { id } = await (await send(`${member.url}/v1/leases`, { method: 'POST', body: '{"ttl":900}' })).json();
+    const id = await grant(member);
     const cases = [
       { before: '', theirs: '?ttl=600s', ttl: 600 },
       { before: '?ttl=600s', theirs: '' },
@@ -115,11 +117,41 @@ export const editor = {
     await request.requested();
     await put(member, 'late', 'newer');
     await shows(page, 'newer');
-    request.release();
+    await Promise.all([page.waitForResponse(/\/v1\/leases\//), request.release()]);
     await put(member, 'late-marker', '');
     await shows(page, 'late-marker');
     await button(page, 'Keep theirs').press('Enter');
     assert.equal(await area(page).inputValue(), 'newer');
+  },
+
+  /** A conflict appears although the key changes faster than the member responds. */
+  async busyConflict({ page, cluster: { members: [member] } }) {
+    const requests = [];
+    for (const id of [await grant(member), await grant(member)]) requests.push({ id, ...await hold(page, `**/v1/leases/${id}*`) });
+    await open(page, member, '#/edit/busy');
+    await button(page, 'Save as a new key').waitFor();
+    for (const { id, requested } of requests) {
+      await put(member, 'busy', 'theirs', `?lease=${id}`);
+      await requested();
+    }
+    requests[0].release();
+    await shows(page, 'Conflict: the key was modified');
+  },
+
+  /** The key of a revoked lease becomes permanent only if the user selects that. */
+  async revokedLease({ page, cluster: { members: [member] } }) {
+    const id = await grant(member);
+    await put(member, 'revoked', 'mine', `?lease=${id}`);
+    await open(page, member, '#/edit/revoked');
+    await button(page, 'Save over').waitFor();
+    await send(`${member.url}/v1/leases/${id}`, { method: 'DELETE' });
+    await button(page, 'Keep mine').press('Enter');
+    await page.keyboard.press('Control+Enter');
+    await shows(page, /Not saved: .*lease/);
+    await page.getByRole('combobox', { name: 'Expires' }).selectOption('never');
+    await page.keyboard.press('Control+Enter');
+    await arrives(page, /#\/value\/revoked/);
+    assert.equal((await read(member, 'revoked')).value, 'mine');
   },
 
   /** If the concurrent version cannot be read, the editor shows the error and the user can save again. */

@@ -71,13 +71,14 @@ impl SmallDisk {
     /// Fills the disk until `leave` bytes are free.
     pub fn fill(&self, leave: u64) {
         let path = self.0.join(FILLER);
-        let mut file = std::fs::OpenOptions::new().create(true).append(true).open(path).unwrap();
+        let file = std::fs::OpenOptions::new().create(true).append(true).open(path).unwrap();
+        let allocate = |bytes: u64| fallocate(&file, FallocateFlags::empty(), file.metadata().unwrap().len(), bytes);
         // An allocation is much faster than a write to a loop device. Near the end of the disk, only a smaller one succeeds.
         let mut step = u64::MAX;
         while step >= 64 << 10 {
             self.sync();
             step = step.min(self.free_bytes().saturating_sub(leave));
-            if step > 0 && fallocate(&file, FallocateFlags::empty(), file.metadata().unwrap().len(), step).is_err() {
+            if step > 0 && allocate(step).is_err() {
                 step /= 2;
             }
         }
@@ -85,7 +86,11 @@ impl SmallDisk {
         loop {
             self.sync();
             let excess = self.free_bytes().saturating_sub(leave);
-            if excess == 0 || std::io::copy(&mut std::io::repeat(1).take(excess), &mut file).is_err() {
+            if excess == 0 {
+                return;
+            }
+            // A write is the last resort, because XFS then reserves many megabytes beyond the end of the file.
+            if allocate(excess).is_err() && std::io::copy(&mut std::io::repeat(1).take(excess), &mut &file).is_err() {
                 return;
             }
         }

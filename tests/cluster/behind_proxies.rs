@@ -160,7 +160,8 @@ async fn forgetful_member(lost: Arc<AtomicUsize>) -> u16 {
     port
 }
 
-#[tokio::test]
+/// The members need their own threads to respond to HAProxy's health checks while the start of Varnish blocks the test.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_documented_proxy_repeats_a_write_that_was_sent() {
     let lost = Arc::new(AtomicUsize::new(0));
     let mut ports = Vec::new();

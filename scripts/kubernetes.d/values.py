@@ -45,6 +45,7 @@ INVALID = {
     "backup.url=s3://a,config.backup.url=s3://b": "backup.url",
 }
 
+ADDED_AFTER_0_2_0 = ["enabled", "nameOverride", "fullnameOverride", "podLabels", "jobs", "podSecurityContext", "detectOpenShift", "manualChanges"]
 # Upgrades of the default values: the change, a word of the error, and the entry of `manualChanges` that permits it.
 FIXED = [
     ("auth.enabled=false", "auth.enabled", "authentication"),
@@ -270,10 +271,13 @@ def subcharts(release: Release) -> None:
 def reused_values(release: Release, released: Path) -> None:
     """`helm upgrade --reuse-values` replaces the defaults of the chart with those of the previous release."""
     chart = Path(shutil.copytree(CHART, release.work / "reused"))
-    shutil.copy(released / "values.yaml", chart)
-    assert "podSecurityContext" not in yaml.safe_load((chart / "values.yaml").read_text())
-    release.install(chart=released)
-    assert pod_specs(release.render(ALICE, chart=chart)) == pod_specs(release.render(ALICE))
+    values = yaml.safe_load((released / "values.yaml").read_text())
+    # Values that were reused since 0.2.0 lack the later keys.
+    oldest = {key: value for key, value in values.items() if key not in ADDED_AFTER_0_2_0}
+    for reused in [values, oldest]:
+        (chart / "values.yaml").write_text(json.dumps(reused))
+        release.install(chart=released)
+        assert pod_specs(release.render(ALICE, chart=chart)) == pod_specs(release.render(ALICE))
 
 
 def main() -> None:

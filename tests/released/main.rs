@@ -26,21 +26,30 @@ use serde_json::{Value, json};
 
 use harness::{Cluster, SOON, Setup, eventually};
 
-/// One release per data format, oldest first.
-const RELEASES: &[&str] = &["570a4ed", "d0d86a6", "94e306c", "9eb1860", "5695ff3"];
+/// The releases, oldest first.
+const RELEASES: &[&str] = &["570a4ed", "d0d86a6", "94e306c", "9eb1860", "5695ff3", "a40605f"];
 
 /// The releases with a witness and a continuous backup.
-const WITNESS_RELEASES: &[&str] = &["94e306c", "9eb1860", "5695ff3"];
+const WITNESS_RELEASES: &[&str] = &["94e306c", "9eb1860", "5695ff3", "a40605f"];
 
 /// The releases whose data was created by a program with RocksDB.
 #[cfg(feature = "rocksdb")]
-const ROCKSDB_RELEASES: &[&str] = &["570a4ed", "94e306c", "9eb1860", "5695ff3"];
+const ROCKSDB_RELEASES: &[&str] = &["570a4ed", "94e306c", "9eb1860", "5695ff3", "a40605f"];
 
 fn fixture(release: &str, name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/released")
         .join(release)
         .join(name)
+}
+
+#[test]
+fn the_previous_release_is_the_newest_with_saved_data() {
+    let line = format!("\nprevious_release={}\n", RELEASES.last().unwrap());
+    assert!(
+        include_str!("../../scripts/lib.sh").contains(&line),
+        "see Releases in CONTRIBUTING.md"
+    );
 }
 
 fn run(command: &mut Command) -> Output {
@@ -185,17 +194,23 @@ async fn data_with_the_log_in_sled_is_opened() {
 
 #[tokio::test]
 async fn a_log_with_exchanged_journal_halves_is_opened() {
+    for release in ["5695ff3", "a40605f"] {
+        opens_exchanged_halves(release).await;
+    }
+}
+
+async fn opens_exchanged_halves(release: &str) {
     for name in ["exchanged-killed", "exchanged-stopped"] {
         let mut cluster = Cluster::prepare(Setup::of(1).engines("sled", "memory").set("cluster.name=released")).await;
         let data_dir = cluster.node(1).data_dir.clone();
-        extract("5695ff3", name, &data_dir);
+        extract(release, name, &data_dir);
         let mut segments = BTreeMap::new();
         files(&data_dir.join("wal/segments"), &mut segments);
         // A former half starts with the magic number of a journal frame. A graceful shutdown also copies the two current halves.
         let halves = segments.values().filter(|content| content.starts_with(b"1jcm")).count();
         assert_eq!(halves, if name == "exchanged-killed" { 1 } else { 3 }, "{name}");
 
-        let kept_hash: Value = serde_json::from_slice(&std::fs::read(fixture("5695ff3", &format!("{name}.json"))).unwrap()).unwrap();
+        let kept_hash: Value = serde_json::from_slice(&std::fs::read(fixture(release, &format!("{name}.json"))).unwrap()).unwrap();
         cluster.node(1).start();
         cluster.ready(1).await;
         assert_eq!(cluster.get_json(1, "/v1/hash").await, Some(kept_hash), "{name}");
@@ -419,7 +434,7 @@ async fn a_witness_is_opened_and_sends_the_writes_that_a_member_lacks() {
 
 #[tokio::test]
 async fn a_converted_directory_of_etcd_is_opened_and_reverted() {
-    for release in ["9eb1860", "5695ff3"] {
+    for release in ["9eb1860", "5695ff3", "a40605f"] {
         opens_and_reverts(release).await;
     }
 }

@@ -282,3 +282,11 @@ const _: () = {
     { use metcd_client::remedy::{CA, CERTIFICATE, ENDPOINTS, TIMEOUT}; }
     { use metcd_client::v1::{ASSIGNED_LEASE_IDS, GENERATED_ENTRY_ID, lock_of_entry}; }
 };
+
+// Items of 0.4.0 that 0.5.0 lacked. A literal needs all fields to be public.
+const _: () = {
+    use metcd::api::MemberMetrics;
+    use metcd::snapshot::etcd::Survey;
+    let _: fn(MemberMetrics) -> MemberMetrics = |rest| MemberMetrics { puts: 1, ..rest };
+    let _: fn(Survey) -> Survey = |rest| Survey { versions: 1, ..rest };
+};

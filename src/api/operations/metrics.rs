@@ -36,8 +36,6 @@ pub struct MemberMetrics {
     pub failed_proposals: u64,
     /// `limits.max_store_bytes`; 0 is no limit.
     pub max_store_bytes: u64,
-    /// 100 if the store has filled the memory.
-    pub(crate) store_memory_percent: u64,
     /// Writes are rejected because disk space is low.
     pub is_refusing_writes: bool,
     /// Writes that the quota of a prefix rejected.
@@ -80,7 +78,6 @@ impl Api {
             leaders_seen: metrics.leaders_seen.load(Ordering::Relaxed),
             failed_proposals: self.0.access.failed_proposals(),
             max_store_bytes: shared.quota.max_store_bytes,
-            store_memory_percent: shared.quota.memory().percent,
             is_refusing_writes: shared.quota.is_refused(),
             quota_rejections: shared.prefix_quotas.rejections.load(Ordering::Relaxed),
             idempotency_keys: node.reader().idempotency_len(),
@@ -89,6 +86,12 @@ impl Api {
             plain_peer_connections: node.plain_peer_connections(),
             peers: node.peer_queues(),
         })
+    }
+
+    /// Returns 100 if the store has filled the memory. A further field of [`MemberMetrics`] would break its literals in other crates.
+    pub(crate) fn store_memory_percent(&self, caller: &Caller) -> Result<u64, FailedRequest> {
+        let node = self.0.access.authorized_node(caller, Request::Figures)?;
+        Ok(node.shared().quota.memory().percent)
     }
 
     /// Returns the number of keys in the local state. The count does not scan them.

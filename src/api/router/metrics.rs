@@ -65,7 +65,13 @@ pub(super) async fn get(Extension(layers): Extension<Arc<ApiLayers>>, caller: Re
     let caller = caller.identity();
     let mut status = api.status(caller)?;
     status.node.ready = api.is_ready_at_once().await;
-    match scrape(&layers, status, api.metrics(caller)?, api.count_keys(caller).await.ok()) {
+    let values = Scrape {
+        layers: layers.clone(),
+        status,
+        metrics: api.metrics(caller)?,
+        store_memory_percent: api.store_memory_percent(caller)?,
+    };
+    match scrape(values, api.count_keys(caller).await.ok()) {
         Ok(page) if wants_openmetrics(&headers) => Ok(respond::with_body(StatusCode::OK, OPENMETRICS, page)),
         Ok(page) => Ok(respond::with_body(StatusCode::OK, PROMETHEUS, plain(&page))),
         Err(cause) => {
@@ -81,9 +87,10 @@ fn wants_openmetrics(headers: &HeaderMap) -> bool {
 }
 
 /// Encodes all metrics in the OpenMetrics format.
-fn scrape(layers: &Arc<ApiLayers>, status: Status, metrics: MemberMetrics, keys: Option<u64>) -> Result<String, fmt::Error> {
+fn scrape(values: Scrape, keys: Option<u64>) -> Result<String, fmt::Error> {
+    let layers = &values.layers;
     let mut named_otherwise = Registry::default();
-    named_otherwise.register_collector(layers.etcd.metrics(status.clone(), metrics.clone()));
+    named_otherwise.register_collector(layers.etcd.metrics(values.status.clone(), values.metrics.clone()));
     process::register(&mut named_otherwise);
     if let Some(keys) = keys {
         named_otherwise.register("etcd_debugging_mvcc_keys_total", "Number of keys", ConstGauge::new(signed(keys)));
@@ -99,11 +106,7 @@ fn scrape(layers: &Arc<ApiLayers>, status: Status, metrics: MemberMetrics, keys:
         named_otherwise.register(name, help, ConstGauge::new(signed(count)));
     }
     let mut registry = Registry::with_prefix("metcd");
-    registry.register_collector(Box::new(Scrape {
-        layers: layers.clone(),
-        status,
-        metrics,
-    }));
+    registry.register_collector(Box::new(values));
     let mut page = String::with_capacity(16 << 10);
     text::encode_registry(&mut page, &named_otherwise)?;
     text::encode(&mut page, &registry)?;
@@ -130,6 +133,7 @@ struct Scrape {
     layers: Arc<ApiLayers>,
     status: Status,
     metrics: MemberMetrics,
+    store_memory_percent: u64,
 }
 
 impl fmt::Debug for Scrape {
@@ -140,7 +144,9 @@ impl fmt::Debug for Scrape {
 
 impl Collector for Scrape {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let Scrape { layers, status, metrics } = self;
+        let Scrape {
+            layers, status, metrics, ..
+        } = self;
         encode_build(layers, &mut encoder)?;
         encode_requests(&layers.metrics, &mut encoder)?;
         encode_durations(&layers.metrics, &mut encoder)?;
@@ -417,7 +423,7 @@ impl Scrape {
             (
                 "store_memory_percent",
                 "Use of the memory that the store can get, 100 if it is full, 0 if the store is small or on disk",
-                metrics.store_memory_percent,
+                self.store_memory_percent,
             ),
             (
                 "disk_full",

@@ -22,6 +22,8 @@ use crate::state::command::{Body, Command, Evict};
 use crate::state::level::{self, NotYet};
 use crate::state::{compression, facts};
 
+/// Ticks for which [`Proposals::is_batching`] expects the result of an entry. An older entry may be lost.
+const MAX_BATCHING_TICKS: u64 = 3;
 /// Size of a batch that gains nothing from further commands.
 const MIN_BATCH_BYTES: usize = 256 << 10;
 
@@ -227,6 +229,13 @@ impl Proposals {
         if self.queue.remove(&seq) {
             self.queued_bytes -= self.pending.get(&seq).map_or(0, |pending| pending.body.len());
         }
+    }
+
+    /// Whether a caller gains a larger batch by delaying the queued commands: they are small, and a recent entry is in flight.
+    /// This released method serves other crates. `consensus::batching` decides by the load instead.
+    pub fn is_batching(&self, tick: u64) -> bool {
+        let mut in_flight = self.pending.values().filter_map(|pending| pending.handed);
+        !self.has_large_batch() && in_flight.any(|attempt| tick.saturating_sub(attempt.tick.0) < MAX_BATCHING_TICKS)
     }
 
     /// Whether the queued commands are large enough to be proposed immediately.
@@ -457,6 +466,25 @@ mod tests {
         assert_eq!(unpack(&data), (1, vec![1, 2, 3]));
         assert_eq!(seqs, [1, 2, 3]);
         assert!(proposals.pack(1 << 20, 1, 0).is_none());
+    }
+
+    #[test]
+    fn only_small_commands_gain_from_waiting_for_a_recent_entry() {
+        let mut proposals = Proposals::new(7, 3);
+        proposals.add(proposal("a", 100).0, 0);
+        assert!(!proposals.is_batching(0));
+        proposals.pack(1 << 20, 1, 0);
+        proposals.add(proposal("b", 100).0, 0);
+        assert!(proposals.is_batching(0));
+        assert!(!proposals.is_batching(MAX_BATCHING_TICKS));
+        proposals.settle(1);
+        assert!(!proposals.is_batching(0));
+
+        proposals.pack(1 << 20, 1, 0);
+        let mut large = proposal("c", 100).0;
+        large.body = vec![0; MIN_BATCH_BYTES].into();
+        proposals.add(large, 0);
+        assert!(!proposals.is_batching(0));
     }
 
     #[test]

@@ -422,6 +422,12 @@ impl<F> Replica<F> {
         self.leases.has_waiting()
     }
 
+    /// Whether followers lacked the commit index at the last [`drain`](Self::drain). They get it with the next append, or with the
+    /// drain at [`batch_deadline_ms`](Self::batch_deadline_ms).
+    pub fn is_commit_unannounced(&self) -> bool {
+        self.core.is_commit_unannounced()
+    }
+
     /// Returns the time at which [`drain`](Self::drain) must be called for requests that wait for a larger batch.
     pub fn batch_deadline_ms(&self) -> Option<u64> {
         self.core.batch_deadline_ms()

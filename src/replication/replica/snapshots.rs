@@ -439,7 +439,7 @@ mod tests {
             max_message_bytes: 1 << 20,
             linger_ticks: 100,
             max_unapplied_bytes: 1 << 20,
-            batch_delay_ms: 0,
+            batch_delay_ms: 2,
             seed: 1,
             witness: false,
         };
@@ -545,6 +545,27 @@ mod tests {
         let mut replica = follower();
         replica.snapshots.arrived = Some((from_leader(MessageType::MsgSnapshot), "forgotten"));
         replica.step(Event::Unreachable(2));
+    }
+
+    #[test]
+    fn commit_is_unannounced_until_an_idle_follower_gets_it() {
+        use MessageType::{MsgAppendResponse, MsgRequestPreVoteResponse, MsgRequestVoteResponse};
+        let mut replica = follower();
+        replica.core.step(Input::Campaign);
+        for kind in [MsgRequestPreVoteResponse, MsgRequestVoteResponse, MsgAppendResponse] {
+            assert!(!replica.is_commit_unannounced());
+            let mut responses = [Message {
+                index: 2,
+                ..from_leader(kind)
+            }];
+            follower().core.mark_idle(&mut responses, || false);
+            replica.step(Event::Message(responses[0].clone()));
+            for_the_state(&mut replica);
+        }
+        assert!(replica.is_commit_unannounced());
+        replica.set_now(replica.batch_deadline_ms().unwrap());
+        for_the_state(&mut replica);
+        assert!(!replica.is_commit_unannounced());
     }
 
     #[test]

@@ -31,8 +31,25 @@ pub struct Survey {
     pub problems: Vec<String>,
     /// Content that is missing or has another meaning in metcd.
     pub warnings: Vec<String>,
-    /// The size of the temporary files of the import.
-    scratch_bytes: u64,
+}
+
+/// The size of the temporary files of an import.
+struct ScratchBytes(u64);
+
+impl ScratchBytes {
+    /// Half of the free space stays for other programs, because etcd can use the same disk.
+    fn wanted(&self) -> u64 {
+        2 * self.0
+    }
+
+    fn check_space(&self, scratch: &Path) -> Result<(), EtcdFileError> {
+        let failed = scratch_error(scratch);
+        let needs_files = self.0 >= RUN_BYTES as u64;
+        if needs_files && disk::free_bytes(scratch).map_err(&failed)? < self.wanted() {
+            return Err(failed(io::ErrorKind::StorageFull.into()));
+        }
+        Ok(())
+    }
 }
 
 impl Survey {
@@ -47,18 +64,18 @@ impl Survey {
     /// Also returns the directory for its members. It has no lock, so its database can change.
     pub(crate) fn with_directory(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(Survey, Directory), EtcdFileError> {
         let directory = Directory::open_live(data_dir, wal_dir)?;
-        let mut survey = Survey::read(&directory)?;
-        survey.try_import(data_dir, wal_dir, &std::env::temp_dir())?;
+        let (mut survey, size) = Survey::read(&directory)?;
+        survey.try_import(data_dir, wal_dir, &std::env::temp_dir(), &size)?;
         Ok((survey, directory))
     }
 
     /// Adds the error of the import, which stops at the first problem. An obstacle that the conversion would not meet is a warning.
-    fn try_import(&mut self, data_dir: &Path, wal_dir: Option<&Path>, scratch: &Path) -> Result<(), EtcdFileError> {
+    fn try_import(&mut self, data_dir: &Path, wal_dir: Option<&Path>, scratch: &Path, size: &ScratchBytes) -> Result<(), EtcdFileError> {
         for _ in 0..ATTEMPTS {
             let directory = Directory::open_live(data_dir, wal_dir)?;
             let last = directory.last.index;
             let import = || Import::replay(&directory, last, scratch)?.discard();
-            let Err(error) = self.check_space(scratch).and_then(|()| import()) else {
+            let Err(error) = size.check_space(scratch).and_then(|()| import()) else {
                 return Ok(());
             };
             if let EtcdFileError::Scratch { source, .. } = &error {
@@ -66,7 +83,7 @@ impl Survey {
                     "the import was not tried, because {} cannot hold its temporary files ({source}): set TMPDIR to a directory with {} MiB \
                      free",
                     scratch.display(),
-                    self.wanted_bytes().div_ceil(1 << 20)
+                    size.wanted().div_ceil(1 << 20)
                 ));
                 return Ok(());
             }
@@ -87,22 +104,8 @@ impl Survey {
         Ok(())
     }
 
-    /// Half of the free space stays for other programs, because etcd can use the same disk.
-    fn wanted_bytes(&self) -> u64 {
-        2 * self.scratch_bytes
-    }
-
-    fn check_space(&self, scratch: &Path) -> Result<(), EtcdFileError> {
-        let failed = scratch_error(scratch);
-        let needs_files = self.scratch_bytes >= RUN_BYTES as u64;
-        if needs_files && disk::free_bytes(scratch).map_err(&failed)? < self.wanted_bytes() {
-            return Err(failed(io::ErrorKind::StorageFull.into()));
-        }
-        Ok(())
-    }
-
     /// Finds the size of the data, and all problems that an operator must correct in etcd.
-    fn read(directory: &Directory) -> Result<Survey, EtcdFileError> {
+    fn read(directory: &Directory) -> Result<(Survey, ScratchBytes), EtcdFileError> {
         let file = directory.file_through(directory.last.index)?;
         let mut content = file.content()?;
         let mut survey = Survey {
@@ -132,21 +135,22 @@ impl Survey {
                  data, and run `etcdctl alarm disarm`"
             ));
         }
-        survey.read_history(&content)?;
-        Ok(survey)
+        let size = survey.read_history(&content)?;
+        Ok((survey, size))
     }
 
-    fn read_history(&mut self, content: &Content) -> Result<(), EtcdFileError> {
+    fn read_history(&mut self, content: &Content) -> Result<ScratchBytes, EtcdFileError> {
+        let mut scratch_bytes = 0;
         let mut long_keys = std::collections::BTreeSet::new();
         let mut history = content.history("reading the history of etcd")?;
         while let Some(HistoryEntry { kv, .. }) = history.next_entry()? {
             self.versions += 1;
             self.bytes += (kv.key.len() + kv.value.len()) as u64;
-            self.scratch_bytes += SCRATCH_BYTES_PER_VERSION + 2 * kv.key.len() as u64;
+            scratch_bytes += SCRATCH_BYTES_PER_VERSION + 2 * kv.key.len() as u64;
             if kv.key.len() > MAX_KEY_BYTES && long_keys.insert(*blake3::hash(&kv.key).as_bytes()) {
                 self.problems.push(super::import::long_key(&kv).to_string());
             }
         }
-        Ok(())
+        Ok(ScratchBytes(scratch_bytes))
     }
 }

@@ -28,7 +28,7 @@ class SecureEtcd(Etcd):
             subprocess.run(f"{NEW_CERTIFICATE} {arguments}".split(), cwd=self.directory, check=True, capture_output=True)
         # urllib and the generator read it.
         os.environ["SSL_CERT_FILE"] = os.path.join(self.directory, "ca.pem")
-        self.own_ports = [port for port in free_ports(3 * self.nodes) if port not in self.peer_ports + self.client_ports][: self.nodes]
+        self.own_ports = free_ports(self.nodes)
 
     def start(self, index: int) -> None:
         if index == 0:

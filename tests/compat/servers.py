@@ -1,21 +1,9 @@
 """Starts the clusters that the scripts of this directory test."""
 
-import contextlib
 import os
 import pathlib
-import random
 import signal
-import socket
 import subprocess
-
-
-def free_ports(count: int) -> list[int]:
-    """Stays below the ephemeral range, in which an outgoing connection could take a port."""
-    ports: set[int] = set()
-    while len(ports) < count:
-        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", random.randrange(10_000, 18_000))) as probe:
-            ports.add(probe.getsockname()[1])
-    return list(ports)
 
 
 class Cluster:

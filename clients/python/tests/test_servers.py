@@ -6,8 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from clusters import free_ports
 from harness import BINARY, Cluster, until
+from ports import free_ports
 from terminal import Program, Terminal, visit
 
 import metcd

@@ -1,0 +1,1 @@
+../../tests/compat/ports.py

@@ -1,5 +1,5 @@
 //! metcd: a key-value server that is replicated by Raft. Applications use the crate `metcd-client`, which is also available as [`client`].
-//! The other modules are the implementation of the program, and have no stable interface.
+//! The other modules are the implementation of the program. Their public items keep their signatures, but are not meant for applications.
 //!
 //! A write takes four steps, as in etcd's raftexample:
 //!

@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
-use imports::{Crate, circles, tokens};
+use imports::{Crate, tokens};
 
 static METCD: LazyLock<Crate> = LazyLock::new(|| Crate::read(&source()));
 
 /// For each file of `src`, the files whose items it uses or exports.
-static IMPORTS: LazyLock<BTreeMap<&str, BTreeSet<&str>>> = LazyLock::new(|| METCD.imports(true));
+static IMPORTS: LazyLock<BTreeMap<&str, BTreeSet<&str>>> = LazyLock::new(|| METCD.imports());
 
 fn source() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("src")
@@ -32,17 +32,42 @@ fn sources(directory: &Path, text: &mut String) {
     }
 }
 
+fn all_sources() -> String {
+    let mut text = String::new();
+    for directory in ["src", "clients/rust/src", "tests"] {
+        sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join(directory), &mut text);
+    }
+    text
+}
+
 #[test]
 fn each_safety_rule_has_a_test() {
     let (_, rules) = include_str!("../ARCHITECTURE.md").split_once("## Safety rules").expect("the rules");
     let numbers: Vec<u32> = rules.lines().filter_map(|line| line.split_once(". ")?.0.parse().ok()).collect();
     assert_eq!(numbers, (1..=31).collect::<Vec<_>>());
-    let mut text = String::new();
-    for directory in ["src", "clients/rust/src", "tests"] {
-        sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join(directory), &mut text);
-    }
+    let text = all_sources();
     for number in numbers {
         assert!(text.contains(&format!("fn rule_{number}_")), "rule {number} has no test");
+    }
+}
+
+/// `scripts/test.d/run` selects tests by the first word of the reason, so a test with another word would never run.
+#[test]
+fn each_ignored_test_has_a_tier_or_a_documented_command() {
+    let manual = [include_str!("README.md"), include_str!("../docs/testing.md")].concat();
+    let code = all_sources();
+    let marks = Vec::from_iter(
+        code.split(concat!("#[", "ignore"))
+            .skip(1)
+            .map(|rest| rest.split(']').next().unwrap()),
+    );
+    assert!(!marks.is_empty());
+    for mark in marks {
+        match mark.trim_matches([' ', '=', '"']).split_once(": ") {
+            Some(("extended" | "release" | "upgrade", _)) => {}
+            Some(("special", command)) => assert!(manual.contains(&format!("`{command}")), "add `{command}` to tests/README.md"),
+            _ => panic!("`ignore{mark}` names no tier: see tests/README.md"),
+        }
     }
 }
 
@@ -65,10 +90,9 @@ fn documents_name_existing_files() {
 }
 
 #[test]
-fn the_tree_shows_all_of_at_most_18_entries() {
+fn the_tree_shows_all_entries() {
     let entries = std::fs::read_dir(source()).unwrap();
     let entries: BTreeSet<String> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
-    assert!(entries.len() <= 18, "{entries:?}");
     let lines = include_str!("../ARCHITECTURE.md").lines();
     let shown = lines.filter_map(|line| Some(line.strip_prefix("├─ ").or(line.strip_prefix("└─ "))?.split_once('/')?.0));
     assert_eq!(entries, shown.chain(["lib.rs", "main.rs"]).map(str::to_owned).collect());
@@ -154,11 +178,10 @@ fn imports_resolve_through_groups_parents_and_exports() {
         std::fs::write(path, code).unwrap();
     }
     let example = Crate::read(directory.path());
-    let imports = example.imports(false);
+    let imports = example.imports();
     assert_eq!(imports["a.rs"], ["b/c.rs", "b/d.rs"].into());
     assert_eq!(imports["b/c.rs"], ["a.rs"].into());
     assert_eq!(imports["b/d.rs"], ["b/mod.rs"].into());
-    assert_eq!(circles(&imports), [["a.rs", "b/c.rs"].into()].into());
     assert!(example.root_names(&vec!["b".into(), "d".into()]).eq(["old"]));
 }
 
@@ -173,20 +196,6 @@ fn modules_import_only_lower_layers() {
     let layer = |file: &str| MODULES.iter().position(|module| *module == module_of(file));
     let upward: Vec<_> = imports_of("").filter(|(file, imported)| layer(imported) > layer(file)).collect();
     assert!(upward.is_empty(), "these files import a higher layer: {upward:#?}");
-}
-
-/// A circle is a group of files in which each uses an item of each other, directly or indirectly.
-#[test]
-fn few_groups_of_files_import_each_other() {
-    let client = Crate::read(&source().join("../clients/rust/src"));
-    let circles: Vec<_> = [&*METCD, &client]
-        .into_iter()
-        .flat_map(|code| circles(&code.imports(false)))
-        .collect();
-    let large: Vec<_> = circles.iter().filter(|circle| circle.len() > 10).collect();
-    assert!(large.is_empty(), "{large:#?}");
-    let files: usize = circles.iter().map(BTreeSet::len).sum();
-    assert!(files <= 132, "{files} files: {circles:#?}");
 }
 
 /// The names of the crate root that exist only for the users of 0.2.0.

@@ -169,7 +169,7 @@ fn write(target: &str, name: &str, data: &[u8]) {
 }
 
 #[test]
-#[ignore = "writes the seed corpora"]
+#[ignore = "special: cargo test --test fuzz_corpora -- --ignored"]
 fn write_seed_corpora() {
     peer_messages();
     wal_records();

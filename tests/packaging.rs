@@ -342,6 +342,10 @@ fn image_sources_exist_and_are_not_ignored() {
     for needed in ["Cargo.toml", "Cargo.lock", "src", "clients/rust", "config", "benches"] {
         assert!(sent.contains(&needed), "the build reads {needed}");
     }
+    let manifest: toml::Table = include_str!("../Cargo.toml").parse().expect("a manifest");
+    for suite in manifest["test"].as_array().expect("suites") {
+        assert!(suite.get("path").is_some(), "without a path, cargo needs the files of {suite}");
+    }
 }
 
 /// The keys of the systemd unit, each with all its values.

@@ -72,12 +72,6 @@ fn step_reports_its_status_its_output_and_skipped_tests() {
 }
 
 #[test]
-fn step_reports_repeated_tests() {
-    let finished = run("step engine sh -c 'echo \"!!! REPEATED: a test\" >&2'");
-    assert_eq!(finished.read("not-tested"), "!!! REPEATED: a test\n");
-}
-
-#[test]
 fn step_ends_although_its_command_left_a_process() {
     let finished = run("step leak sh -c 'sleep 300 & echo $! >pid'");
     assert!(signal(finished.pid(), "KILL"));
@@ -116,6 +110,24 @@ fn runner_kills_the_descendants_of_a_test_over_its_limit() {
     assert_eq!(finished.results(), ["FAILED tests"]);
     assert!(finished.read("out").contains("test slow exceeded its time limit"));
     until("the grandchild is killed", || !is_running(finished.pid()));
+}
+
+#[test]
+fn runner_selects_tests_by_their_marks() {
+    let finished = run(&format!(
+        r#"
+        mark() {{ echo " #[test] #[$1] fn $2() {{}}"; }}
+        {{ mark inline quick; mark 'ignore = "extended: a"' quick_matrix; mark 'ignore = "special: b"' manual; }} >suite.rs
+        {rustc:?} --test suite.rs
+        for tiers in unmarked extended 'unmarked extended' release; do
+            METCD_TEST_TIERS=$tiers "$scripts/run" ./suite | awk '$4 == "ok" {{ print $2 }}' | sort | xargs >>selected
+        done
+        METCD_TEST_TIERS=extended step unreadable "$scripts/run" echo
+    "#,
+        rustc = Path::new(env!("CARGO")).with_file_name("rustc")
+    ));
+    assert_eq!(finished.read("selected"), "quick\nquick_matrix\nquick quick_matrix\n\n");
+    assert_eq!(finished.results(), ["FAILED unreadable"]);
 }
 
 #[test]

@@ -540,29 +540,34 @@ fn sled_on_btrfs_loses_nothing_in_a_power_cut() {
 }
 
 #[test]
+#[ignore = "release: an optional engine"]
 fn raft_engine_loses_nothing_in_a_power_cut() {
     survives("raft-engine");
 }
 
 #[cfg(feature = "rocksdb")]
 #[test]
+#[ignore = "release: an optional engine"]
 fn rocksdb_loses_nothing_in_a_power_cut() {
     survives("rocksdb");
 }
 
 #[test]
+#[ignore = "release: an optional engine"]
 fn store_sled_loses_nothing_in_a_power_cut() {
     survives("store-sled");
 }
 
 #[cfg(feature = "rocksdb")]
 #[test]
+#[ignore = "release: an optional engine"]
 fn store_rocksdb_loses_nothing_in_a_power_cut() {
     survives("store-rocksdb");
 }
 
 #[cfg(feature = "rocksdb")]
 #[test]
+#[ignore = "release: an optional engine"]
 fn installation_rocksdb_loses_nothing_in_a_power_cut() {
     survives(installation::NAME);
 }
@@ -573,12 +578,14 @@ fn cluster_sled_memory_loses_nothing_in_a_power_cut() {
 }
 
 #[test]
+#[ignore = "release: an optional engine"]
 fn cluster_raft_engine_sled_loses_nothing_in_a_power_cut() {
     survives("cluster-raft-engine-sled");
 }
 
 #[cfg(feature = "rocksdb")]
 #[test]
+#[ignore = "release: an optional engine"]
 fn cluster_rocksdb_rocksdb_loses_nothing_in_a_power_cut() {
     survives("cluster-rocksdb-rocksdb");
 }
@@ -594,12 +601,14 @@ fn sled_small_journal_discards_unwritten_pages_after_a_write_error() {
 }
 
 #[test]
+#[ignore = "release: an optional engine"]
 fn raft_engine_discards_unwritten_pages_after_a_write_error() {
     survives_write_errors("raft-engine");
 }
 
 #[cfg(feature = "rocksdb")]
 #[test]
+#[ignore = "release: an optional engine"]
 fn rocksdb_discards_unwritten_pages_after_a_write_error() {
     survives_write_errors("rocksdb");
 }
@@ -629,6 +638,7 @@ fn without_sync_this_test_sees_losses_of_a_cluster() {
 
 #[cfg(feature = "rocksdb")]
 #[test]
+#[ignore = "release: an optional engine"]
 fn without_sync_this_test_sees_losses_of_a_store() {
     sees_losses("store-rocksdb");
 }

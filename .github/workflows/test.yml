@@ -41,7 +41,9 @@ jobs:
           cache-dependency-path: tests/compat/go.sum
       - uses: mamba-org/setup-micromamba@v2
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
-      - run: scripts/test-tools
+      - run: scripts/test-tools "$TIER"
+        env:
+          TIER: ${{ inputs.tier || 'extended' }}
       # In a user namespace, root has no special access to the files of other users.
       - run: chmod o+rx "$HOME"
       # Power failures, full disks and network namespaces need root.
@@ -70,11 +72,9 @@ jobs:
           curl -fsS --retry 60 --retry-delay 1 --retry-all-errors localhost:3379/readyz
           curl -fsS -XPUT localhost:3379/hello -d world
           test "$(curl -fsS localhost:3379/hello)" = world
-      # The test needs timeout. The scripts run with the bash of macOS.
-      - run: brew install coreutils
       - run: go install github.com/mattn/goreman@v0.3.15
       - name: The other commands, the Procfile and scripts/cluster
-        run: PAGE=README cargo test --locked --test manual -- commands_of_every_page cluster_script commands::procfile
+        run: cargo test --locked --test manual -- --include-ignored commands_of_the_readme cluster_script commands::procfile
 
   minimum-rust:
     runs-on: ubuntu-24.04

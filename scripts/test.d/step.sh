@@ -15,7 +15,7 @@ step() {
     while [ -z "$status" ] && ((SECONDS - start <= limit)) && IFS= read -r -t $((start + limit + 1 - SECONDS)) -u "$errors" line; do
         [[ $line != *"$end"* ]] || status=${line##*"$end"} line=${line%"$end"*}
         [ -n "$status" ] && [ -z "$line" ] || printf '%s\n' "$line" >&2
-        [[ $line != *'NOT TESTED'* && $line != *'!!! REPEATED: '* ]] || printf '%s\n' "$line" >>"$work/not-tested"
+        [[ $line != *'NOT TESTED'* ]] || printf '%s\n' "$line" >>"$work/not-tested"
     done
     if [ -z "$status" ]; then
         { echo "the step $name exceeded its time limit of $limit s (METCD_STEP_LIMIT)" && kill_tree "$pid"; } | tee -a "${METCD_TEST_FAILURES:-/dev/null}" >&2

@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 
-import { area, button, open, shows } from './helpers.mjs';
+import { area, button, knowsMembers, open, shows } from './helpers.mjs';
 import { until } from './members.mjs';
 
 /** URL fragments, each with an optional button or action. */
@@ -21,6 +21,19 @@ async function conflict(page, put) {
   await shows(page, /Conflict: the key was modified/);
 }
 
+/** Returns a condition: no request is in flight, apart from watches, and the last response has been rendered without a further request. */
+function trackRequests(page) {
+  const inFlight = new Set();
+  page.on('request', request => request.url().includes('/v1/watch') || inFlight.add(request));
+  for (const event of ['requestfinished', 'requestfailed']) page.on(event, request => inFlight.delete(request));
+  page.on('framenavigated', frame => frame.url() === 'about:blank' && inFlight.clear());
+  return async () => {
+    if (inFlight.size > 0) return false;
+    await page.evaluate(() => new Promise(resolve => requestAnimationFrame(() => requestAnimationFrame(resolve))));
+    return inFlight.size === 0;
+  };
+}
+
 export async function looks({ page, cluster: { members: [member] }, axe, pictures, isSample }) {
   const put = (key, body, query = '') => fetch(`${member.url}/v1/kv/looks/${key}${query}`, { method: 'PUT', body });
   await put('config', '{"port":80,"hosts":["a","b"],"on":true}');
@@ -37,6 +50,7 @@ export async function looks({ page, cluster: { members: [member] }, axe, picture
   // The request waits until the member stops.
   send('POST', 'elections/looks/scheduler?wait=1h', 'worker-2').catch(() => {});
   await page.addInitScript(axe);
+  const isLoaded = trackRequests(page);
   const found = [];
   for (const colorScheme of ['light', 'dark']) {
     await page.emulateMedia({ colorScheme });
@@ -47,7 +61,8 @@ export async function looks({ page, cluster: { members: [member] }, axe, picture
         await open(page, member, view);
         await page.locator('main h1').waitFor();
         await page.locator('form[inert]').waitFor({ state: 'detached' });
-        await page.waitForTimeout(500);
+        await knowsMembers(page);
+        await until('the data of the view', isLoaded);
         if (typeof press === 'string') await button(page, press).first().click().then(() => page.getByRole('dialog').waitFor());
         else await press?.(page, put);
         const name = `${[view.slice(2), press?.name ?? press ?? ''].join(' ').trim().replace(/\W+/g, '-')}-${width}-${colorScheme}`;

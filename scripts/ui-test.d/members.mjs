@@ -22,7 +22,7 @@ const listen = port => new Promise((resolve, reject) => {
 });
 const close = servers => Promise.all(servers.map(server => new Promise(resolve => server.close(resolve))));
 
-/** The ports are below the ephemeral range, so no connection takes one before its member starts. The Rust tests use those from 18000. */
+/** The ports are below the ephemeral range, so no connection takes one before its member starts. tests/README.md has all ranges. */
 const [FIRST_PORT, PAIRS] = [14000, 2000];
 let nextPair = Math.floor(Math.random() * PAIRS);
 

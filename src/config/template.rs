@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "writes config/metcd.toml"]
+    #[ignore = "special: cargo test --lib config::template -- --ignored"]
     fn write_the_documented_file() {
         let file = concat!(env!("CARGO_MANIFEST_DIR"), "/config/metcd.toml");
         std::fs::write(file, template()).expect(file);

@@ -235,6 +235,7 @@ fn leftovers_of_a_first_start_and_own_logs_are_not_foreign() {
 }
 
 #[test]
+#[ignore = "extended: tries each bit"]
 fn every_flipped_bit_of_the_identity_is_noticed() {
     let root = tempfile::tempdir().expect("tempdir");
     founded(root.path());

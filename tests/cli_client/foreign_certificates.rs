@@ -15,7 +15,7 @@ struct Files(tempfile::TempDir);
 impl Files {
     fn new() -> Option<Files> {
         let files = Files(tempfile::tempdir().unwrap());
-        if !program("openssl").arg("version").output().unwrap().status.success() {
+        if program("openssl").arg("version").output().is_err() {
             let _ = writeln!(std::io::stderr(), "!!! NOT TESTED: certificates of other tools. They need openssl");
             return None;
         }

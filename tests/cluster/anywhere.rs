@@ -92,7 +92,7 @@ async fn watch(cluster: &Cluster, id: u64, last: u64, upto: u64) -> Vec<u64> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_29_watch_resumes_on_any_member() {
-    let mut cluster = Cluster::start(Setup::of(3)).await;
+    let mut cluster = Cluster::start(Setup::of(3).steady()).await;
     for n in 0..60 {
         assert!(cluster.put(n % 3 + 1, &format!("w{n}"), "v").await.unwrap().is_success());
     }

@@ -123,7 +123,7 @@ async fn assert_transparent(cluster: &mut Cluster, gateway: &Gateway) {
     cluster.ready(1).await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nginx_as_documented_serves_three_members() {
     let mut cluster = Cluster::start(Setup::default()).await;
     let Some(gateway) = Gateway::nginx(&documented("nginx", &cluster, free_port())) else {
@@ -132,7 +132,7 @@ async fn nginx_as_documented_serves_three_members() {
     assert_transparent(&mut cluster, &gateway).await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn haproxy_as_documented_serves_three_members() {
     let mut cluster = Cluster::start(Setup::default()).await;
     let Some(gateway) = Gateway::haproxy(&documented("haproxy", &cluster, free_port())) else {
@@ -188,7 +188,7 @@ async fn no_documented_proxy_repeats_a_write_that_was_sent() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nginx_passes_a_write_to_the_next_member_if_the_connection_fails() {
     let cluster = Cluster::start(Setup::of(1)).await;
     let member = cluster.nodes[0].client_port;
@@ -202,7 +202,7 @@ async fn nginx_passes_a_write_to_the_next_member_if_the_connection_fails() {
 }
 
 /// A distribution's nginx with one line: `proxy_pass`.
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn default_nginx_does_not_buffer_streams() {
     let cluster = Cluster::start(Setup::of(1)).await;
     let site = format!(
@@ -222,7 +222,7 @@ async fn default_nginx_does_not_buffer_streams() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn varnish_as_documented_serves_current_values() {
     let cluster = Cluster::start(Setup::of(1)).await;
     let Some(gateway) = Gateway::varnish(cluster.nodes[0].client_port, block("vcl")) else {
@@ -314,13 +314,13 @@ async fn assert_proxies_carry_grpc(inherited: &str, idle: Duration) {
     );
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_grpc_watches_outlast_the_default_proxy_timeouts() {
     assert_proxies_carry_grpc("1s", Duration::from_secs(3)).await;
 }
 
-#[tokio::test]
-#[ignore = "takes 130 s"]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "release: takes 130 s"]
 async fn grpc_watches_survive_two_idle_minutes() {
     assert_proxies_carry_grpc("60s", Duration::from_secs(130)).await;
 }

@@ -38,7 +38,7 @@ async fn is_compacted_at(cluster: &Cluster, ids: &[u64], revision: u64, value: &
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn history_is_compacted_by_count_on_every_member_and_after_failover() {
-    let mut cluster = Cluster::start(Setup::of(3).set("history.retain_revisions=10")).await;
+    let mut cluster = Cluster::start(Setup::of(3).steady().set("history.retain_revisions=10")).await;
     let all = cluster.ids();
     // An empty store is at revision 1.
     write(&cluster, &all, 0..50).await;

@@ -1,6 +1,7 @@
 //! Connection handling: descriptor exhaustion, aborted responses and draining before shutdown.
 
 use std::io::ErrorKind;
+use std::io::Write as _;
 use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -171,10 +172,14 @@ async fn draining_member_is_not_ready_but_still_serves() {
 async fn data_directory_on_tmpfs_logs_a_warning_at_every_start() {
     let memory = std::path::Path::new("/dev/shm");
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    if !mounts.lines().any(|line| line.contains(" /dev/shm ") && line.contains(" - tmpfs ")) {
+    let is_tmpfs = mounts.lines().any(|line| line.contains(" /dev/shm ") && line.contains(" - tmpfs "));
+    let (true, Ok(directory)) = (is_tmpfs, tempfile::tempdir_in(memory)) else {
+        let _ = writeln!(
+            std::io::stderr(),
+            "!!! NOT TESTED: a data directory in memory. It needs a writable tmpfs at /dev/shm"
+        );
         return;
-    }
-    let Ok(directory) = tempfile::tempdir_in(memory) else { return };
+    };
     let data_dir = directory.path().join("data").display().to_string();
     let mut cluster = Cluster::start(Setup::of(1)).await;
     assert!(

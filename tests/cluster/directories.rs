@@ -7,7 +7,7 @@ use crate::membership::{remove, voters_are};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_9_initial_member_without_its_data_does_not_start() {
-    let mut cluster = Cluster::start(Setup::of(3)).await;
+    let mut cluster = Cluster::start(Setup::of(3).steady()).await;
     for id in 1..=3 {
         assert!(cluster.put(id, "k", "v").await.unwrap().is_success());
     }
@@ -121,7 +121,7 @@ async fn a_copied_directory_is_not_a_second_member() {
 /// The copy lacks acknowledged entries and must not count for a quorum.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_9_member_on_an_older_copy_exits_with_the_remedy() {
-    let mut cluster = Cluster::start(Setup::of(3)).await;
+    let mut cluster = Cluster::start(Setup::of(3).steady()).await;
     bound(&cluster).await;
     let leader = cluster.leader().await;
     let member = cluster.ids().into_iter().find(|&id| id != leader).unwrap();
@@ -151,7 +151,7 @@ async fn rule_9_member_on_an_older_copy_exits_with_the_remedy() {
 /// The heartbeats of a new leader do not reveal the missing entries, but the cluster knows the later boot ID.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_9_older_copy_is_detected_by_its_boot_id_after_a_leader_change() {
-    let mut cluster = Cluster::start(Setup::of(3)).await;
+    let mut cluster = Cluster::start(Setup::of(3).steady()).await;
     bound(&cluster).await;
     let leader = cluster.leader().await;
     let others: Vec<u64> = cluster.ids().into_iter().filter(|&id| id != leader).collect();

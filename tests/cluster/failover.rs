@@ -166,16 +166,22 @@ async fn rule_16_paused_ex_leader_serves_no_stale_read() {
         let record = writers.stop().await;
         assert!(cluster.put(ids[0], "k", "new").await.unwrap().is_success());
         // The reads are in flight before the former leader resumes.
-        let reads: Vec<_> = (0..16)
-            .map(|_| {
-                let request = cluster.http.get(format!("{}/k", cluster.url(leader)));
-                tokio::spawn(async move { request.send().await.unwrap().text().await.unwrap() })
-            })
-            .collect();
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        let mut reads = Vec::new();
+        for _ in 0..16 {
+            let mut read = TcpStream::connect(("127.0.0.1", cluster.node(leader).client_port)).await.unwrap();
+            read.write_all(b"GET /k HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")
+                .await
+                .unwrap();
+            reads.push(read);
+        }
         cluster.node(leader).resume();
-        for read in reads {
-            assert_eq!(read.await.unwrap(), "new");
+        for mut read in reads {
+            let mut response = String::new();
+            tokio::time::timeout(SOON, read.read_to_string(&mut response))
+                .await
+                .unwrap()
+                .unwrap();
+            assert!(response.ends_with("\r\n\r\nnew"), "{response}");
         }
         check(&cluster, leader, "w", &record).await;
         cluster.same_content(&cluster.ids()).await;

@@ -126,6 +126,7 @@ async fn sled_survives_a_full_xfs() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "release: a further file system"]
 async fn sled_survives_a_full_btrfs() {
     lives_through_a_full_disk("btrfs", "sled", "memory").await;
 }
@@ -171,6 +172,7 @@ async fn deletes_work_on_a_completely_full_xfs_after_a_restart_and_after_a_copy(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "release: an optional engine"]
 async fn raft_engine_survives_a_full_disk() {
     lives_through_a_full_disk("tmpfs", "raft-engine", "memory").await;
 }

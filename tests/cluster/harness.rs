@@ -1,8 +1,10 @@
 //! Runs real processes on free loopback ports with temporary directories. All processes are killed on drop. A panic prints the end of each
 //! member's log.
 
+#[path = "host.rs"]
+mod host;
 #[path = "warnings.rs"]
-pub mod warnings;
+mod warnings;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -22,7 +24,8 @@ pub use crate::ports::nowhere;
 pub use crate::program::SOON;
 use crate::program::{METCD, Running, program, serve_args};
 use crate::proxy::Links;
-use crate::secrets::{self, Secrets};
+use crate::secrets::{Credentials, Secrets};
+use host::HostMonitor;
 
 #[allow(unused_imports, reason = "not every user of the harness needs it")]
 pub use metcd::testing::random::Random as Seed;
@@ -37,8 +40,7 @@ const CONCURRENT_CLUSTERS: u32 = 4;
 /// Waits until a cluster can start.
 async fn turn(setup: &Setup) -> OwnedSemaphorePermit {
     static TURN: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(CONCURRENT_CLUSTERS as usize)));
-    // The credentials of a secured cluster are global.
-    let permits = if setup.is_alone || setup.secured { CONCURRENT_CLUSTERS } else { 1 };
+    let permits = if setup.is_alone { CONCURRENT_CLUSTERS } else { 1 };
     TURN.clone().acquire_many_owned(permits).await.unwrap()
 }
 
@@ -57,7 +59,7 @@ pub struct Setup {
     /// Environment variables of all members.
     pub envs: Vec<(&'static str, &'static str)>,
     pub proxied: bool,
-    /// Enables client TLS, peer TLS and authentication. Such a cluster runs alone.
+    /// Enables client TLS, peer TLS and authentication.
     pub secured: bool,
     /// No other cluster runs at the same time.
     pub is_alone: bool,
@@ -116,6 +118,13 @@ impl Setup {
         self
     }
 
+    /// For a test that relies on its leader, and waits for no election timeout. With 6 s instead of 1 s, a starved process causes no
+    /// election. The first election takes that much longer.
+    pub fn steady(mut self) -> Setup {
+        self.envs.push(("METCD__RAFT__ELECTION_TICKS", "120"));
+        self
+    }
+
     pub fn proxied(mut self) -> Setup {
         self.proxied = true;
         self.permitting("this requires a proxy or port forwarding")
@@ -152,6 +161,7 @@ pub struct Node {
     child: Option<Running>,
     /// The program of each start, and the length of the log before it.
     starts: Vec<(OsString, usize)>,
+    host: Arc<HostMonitor>,
 }
 
 /// One process of a member.
@@ -210,6 +220,7 @@ impl Node {
             .stderr(log)
             .spawn()
             .unwrap();
+        self.host.watch(child.id());
         self.child = Some(Running(child));
     }
 
@@ -312,9 +323,12 @@ impl Node {
 pub struct Cluster {
     pub nodes: Vec<Node>,
     pub http: reqwest::Client,
+    /// For further clients of a secured cluster. `http` always has those of the administrator.
+    pub credentials: Option<Credentials>,
     pub links: Arc<Links>,
     setup: Setup,
     secrets: Option<Secrets>,
+    host: Arc<HostMonitor>,
     dir: tempfile::TempDir,
     _turn: OwnedSemaphorePermit,
 }
@@ -337,10 +351,25 @@ impl Drop for Cluster {
 }
 
 impl Cluster {
-    /// Checks the logs of all members against `warnings.rs` and the permitted warnings of the setup.
-    pub fn assert_only_permitted_warnings(&self) {
+    /// Returns the warnings of all members that neither `warnings.rs` nor the setup permits.
+    pub fn unexpected_warnings(&self) -> Vec<String> {
         let logs: Vec<String> = self.nodes.iter().map(Node::log_text).collect();
-        let unexpected = warnings::unexpected(&logs, &self.setup.permitted_warnings);
+        let unexpected = warnings::unexpected(&logs, &self.setup.permitted_warnings, self.host.was_overloaded());
+        unexpected.into_iter().map(str::to_owned).collect()
+    }
+
+    /// Checks a condition that a stall of the machine can violate. Returns `None`, for another round, only after a measured overload.
+    #[track_caller]
+    pub fn unless_overloaded(&self, is_met: bool, violation: &str) -> Option<()> {
+        assert!(
+            is_met || self.host.was_overloaded(),
+            "{violation}, although the machine was not overloaded"
+        );
+        is_met.then_some(())
+    }
+
+    pub fn assert_only_permitted_warnings(&self) {
+        let unexpected = self.unexpected_warnings();
         assert!(unexpected.is_empty(), "unexpected warnings:\n{}", unexpected.join("\n"));
     }
 
@@ -359,9 +388,12 @@ impl Cluster {
         let turn = turn(&setup).await;
         let dir = tempfile::tempdir().unwrap();
         let secrets = setup.secured.then(|| Secrets::create(dir.path(), &binary()));
+        let credentials = secrets.as_ref().map(Secrets::root);
         let mut cluster = Cluster {
             nodes: Vec::new(),
-            http: client(),
+            http: client_with(credentials.as_ref()),
+            credentials,
+            host: HostMonitor::start(dir.path()),
             links: Links::new(secrets.as_ref().map(Secrets::keys)),
             dir,
             setup,
@@ -429,6 +461,7 @@ impl Cluster {
             program: binary(),
             child: None,
             starts: Vec::new(),
+            host: self.host.clone(),
         }
     }
 
@@ -637,8 +670,17 @@ impl Cluster {
     }
 }
 
+/// Returns an anonymous client without TLS.
 pub fn client() -> reqwest::Client {
-    secrets::trusting(reqwest::Client::builder())
+    client_with(None)
+}
+
+pub fn client_with(credentials: Option<&Credentials>) -> reqwest::Client {
+    let builder = match credentials {
+        Some(credentials) => credentials.add_to(reqwest::Client::builder()),
+        None => reqwest::Client::builder().tls_backend_preconfigured(metcd::tls::no_server_config()),
+    };
+    builder
         .no_proxy()
         .redirect(reqwest::redirect::Policy::none())
         .retry(reqwest::retry::never())

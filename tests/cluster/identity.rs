@@ -319,7 +319,7 @@ async fn old_members_do_not_serve_next_to_a_recovered_cluster() {
 
 #[tokio::test]
 async fn recovery_of_one_member_does_not_stop_a_healthy_majority() {
-    let mut cluster = Cluster::start(Setup::of(3).set("log.level=info,metcd::server=debug")).await;
+    let mut cluster = Cluster::start(Setup::of(3).steady().set("log.level=info,metcd::server=debug")).await;
     for id in [2, 3] {
         logs(&mut cluster, id, "cluster check passed").await;
     }

@@ -93,7 +93,7 @@ async fn a_stopping_leader_selects_the_successor_at_its_site() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_aborted_handshake_and_a_removal_are_not_reported_as_configuration_errors() {
-    let mut cluster = Cluster::start(Setup::of(3).secured(true)).await;
+    let mut cluster = Cluster::start(Setup::of(3).steady().secured(true)).await;
     cluster.have_lead(1, 1).await;
     // The start of a TLS record, as from a peer that gives up during a pause of this member.
     let mut socket = TcpStream::connect(("127.0.0.1", cluster.node(1).peer_port)).await.unwrap();

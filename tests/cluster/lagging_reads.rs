@@ -25,9 +25,9 @@ async fn read_at(url: &str, revision: u64) -> Vec<u16> {
     join_all(requests.map(async |request| request.timeout(SOON).send().await.unwrap().status().as_u16())).await
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn read_waits_for_an_acknowledged_revision_but_not_for_a_future_one() {
-    let cluster = Cluster::start(Setup::of(3).proxied()).await;
+    let cluster = Cluster::start(Setup::of(3).steady().proxied()).await;
     let leader = cluster.leader().await;
     let follower = leader % 3 + 1;
     cluster.links.slow_down(follower, Duration::from_millis(300));

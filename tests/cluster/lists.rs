@@ -250,7 +250,14 @@ async fn a_slow_list_keeps_its_revision_until_the_store_would_be_full() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_list_continues_after_its_member_installs_a_snapshot() {
-    let cluster = Cluster::start(Setup::of(3).proxied().set("raft.snapshot_entries=5").set("raft.keep_entries=1")).await;
+    let cluster = Cluster::start(
+        Setup::of(3)
+            .steady()
+            .proxied()
+            .set("raft.snapshot_entries=5")
+            .set("raft.keep_entries=1"),
+    )
+    .await;
     cluster.have_lead(2, 2).await;
     fill(&cluster, "large", 8, 1 << 20).await;
     let call = Call::grpc("Range", &range("large"));

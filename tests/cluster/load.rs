@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
-use crate::harness::{Cluster, client};
+use crate::harness::{Cluster, client_with};
+use crate::secrets::Credentials;
 
 /// Outcomes of the writes to one key prefix.
 #[derive(Default)]
@@ -48,23 +49,35 @@ impl Writers {
 
     /// Starts writers that pause after each write.
     pub fn start_slow(urls: &[String], count: usize, prefix: &str, pause: Duration) -> Writers {
-        Writers::begin(urls, count, prefix, pause, "")
+        Writers::begin(urls, None, count, prefix, pause, "")
     }
 
     /// Starts writers with a request timeout of 25 s.
     pub fn start_patient(urls: &[String], count: usize, prefix: &str) -> Writers {
-        Writers::begin(urls, count, prefix, Duration::ZERO, "?timeout=25s")
+        Writers::begin(urls, None, count, prefix, Duration::ZERO, "?timeout=25s")
     }
 
-    fn begin(urls: &[String], count: usize, prefix: &str, pause: Duration, query: &'static str) -> Writers {
+    /// Starts writers on all members, with the credentials of the cluster.
+    pub fn start_on(cluster: &Cluster, count: usize, prefix: &str, pause: Duration) -> Writers {
+        Writers::begin(&cluster.urls(), cluster.credentials.as_ref(), count, prefix, pause, "")
+    }
+
+    fn begin(
+        urls: &[String],
+        credentials: Option<&Credentials>,
+        count: usize,
+        prefix: &str,
+        pause: Duration,
+        query: &'static str,
+    ) -> Writers {
         let record = Arc::new(Mutex::new(Record::default()));
         let stop = Arc::new(AtomicBool::new(false));
         let mut tasks = JoinSet::new();
         for writer in 0..count {
             let (record, stop, url) = (record.clone(), stop.clone(), urls[writer % urls.len()].clone());
             let prefix = prefix.to_owned();
+            let http = client_with(credentials);
             tasks.spawn(async move {
-                let http = client();
                 let mut number = 0;
                 while !stop.load(Ordering::Relaxed) {
                     number += 1;

@@ -51,7 +51,7 @@ async fn leader_and_follower(cluster: &Cluster) -> (u64, u64) {
     (leader, leader % 3 + 1)
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_a_crash_a_retry_keeps_its_place_and_an_abandoned_place_expires() {
     let mut cluster = Cluster::start(Setup::of(3).engines("raft-engine", "sled")).await;
     let (leader, survivor) = leader_and_follower(&cluster).await;
@@ -73,9 +73,9 @@ async fn after_a_crash_a_retry_keeps_its_place_and_an_abandoned_place_expires() 
     assert_eq!(response(undisturbed).await.1["fencing_token"], last_place);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_resumed_member_does_not_release_the_lock_that_a_retry_has_acquired() {
-    let mut cluster = Cluster::start(Setup::of(3)).await;
+    let mut cluster = Cluster::start(Setup::of(3).steady()).await;
     let (leader, paused) = leader_and_follower(&cluster).await;
     cluster
         .call(Method::POST, leader, "/v1/leases", Some(json!({"ttl": 600, "id": 1000})))
@@ -111,7 +111,7 @@ async fn a_resumed_member_does_not_release_the_lock_that_a_retry_has_acquired() 
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_isolated_member_sends_its_waiter_to_another_member() {
     let cluster = Cluster::start(Setup::of(3).proxied()).await;
     let (leader, isolated) = leader_and_follower(&cluster).await;
@@ -129,7 +129,7 @@ async fn an_isolated_member_sends_its_waiter_to_another_member() {
     assert_eq!(response(send(&cluster, leader, path, "k", "")).await.1["fencing_token"], place);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_rust_client_locks_fences_and_observes() {
     let cluster = Cluster::start(Setup::of(1)).await;
     let client = Client::new(cluster.urls()).unwrap().with_timeout(SOON);

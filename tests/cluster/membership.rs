@@ -177,7 +177,7 @@ async fn check_all_members_named(cluster: &Cluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_24_removing_the_last_voter_or_the_reachable_quorum_is_rejected() {
-    let mut cluster = Cluster::start(Setup::of(3)).await;
+    let mut cluster = Cluster::start(Setup::of(3).steady()).await;
     let leader = cluster.leader().await;
     let dead = leader % 3 + 1;
     let alive = dead % 3 + 1;
@@ -219,7 +219,7 @@ fn lines_with(log: &str, text: &str) -> Vec<usize> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_24_leader_transfers_leadership_before_its_removal_and_no_request_fails() {
-    let mut cluster = Cluster::start(Setup::routine(3)).await;
+    let mut cluster = Cluster::start(Setup::routine(3).steady()).await;
     let leader = cluster.leader().await;
     let rest: Vec<u64> = cluster.ids().into_iter().filter(|&id| id != leader).collect();
     let urls: Vec<String> = rest.iter().map(|&id| cluster.url(id)).collect();
@@ -245,12 +245,7 @@ async fn rule_24_leader_transfers_leadership_before_its_removal_and_no_request_f
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_24_force_removes_a_member_that_the_reachable_quorum_needs() {
-    eventually("the response to a forced removal", SOON, removes_by_force).await;
-}
-
-/// Returns `None` if an election intervened and the removal left no quorum to report the result.
-async fn removes_by_force() -> Option<()> {
-    let mut cluster = Cluster::start(Setup::routine(3)).await;
+    let mut cluster = Cluster::start(Setup::routine(3).steady()).await;
     let leader = cluster.leader().await;
     let (dead, alive) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     assert!(cluster.put(leader, "k", "v").await.unwrap().is_success());
@@ -260,11 +255,8 @@ async fn removes_by_force() -> Option<()> {
     let (status, response) = cluster.call(Method::DELETE, leader, &format!("/members/{alive}"), None).await;
     assert_eq!((status, response["code"].as_str()), (409, Some("unsafe_change")), "{response}");
     let (status, response) = cluster
-        .call(Method::DELETE, leader, &format!("/members/{alive}?force=true&timeout=10s"), None)
+        .call(Method::DELETE, leader, &format!("/members/{alive}?force=true"), None)
         .await;
-    if status == 504 {
-        return None;
-    }
     assert_eq!(status, 200, "{response}");
     // One of the two remaining voters is down, so there is no quorum until it restarts.
     cluster.node(dead).start();
@@ -276,7 +268,6 @@ async fn removes_by_force() -> Option<()> {
     assert_eq!(cluster.get(dead, "k").await, (200, "v".to_owned()));
     assert!(cluster.put(leader, "k", "w").await.unwrap().is_success());
     cluster.same_content(&rest).await;
-    Some(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -298,7 +289,7 @@ async fn unreachable_learner_is_not_promoted() {
 /// The leader reports the replicated log position of each peer, and the last known position of a crashed peer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn match_index_tracks_replication() {
-    let mut cluster = Cluster::start(Setup::routine(3)).await;
+    let mut cluster = Cluster::start(Setup::routine(3).steady()).await;
     let leader = cluster.leader().await;
     let others: Vec<u64> = cluster.ids().into_iter().filter(|&id| id != leader).collect();
     let (dead, alive) = (others[0], others[1]);
@@ -335,14 +326,21 @@ async fn match_index_tracks_replication() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn healthy_members_are_reported_healthy_continuously() {
     let cluster = Cluster::start(Setup::routine(3)).await;
+    let are_healthy = async || {
+        let table = cluster.get_json(1, "/members").await.unwrap();
+        table["members"]
+            .as_array()
+            .is_some_and(|members| members.iter().all(|member| member["healthy"] == true))
+    };
+    eventually("the first responses of all members", SOON, async || {
+        are_healthy().await.then_some(())
+    })
+    .await;
     // Retry, because a machine stall of one second makes members unhealthy.
     eventually("all members to be healthy for a while", SOON, async || {
         // Raft clears its activity flags once per election timeout, so sample for three timeouts.
         for _ in 0..150 {
-            let table = cluster.get_json(1, "/members").await?;
-            if !table["members"].as_array()?.iter().all(|member| member["healthy"] == true) {
-                return None;
-            }
+            cluster.unless_overloaded(are_healthy().await, "a member was reported as unhealthy")?;
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         Some(())
@@ -381,7 +379,7 @@ async fn rule_21_concurrent_changes_take_effect_or_are_rejected() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_21_change_blocked_until_its_deadline_is_rejected_without_effect() {
-    let cluster = Cluster::start(Setup::of(3).proxied()).await;
+    let cluster = Cluster::start(Setup::of(3).steady().proxied()).await;
     let leader = cluster.leader().await;
     // Make a commit take longer than the timeout of the second request.
     for id in cluster.ids().into_iter().filter(|&id| id != leader) {
@@ -549,7 +547,7 @@ async fn joins_without_an_election() -> Option<()> {
     cluster.ready(4).await;
     assert_eq!(cluster.get(4, "k").await, (200, "v".to_owned()));
     // Healing the links must not cause an election either.
-    (is_calm && cluster.status(1).await["term"] == term).then_some(())
+    cluster.unless_overloaded(is_calm && cluster.status(1).await["term"] == term, "the join caused an election")
 }
 
 /// A supervisor must not consider the process dead while it waits for an unavailable cluster.

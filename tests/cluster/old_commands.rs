@@ -58,7 +58,7 @@ has() { "$OLD" "$1" --help >/dev/null 2>&1; }
 "#;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the program of an older release: scripts/upgrade"]
+#[ignore = "upgrade: needs METCD_OLD"]
 async fn each_client_command_works_with_the_upgraded_cluster() {
     let (mut cluster, old, new) = start_old(false).await;
     let help = String::from_utf8(Command::new(&old).arg("--help").output().unwrap().stdout).unwrap();

@@ -119,6 +119,7 @@ async fn rule_13_sled_store_is_rebuilt_only_after_a_crash() {
 async fn rule_28_a_member_that_missed_a_compacted_log_catches_up_by_snapshot_under_load() {
     for store in stores_or("memory") {
         let setup = Setup::of(3)
+            .steady()
             .engines("sled", store)
             .set("raft.snapshot_entries=100")
             .set("raft.keep_entries=20");
@@ -278,7 +279,7 @@ async fn rule_28_snapshot_is_streamed_in_chunks() {
 
 /// `METCD_TEST_KEYS=1000000 METCD_TEST_STORE=rocksdb cargo test --release --features rocksdb --test cluster a_million -- --ignored --nocapture`
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "takes minutes: see the comment for the command"]
+#[ignore = "release: takes minutes"]
 async fn a_million_keys_reach_a_new_member() {
     let keys = std::env::var("METCD_TEST_KEYS").ok().and_then(|text| text.parse().ok());
     let keys: u64 = keys.unwrap_or(1_000_000);
@@ -291,7 +292,7 @@ async fn a_million_keys_reach_a_new_member() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn moved_member_is_reached_at_its_updated_url() {
-    let mut cluster = Cluster::start(Setup::of(3)).await;
+    let mut cluster = Cluster::start(Setup::of(3).steady()).await;
     let leader = cluster.leader().await;
     let moved = leader % 3 + 1;
     let stays = cluster.ids().into_iter().find(|id| ![leader, moved].contains(id)).unwrap();
@@ -323,7 +324,7 @@ async fn moved_member_is_reached_at_its_updated_url() {
 /// Changed flags are published at startup.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changed_client_url_and_name_are_published_at_startup() {
-    let mut cluster = Cluster::start(Setup::routine(3)).await;
+    let mut cluster = Cluster::start(Setup::routine(3).steady()).await;
     let leader = cluster.leader().await;
     let changed = leader % 3 + 1;
     let advertised = cluster.node(changed).data_dir.join("advertised.toml");

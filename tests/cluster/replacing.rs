@@ -35,7 +35,7 @@ async fn begin_to_replace(cluster: &Cluster, requested: u64, remove: u64, add: (
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replacement_uses_one_joint_change() {
-    let mut cluster = Cluster::start(Setup::routine(3)).await;
+    let mut cluster = Cluster::start(Setup::routine(3).steady()).await;
     let leader = cluster.leader().await;
     let writers = Writers::start_slow(&[cluster.url(leader % 3 + 1)], 8, "w", Duration::from_millis(5));
     writers.progress(50).await;
@@ -93,7 +93,7 @@ async fn acknowledged_writes_survive_replacing_the_leader_and_killing_its_succes
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn existing_member_can_replace_another_member() {
-    let mut cluster = Cluster::start(Setup::routine(3)).await;
+    let mut cluster = Cluster::start(Setup::routine(3).steady()).await;
     let leader = cluster.leader().await;
     let peer_url = cluster.joiner(Some(4)).peer_url.clone();
     cluster.node(4).start();
@@ -106,7 +106,7 @@ async fn existing_member_can_replace_another_member() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_promoted_before_the_request_can_be_a_replacement() {
-    let mut cluster = Cluster::start(Setup::of(3)).await;
+    let mut cluster = Cluster::start(Setup::of(3).steady()).await;
     let leader = cluster.leader().await;
     let peer_url = cluster.joiner(Some(7)).peer_url.clone();
     cluster.node(7).start();
@@ -119,7 +119,7 @@ async fn member_promoted_before_the_request_can_be_a_replacement() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn next_leader_completes_a_pending_replacement() {
-    let mut cluster = Cluster::start(Setup::routine(3)).await;
+    let mut cluster = Cluster::start(Setup::routine(3).steady()).await;
     let leader = cluster.leader().await;
     let (gone, stays) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     assert!(cluster.put(gone, "k", "v").await.unwrap().is_success());
@@ -144,7 +144,7 @@ async fn next_leader_completes_a_pending_replacement() {
 /// Otherwise a three-member cluster would shrink to two.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_cannot_replace_two_members() {
-    let mut cluster = Cluster::start(Setup::of(3)).await;
+    let mut cluster = Cluster::start(Setup::of(3).steady()).await;
     let leader = cluster.leader().await;
     let (first, second) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let peer_url = cluster.joiner(Some(4)).peer_url.clone();
@@ -162,7 +162,7 @@ async fn member_cannot_replace_two_members() {
 /// Otherwise a three-member cluster would grow to four voters.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_cannot_be_replaced_by_two_members() {
-    let mut cluster = Cluster::start(Setup::of(3)).await;
+    let mut cluster = Cluster::start(Setup::of(3).steady()).await;
     let leader = cluster.leader().await;
     let gone = leader % 3 + 1;
     let newcomers = [7, 8].map(|id| (id, cluster.joiner(Some(id)).peer_url.clone()));
@@ -197,7 +197,7 @@ async fn member_cannot_be_replaced_by_two_members() {
 /// Of two concurrent requests with the same existing voter, only one succeeds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn existing_voter_cannot_replace_two_members() {
-    let mut cluster = Cluster::start(Setup::of(3)).await;
+    let mut cluster = Cluster::start(Setup::of(3).steady()).await;
     let leader = cluster.leader().await;
     let peer_url = cluster.joiner(Some(7)).peer_url.clone();
     cluster.node(7).start();

@@ -144,7 +144,7 @@ impl Watching {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_29_watch_resumes_after_a_crash_without_gaps_or_duplicates() {
     // A memory store restores its history from a local snapshot or from the leader's.
-    let mut cluster = Cluster::start(Setup::of(3).set("raft.snapshot_entries=50").set("raft.keep_entries=10")).await;
+    let mut cluster = Cluster::start(Setup::of(3).steady().set("raft.snapshot_entries=50").set("raft.keep_entries=10")).await;
     // Only writers on the killed member can get unknown outcomes.
     let writers = Writers::start(&cluster.urls(), 12, "w");
     let mut watched = cluster.leader().await;
@@ -222,7 +222,7 @@ async fn page(cluster: &Cluster, id: u64, query: &str, after: Option<&str>) -> (
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn list_pages_share_one_revision_across_members_writes_and_crashes() {
     const KEYS: usize = 100;
-    let mut cluster = Cluster::start(Setup::of(3)).await;
+    let mut cluster = Cluster::start(Setup::of(3).steady()).await;
     let mut wanted: Vec<(String, String)> = (0..KEYS).map(|n| (format!("p/{n:03}"), format!("old {n}"))).collect();
     for (key, value) in &wanted {
         assert!(cluster.put(1, key, value).await.unwrap().is_success());

@@ -1,11 +1,10 @@
-//! Certificates and credentials for a cluster with TLS and authentication. No other cluster runs beside such a cluster.
+//! Certificates and credentials for a cluster with TLS and authentication.
 
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use metcd::tls::{PeerKeys, provider};
-use parking_lot::RwLock;
 use reqwest::header::{AUTHORIZATION, HeaderMap};
 use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
@@ -15,25 +14,16 @@ use crate::program::program;
 /// The files of `metcd cert new`.
 pub struct Secrets(PathBuf);
 
-impl Drop for Secrets {
-    /// A later cluster with authentication would reject the token, also on routes that it serves anonymously.
-    fn drop(&mut self) {
-        *ACCESS.write() = None;
-    }
-}
-
-/// Trust roots and token of a client.
+/// The trust roots and the token of a client.
 #[derive(Clone)]
-struct Access {
+pub struct Credentials {
     tls: ClientConfig,
     ca: PathBuf,
-    token: String,
+    pub token: String,
 }
 
-static ACCESS: RwLock<Option<Access>> = RwLock::new(None);
-
 impl Secrets {
-    /// Creates the files in `dir`. Clients created afterwards trust the CA and authenticate as root.
+    /// Creates the files in `dir`.
     pub fn create(dir: &Path, metcd: &OsStr) -> Secrets {
         let dir = dir.join("secure");
         let made = program(metcd)
@@ -43,6 +33,12 @@ impl Secrets {
             .output()
             .unwrap();
         assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+        Secrets(dir)
+    }
+
+    /// Returns the credentials of the administrator.
+    pub fn root(&self) -> Credentials {
+        let dir = &self.0;
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(dir.join("ca.pem")).unwrap()).unwrap();
         let tls = ClientConfig::builder_with_provider(provider())
@@ -51,8 +47,7 @@ impl Secrets {
         let tls = tls.with_root_certificates(roots).with_no_client_auth();
         let token = std::fs::read_to_string(dir.join("root.token")).unwrap().trim().to_owned();
         let ca = dir.join("ca.pem");
-        *ACCESS.write() = Some(Access { tls, ca, token });
-        Secrets(dir)
+        Credentials { tls, ca, token }
     }
 
     /// Returns the settings for an initial or joining member.
@@ -74,22 +69,14 @@ impl Secrets {
     }
 }
 
-/// Sets the token for clients that are created afterwards.
-pub fn sign_in(token: &str) {
-    token.clone_into(&mut ACCESS.write().as_mut().unwrap().token);
-}
+impl Credentials {
+    /// Returns the variables for the command line.
+    pub fn environment(&self) -> [(&'static str, OsString); 2] {
+        [("METCD_CACERT", self.ca.clone().into()), ("METCD_TOKEN", self.token.clone().into())]
+    }
 
-/// Returns the variables with the CA and the token for the command line, if a secured cluster exists.
-pub fn environment() -> Vec<(&'static str, OsString)> {
-    let variables = |Access { ca, token, .. }| vec![("METCD_CACERT", ca.into()), ("METCD_TOKEN", token.into())];
-    ACCESS.read().clone().map(variables).unwrap_or_default()
-}
-
-/// Adds the CA and the token to a client, if a secured cluster exists.
-pub fn trusting(client: reqwest::ClientBuilder) -> reqwest::ClientBuilder {
-    let Some(Access { tls, token, .. }) = ACCESS.read().clone() else {
-        return client.tls_backend_preconfigured(metcd::tls::no_server_config());
-    };
-    let headers = HeaderMap::from_iter([(AUTHORIZATION, format!("Bearer {token}").parse().unwrap())]);
-    client.tls_backend_preconfigured(tls).default_headers(headers)
+    pub fn add_to(&self, client: reqwest::ClientBuilder) -> reqwest::ClientBuilder {
+        let headers = HeaderMap::from_iter([(AUTHORIZATION, format!("Bearer {}", self.token).parse().unwrap())]);
+        client.tls_backend_preconfigured(self.tls.clone()).default_headers(headers)
+    }
 }

@@ -13,7 +13,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 use crate::figures::sample;
-use crate::harness::{Cluster, Node, SOON, Setup, eventually, warnings};
+use crate::harness::{Cluster, Node, SOON, Setup, eventually};
 use crate::upgrade::Load;
 
 const WRITERS: u64 = 32;
@@ -118,10 +118,9 @@ async fn peer_tls_is_enabled_rotated_and_disabled_under_load_without_errors() {
     for id in 1..=3 {
         restart(&mut cluster, &load, id, &[]).await;
     }
-    // The warnings about the old secret in the earlier runs were correct. Those runs still count as evidence of an overload.
-    let logs = Vec::from_iter(cluster.nodes.iter().map(Node::log_text));
+    // The warnings about the old secret in the earlier runs were correct.
     let last_runs = Vec::from_iter(cluster.nodes.iter().flat_map(|node| node.runs().into_iter().take(2)));
-    let mut unexpected = warnings::unexpected(&logs, &[ACCEPTS_PLAINTEXT]);
+    let mut unexpected = cluster.unexpected_warnings();
     unexpected.retain(|line| last_runs.iter().any(|run| run.log.contains(line)));
     assert_eq!(unexpected, [""; 0]);
     let acknowledged = load.end().await;
@@ -211,7 +210,8 @@ async fn failed_handshakes_and_logins_cause_no_election() {
             }
         };
         tokio::join!(join_all((0..32).map(knock)), join_all((0..16).map(guess)));
-        if leader_and_term().await == before {
+        let is_same = leader_and_term().await == before;
+        if cluster.unless_overloaded(is_same, "the flood caused an election").is_some() {
             return;
         }
     }

@@ -1,6 +1,7 @@
 //! A small file system that a test can fill. Mounting it requires root.
 
-use std::io::{Read as _, Write as _};
+use std::io::{ErrorKind, Read as _, Write as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -87,13 +88,23 @@ impl SmallDisk {
             self.sync();
             let excess = self.free_bytes().saturating_sub(leave);
             if excess == 0 {
-                return;
+                break;
             }
             // A write is the last resort, because XFS then reserves many megabytes beyond the end of the file.
-            if allocate(excess).is_err() && std::io::copy(&mut std::io::repeat(1).take(excess), &mut &file).is_err() {
-                return;
+            if allocate(excess).is_err()
+                && let Err(error) = std::io::copy(&mut std::io::repeat(1).take(excess), &mut &file)
+            {
+                assert_eq!(error.kind(), ErrorKind::StorageFull, "the harness failed to fill the disk: {error}");
+                break;
             }
         }
+        // Such a reservation would take the space that the member frees, and the test would blame the member.
+        let filler = file.metadata().unwrap();
+        let reserved = (filler.blocks() * 512).saturating_sub(filler.len());
+        assert!(
+            reserved <= 8 << 20,
+            "the harness overfilled the disk: its file has reserved {reserved} further bytes"
+        );
     }
 
     /// Removes the file that [`fill`](Self::fill) wrote.

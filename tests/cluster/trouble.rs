@@ -156,7 +156,9 @@ async fn rule_20_an_isolated_member_never_raises_the_term_and_a_minority_leader_
         let alone = cluster.status(follower).await["term"].clone();
         cluster.links.heal();
         cluster.leader().await;
-        (alone == term && cluster.status(leader).await["term"] == term).then_some(leader)
+        let is_same = alone == term && cluster.status(leader).await["term"] == term;
+        cluster.unless_overloaded(is_same, "the isolation raised the term")?;
+        Some(leader)
     })
     .await;
 
@@ -283,7 +285,7 @@ async fn rule_24_a_member_that_can_send_and_cannot_be_reached_does_not_count_as_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_27_garbage_and_invalid_senders_have_no_effect() {
-    let mut cluster = Cluster::start(Setup::of(3)).await;
+    let mut cluster = Cluster::start(Setup::of(3).steady()).await;
     let leader = cluster.leader().await;
     let ports: Vec<u16> = cluster.nodes.iter().flat_map(|node| [node.client_port, node.peer_port]).collect();
     let mut seed = crate::harness::Seed(3);
@@ -398,7 +400,8 @@ async fn rule_30_overload_is_rejected_without_a_leader_change() {
         assert_eq!(overloaded, record.refused.len(), "{:?}", record.refused.first());
         assert!(record.unknown.is_empty(), "{:?}", record.unknown.first());
         check(&cluster, leader, &prefix, &record).await;
-        (cluster.leader().await == leader && cluster.status(leader).await["term"] == term).then_some(())
+        let is_same = cluster.leader().await == leader && cluster.status(leader).await["term"] == term;
+        cluster.unless_overloaded(is_same, "the load caused an election")
     })
     .await;
 }

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use reqwest::Method;
 use tokio::task::JoinSet;
 
-use crate::harness::{Cluster, Node, SOON, Setup, eventually, warnings};
+use crate::harness::{Cluster, Node, SOON, Setup, eventually};
 use crate::load::Writers;
 use crate::membership::{remove, voters_are};
 use crate::program::program;
@@ -111,16 +111,13 @@ async fn none_quarantined(cluster: &Cluster) {
     }
 }
 
-/// Permits the false warnings of 0.4.0 only while a member runs an older release.
+/// Permits one further warning, only in the runs of an older release: after a rollback, it cannot read the escaped keys of sled.
 fn assert_no_new_warnings(cluster: &Cluster) {
-    const CORRECTED: [&str; 2] = ["request between peers was rejected", "contradicts committed entries"];
-    let mut logs = Vec::new();
-    for run in cluster.nodes.iter().flat_map(Node::runs) {
-        let is_old = run.program != env!("CARGO_BIN_EXE_metcd");
-        let is_known = |line: &str| is_old && warnings::has_any(line, &CORRECTED);
-        logs.push(run.log.split_inclusive('\n').filter(|line| !is_known(line)).collect());
-    }
-    assert_eq!(warnings::unexpected(&logs, &[]), [""; 0]);
+    let runs = cluster.nodes.iter().flat_map(Node::runs);
+    let old_logs = String::from_iter(runs.filter(|run| run.program != env!("CARGO_BIN_EXE_metcd")).map(|run| run.log));
+    let mut unexpected = cluster.unexpected_warnings();
+    unexpected.retain(|line| !(line.contains("the sled store was not closed cleanly") && old_logs.contains(line)));
+    assert_eq!(unexpected, [""; 0]);
 }
 
 /// Writes until the members have compared their hashes with the current mix of releases.
@@ -171,7 +168,7 @@ pub async fn start_old(has_witness: bool) -> (Cluster, OsString, OsString) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the program of an older release: scripts/upgrade"]
+#[ignore = "special: scripts/upgrade"]
 async fn locks_work_under_a_leader_of_the_older_release() {
     let (mut cluster, old, new) = start_old(false).await;
     cluster.node(1).kill();
@@ -213,7 +210,7 @@ async fn locks_work_under_a_leader_of_the_older_release() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the program of an older release: scripts/upgrade"]
+#[ignore = "upgrade: needs METCD_OLD"]
 async fn rolling_upgrade_and_rollback_fail_no_request() {
     let (mut cluster, old, new) = start_old(false).await;
     let load = Load::start(&cluster.urls(), CLIENTS);
@@ -305,7 +302,7 @@ async fn relay_through_the_witness(cluster: &mut Cluster, key: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the program of an older release: scripts/upgrade"]
+#[ignore = "special: scripts/upgrade"]
 async fn cluster_with_a_witness_is_upgraded_and_rolled_back() {
     let (mut cluster, old, new) = start_old(true).await;
     let urls = [cluster.url(1), cluster.url(2)];
@@ -347,7 +344,7 @@ async fn cluster_with_a_witness_is_upgraded_and_rolled_back() {
 
 /// Simulates a future release with a build of this source that has a higher feature level and no new features.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs a program of a higher feature level: scripts/upgrade"]
+#[ignore = "special: scripts/upgrade"]
 async fn feature_level_rises_with_the_last_member_and_excludes_older_binaries() {
     let next = std::env::var_os("METCD_NEXT").expect("METCD_NEXT names the newer program");
     let own = OsString::from(env!("CARGO_BIN_EXE_metcd"));

@@ -84,7 +84,7 @@ async fn auth_requests_need_the_feature_level_of_every_initial_member() {
 
 /// Starts a three-member cluster with one key and member 1 or 2 as leader.
 async fn cluster_led_by_others() -> Cluster {
-    let cluster = Cluster::start(Setup::default().proxied()).await;
+    let cluster = Cluster::start(Setup::default().steady().proxied()).await;
     if cluster.leader().await == BEHIND {
         cluster.have_lead(1, 1).await;
     }

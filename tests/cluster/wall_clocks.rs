@@ -55,7 +55,7 @@ async fn is_replayed(cluster: &Cluster, id: u64) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wall_clock_jumps_do_not_affect_leases_or_idempotency() {
-    let mut cluster = Cluster::prepare(Setup::of(3)).await;
+    let mut cluster = Cluster::prepare(Setup::of(3).steady()).await;
     let Some(clock) = WallClock::of(&mut cluster, 1) else {
         return;
     };

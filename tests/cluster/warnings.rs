@@ -14,17 +14,16 @@ const PERMITTED: &[&str] = &[
     "failed to send a snapshot",
     "membership change failed, retrying",
     "slow request",
-    // The machine of the tests is small or busy. A busy peer looks like a slow network.
-    "has been slow for",
+    // The machine of the tests is small.
     "limits.max_store_bytes does not fit",
+    // Real time cannot refute these measurements. tests/consensus/false_alarms.rs and the tests of log_metrics.rs check them on virtual time.
+    "has been slow for",
+    "slow disk",
 ];
 
-/// A member has measured that the machine of the tests is overloaded.
-const OVERLOAD: &[&str] = &["slow disk", "the CPU of", "the disk of", "the store of"];
-
-/// These warnings are permitted only with evidence of an overload.
+/// These warnings are permitted only if the harness has measured an overload.
 const EFFECTS_OF_OVERLOAD: &[&str] = &[
-    "the peer network of",
+    "has been stalled for",
     "this leader is impaired",
     "the leadership transfer failed",
     "no reachable member has caught up from the log of this witness",
@@ -33,17 +32,28 @@ const EFFECTS_OF_OVERLOAD: &[&str] = &[
     "graceful shutdown timed out",
 ];
 
-pub fn has_any(line: &str, passages: &[&str]) -> bool {
+fn has_any(line: &str, passages: &[&str]) -> bool {
     passages.iter().any(|passage| line.contains(passage))
 }
 
 /// Returns the warnings and errors that are not permitted in the logs of one cluster.
-pub fn unexpected<'a>(logs: &'a [String], also_permitted: &[&str]) -> Vec<&'a str> {
+pub fn unexpected<'a>(logs: &'a [String], also_permitted: &[&str], was_overloaded: bool) -> Vec<&'a str> {
     let lines = logs.iter().flat_map(|log| log.lines());
     let mut warnings: Vec<&str> = lines.filter(|line| has_any(line, &[" WARN ", " ERROR "])).collect();
-    if warnings.iter().any(|line| has_any(line, OVERLOAD)) {
-        warnings.retain(|line| !has_any(line, OVERLOAD) && !has_any(line, EFFECTS_OF_OVERLOAD));
+    if was_overloaded {
+        warnings.retain(|line| !has_any(line, EFFECTS_OF_OVERLOAD));
     }
     warnings.retain(|line| !has_any(line, PERMITTED) && !has_any(line, also_permitted));
     warnings
+}
+
+#[test]
+fn diagnosis_of_a_member_excuses_no_warning() {
+    let effects = [
+        " WARN the disk of member 1 has been stalled for 3 s",
+        " WARN graceful shutdown timed out",
+    ];
+    let logs = [" WARN slow disk".to_owned(), effects.join("\n")];
+    assert_eq!(unexpected(&logs, &[], false), effects);
+    assert_eq!(unexpected(&logs, &[], true), [""; 0]);
 }

@@ -257,11 +257,11 @@ impl Crate {
         Some(Target { module, is_item: false })
     }
 
-    /// Returns for each file the other files that define the items that it uses. `mod` is no use, and `pub use` only `with_exports`.
-    pub fn imports(&self, with_exports: bool) -> BTreeMap<&str, BTreeSet<&str>> {
+    /// Returns for each file the other files that define the items that it uses or exports. `mod` is no use.
+    pub fn imports(&self) -> BTreeMap<&str, BTreeSet<&str>> {
         let mut found = BTreeMap::<_, BTreeSet<_>>::new();
         for (from, module) in &self.0 {
-            let paths = module.paths.iter().chain(module.exports.iter().filter(|_| with_exports));
+            let paths = module.paths.iter().chain(&module.exports);
             let targets = paths.filter_map(|path| self.resolve(from, path, 3)).filter(|target| target.is_item);
             let files = targets.map(|target| self.0[&target.module].file.as_str());
             found
@@ -283,20 +283,4 @@ impl Crate {
                 .map(String::as_str)
         })
     }
-}
-
-/// Returns the groups of files in which each file imports each other file, directly or indirectly.
-pub fn circles<'a>(imports: &BTreeMap<&'a str, BTreeSet<&'a str>>) -> BTreeSet<BTreeSet<&'a str>> {
-    let reach = |start: &'a str| {
-        let (mut reached, mut open) = (BTreeSet::new(), vec![start]);
-        while let Some(file) = open.pop() {
-            open.extend(imports[file].iter().copied().filter(|&next| reached.insert(next)));
-        }
-        reached
-    };
-    let reached: BTreeMap<&str, BTreeSet<&str>> = imports.keys().map(|&file| (file, reach(file))).collect();
-    let circle = |(file, others): (&&str, &BTreeSet<&'a str>)| -> BTreeSet<&'a str> {
-        others.iter().copied().filter(|other| reached[other].contains(file)).collect()
-    };
-    reached.iter().map(circle).filter(|files| !files.is_empty()).collect()
 }

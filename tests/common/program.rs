@@ -6,7 +6,12 @@ use std::ffi::OsStr;
 use std::io::{Read, Write as _};
 use std::net::{Ipv4Addr, TcpStream};
 use std::process::{Child, Command, ExitStatus, Output};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, kill_process};
+use signal_hook::low_level::signal_name;
 
 /// The program of this build.
 pub const METCD: &str = env!("CARGO_BIN_EXE_metcd");
@@ -35,9 +40,14 @@ pub fn until(what: &str, mut condition: impl FnMut() -> bool) {
 
 /// Returns a command with default signal dispositions. Under `nohup` or in a background job, a child would inherit ignored signals.
 pub fn program(path: impl AsRef<OsStr>) -> Command {
-    let mut command = Command::new("/usr/bin/env");
-    command.arg("--default-signal").arg(path);
-    command
+    static HANDLERS: Once = Once::new();
+    // exec keeps an ignored signal, and resets a handled one. In this process, the handlers take the default action.
+    HANDLERS.call_once(|| {
+        for signal in [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::TSTP] {
+            signal_hook::flag::register_conditional_default(signal.as_raw(), Arc::new(AtomicBool::new(true))).unwrap();
+        }
+    });
+    Command::new(path)
 }
 
 /// Returns the arguments of a server on these loopback ports.
@@ -60,8 +70,9 @@ pub fn request(port: u16, line: &str, body: &str) -> Option<String> {
 
 /// Sends a signal, such as `TERM`, to a process. Returns whether the process existed.
 pub fn signal(pid: u32, name: &str) -> bool {
-    let status = Command::new("kill").args([format!("-{name}"), pid.to_string()]).status();
-    status.is_ok_and(|status| status.success())
+    let number = (1..32).find(|number| signal_name(*number) == Some(&format!("SIG{name}")));
+    let signal = number.and_then(Signal::from_named_raw).expect("the name of a signal");
+    kill_process(Pid::from_raw(pid as i32).unwrap(), signal).is_ok()
 }
 
 /// A process that is killed on drop.

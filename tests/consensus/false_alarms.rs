@@ -83,3 +83,42 @@ fn past_timeout_makes_a_follower_unready_only_while_a_command_waits() {
     cluster.tick_with_health(ELECTION_TICKS);
     assert_eq!(cluster.member(2).core.health().stall, None);
 }
+
+/// Writes on `running` for longer than the health check remembers. At no tick may one of these members report an impairment.
+#[track_caller]
+fn assert_no_diagnosis(cluster: &mut Cluster, running: &[u64], pause_ticks: u64) {
+    for tick in 0..12 * ELECTION_TICKS {
+        for &id in running {
+            // Each sync and each step of apply takes one tick. The process and the disk pause once.
+            let member = cluster.member(id);
+            member.vitals.store_operation = Some(tick.max(pause_ticks));
+            member.vitals.missed_ticks = if tick == 0 { pause_ticks } else { 0 };
+            member.holds_syncs = true;
+        }
+        cluster.propose(running[tick as usize % running.len()]);
+        cluster.tick_with_health(1);
+        for &id in running {
+            assert_eq!(cluster.member(id).core.health().impairments, [], "member {id} at tick {tick}");
+            cluster.member(id).holds_syncs = tick < pause_ticks;
+        }
+        cluster.settle();
+    }
+}
+
+#[test]
+fn load_short_pauses_transfers_and_crashes_cause_no_diagnosis() {
+    let all = [1, 2, 3];
+    let mut cluster = Cluster::led_by(1, &all);
+    assert_no_diagnosis(&mut cluster, &all, 0);
+    assert_no_diagnosis(&mut cluster, &all, ELECTION_TICKS / 2);
+    cluster.member(1).core.step(Input::TransferLeader(2));
+    assert_no_diagnosis(&mut cluster, &all, 0);
+    assert!(cluster.member(2).core.is_leader());
+    for (crashed, running) in [(3, [1, 2]), (2, [1, 3])] {
+        cluster.isolate(crashed);
+        assert_no_diagnosis(&mut cluster, &running, 0);
+        cluster.restart(crashed);
+        cluster.heal();
+        assert_no_diagnosis(&mut cluster, &all, 0);
+    }
+}

@@ -111,6 +111,7 @@ impl Container {
 }
 
 #[test]
+#[ignore = "extended: needs unshare and namespaces"]
 fn writes_fail_when_the_store_has_filled_the_memory() {
     if !has_namespaces() {
         return;
@@ -144,6 +145,7 @@ fn writes_fail_when_the_store_has_filled_the_memory() {
 }
 
 #[test]
+#[ignore = "extended: needs unshare and namespaces"]
 fn etcd_and_a_store_without_a_limit_only_warn_of_the_memory() {
     if !has_namespaces() {
         return;
@@ -174,6 +176,7 @@ fn etcd_and_a_store_without_a_limit_only_warn_of_the_memory() {
 }
 
 #[test]
+#[ignore = "extended: needs unshare and namespaces"]
 fn first_process_collects_orphans() {
     if !has_namespaces() {
         return;

@@ -147,9 +147,10 @@ fn leases_and_tokens_accept_a_duration_as_ttl() {
 
 #[test]
 fn revocation_of_a_large_lease_responds_after_its_last_step() {
-    let server = Server::start_with(&["limits.max_txn_ops=10000"]);
+    // Without optimization, the revocation takes seconds of CPU time.
+    let server = Server::start_with(&["limits.max_txn_ops=10000", "limits.request_timeout=5m", "limits.max_timeout=5m"]);
     server.reaches(4);
-    let id = server.post("/v1/leases", &json!({"ttl": 600})).json()["id"].clone();
+    let id = server.post("/v1/leases", &json!({"ttl": 86_400})).json()["id"].clone();
     for part in 0..6 {
         let puts = (0..8400).map(|n| json!({"put": {"key": format!("{part}/{n}"), "value": "", "lease": id}}));
         assert_eq!(server.post("/v1/txn", &json!({"then": Vec::from_iter(puts)})).status, 200);

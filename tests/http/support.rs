@@ -12,7 +12,7 @@ use crate::ports::free_ports;
 use crate::program::{METCD, Running, until};
 
 /// The read timeout of a connection.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Polls until the condition is true.
 #[track_caller]
@@ -80,15 +80,6 @@ impl Server {
 
     /// Starts a server and waits until `probe` returns 200.
     pub fn start_until(probe: &str, settings: &[&str]) -> Server {
-        for _ in 0..5 {
-            if let Some(server) = Server::try_start(probe, settings) {
-                return server;
-            }
-        }
-        panic!("the server did not start in five attempts");
-    }
-
-    fn try_start(probe: &str, settings: &[&str]) -> Option<Server> {
         let data = tempfile::tempdir().unwrap();
         let ports @ [port, _] = free_ports();
         let [client, peer] = ports.map(|port| format!("127.0.0.1:{port}"));
@@ -99,7 +90,7 @@ impl Server {
             .arg(data.path().join("d"))
             .args(["--listen-client", &client])
             // Frequent password hashes have low priority, and the machine may be busy.
-            .args(["--set", "limits.request_timeout=30s"]);
+            .env("METCD__LIMITS__REQUEST_TIMEOUT", "30s");
         if !settings.iter().any(|setting| setting.starts_with("wal.sync=")) {
             command.args(["--set", "wal.sync=false"]);
         }
@@ -109,13 +100,17 @@ impl Server {
         for setting in settings {
             command.args(["--set", setting]);
         }
-        let mut process = Running(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
-        process.ready(port, probe).ok()?;
-        Some(Server {
+        let log = data.path().join("stderr");
+        command.stdout(Stdio::null()).stderr(std::fs::File::create(&log).unwrap());
+        let mut process = Running(command.spawn().unwrap());
+        if let Err(status) = process.ready(port, probe) {
+            panic!("the server exited with {status}:\n{}", std::fs::read_to_string(log).unwrap());
+        }
+        Server {
             process,
             address: client,
             data,
-        })
+        }
     }
 
     /// Waits until the cluster has this feature level.

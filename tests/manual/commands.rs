@@ -154,15 +154,36 @@ fn run_parts(parts: &[Part<'_>]) -> Result<(), String> {
     if script.is_empty() { Ok(()) } else { shell::run(&script) }
 }
 
+/// The commands of the README are the only part of the default tier that needs a tool.
+fn has_curl() -> bool {
+    let has_curl = shell::is_installed("curl");
+    if !has_curl {
+        let _ = writeln!(std::io::stderr(), "!!! NOT TESTED: the commands of the README. They need curl");
+    }
+    has_curl
+}
+
 #[test]
+fn commands_of_the_readme_succeed() {
+    if has_curl() {
+        run_pages("README");
+    }
+}
+
+#[test]
+#[ignore = "extended: needs root and further tools"]
 fn commands_of_every_page_succeed() {
-    let filter = std::env::var("PAGE").unwrap_or_default();
+    run_pages(&std::env::var("PAGE").unwrap_or_default());
+}
+
+/// Runs the pages whose names contain `filter`.
+fn run_pages(filter: &str) {
     let pages = Page::all();
     let mut shells: BTreeMap<&str, Vec<Part<'_>>> = BTreeMap::new();
     for part in pages.iter().flat_map(parts) {
         shells.entry(part.shell).or_default().push(part);
     }
-    shells.retain(|_, parts| parts.iter().any(|part| part.page.name.contains(&filter)));
+    shells.retain(|_, parts| parts.iter().any(|part| part.page.name.contains(filter)));
     assert!(!shells.is_empty(), "no page matches PAGE={filter}");
     let mut failures = Vec::new();
     for parts in shells.values_mut() {
@@ -174,6 +195,9 @@ fn commands_of_every_page_succeed() {
 
 #[test]
 fn failed_commands_and_wrong_output_are_detected() {
+    if !has_curl() {
+        return;
+    }
     for (text, passes) in [
         ("```sh\nfalse\ntrue\n```", false),
         ("1. Step\n\n   ```sh\n   false | cat\n   ```", false),
@@ -190,6 +214,9 @@ fn failed_commands_and_wrong_output_are_detected() {
 
 #[test]
 fn cluster_script_starts_no_member_if_a_port_is_in_use() {
+    if !has_curl() {
+        return;
+    }
     let text = "<!-- test: single_member -->\n```console\n$ scripts/cluster up || echo failed\n…is already in use…\nfailed\n\
                 $ test ! -e cluster/node2.pid\n```";
     run(&Page::parse("example", text)).unwrap();
@@ -198,6 +225,9 @@ fn cluster_script_starts_no_member_if_a_port_is_in_use() {
 /// Member 3 has no pid file, like a member that was started by hand.
 #[test]
 fn cluster_script_controls_the_members_of_the_procfile() {
+    if !has_curl() {
+        return;
+    }
     let text = "```sh\nfor n in 1 2 3; do scripts/cluster run $n 2>run$n.log & done\nready $local_members\nrm cluster/node3.pid\n\
                 test $(scripts/cluster status | grep -c down) = 0\nif scripts/cluster run 2; then false; fi\n\
                 scripts/cluster kill 1\nscripts/cluster stop 2\ntest $(scripts/cluster status | grep -c down) = 2\n\
@@ -206,6 +236,7 @@ fn cluster_script_controls_the_members_of_the_procfile() {
 }
 
 #[test]
+#[ignore = "extended: needs goreman"]
 fn procfile_under_goreman_survives_a_crashed_member() {
     let page = format!(
         "<!-- needs: goreman -->\n<!-- test: ln -s {}/Procfile . -->\n<!-- background -->\n```sh\ngoreman -rpc-server=false start\n```\n\
@@ -217,6 +248,7 @@ fn procfile_under_goreman_survives_a_crashed_member() {
 }
 
 #[test]
+#[ignore = "extended: needs goreman"]
 fn secure_procfile_under_goreman_requires_credentials_and_survives_a_crashed_member() {
     let procfile = std::fs::read_to_string(repository().join("Procfile.secure")).unwrap();
     let certificates = procfile.lines().find_map(|line| line.strip_prefix("# metcd ")).unwrap();
@@ -234,6 +266,7 @@ fn secure_procfile_under_goreman_requires_credentials_and_survives_a_crashed_mem
 
 /// Without `--data-dir`, the file has the relative directory of all earlier releases. The service cannot write beside that file.
 #[test]
+#[ignore = "extended: needs root"]
 fn restore_with_a_default_generated_file_reaches_the_packaged_service_or_fails() {
     let page = r#"<!-- needs: root -->
 <!-- on: 1 -->

@@ -19,7 +19,7 @@ finish() {
         tail -n 15 "$output" ./*.log machine?/var/service.log 2>/dev/null
     fi >&3
     kill_all
-    cat machine?/var/service.pid 2>/dev/null | xargs -r kill -KILL
+    kill -KILL $(cat machine?/var/service.pid 2>/dev/null) 2>/dev/null
     [ ! -d cluster ] || scripts/cluster clean
     exit "$status"
 }

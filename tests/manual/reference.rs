@@ -145,7 +145,7 @@ fn configuration_keys_in_the_text_exist() {
 }
 
 const CONFIGURATION: &str = "docs/configuration.md";
-const GENERATED: &str = "<!-- Generated from config/metcd.toml by `cargo test --test manual -- --ignored`. -->\n";
+const GENERATED: &str = "<!-- Generated from config/metcd.toml by `cargo test --test manual write_ -- --ignored`. -->\n";
 
 /// Converts config/metcd.toml to one table per section.
 fn key_tables() -> String {
@@ -177,12 +177,12 @@ fn configuration_page() -> String {
 fn configuration_reference_is_current() {
     assert!(
         read(CONFIGURATION) == configuration_page(),
-        "run `cargo test --test manual -- --ignored`"
+        "run `cargo test --test manual write_ -- --ignored`"
     );
 }
 
 #[test]
-#[ignore = "writes docs/configuration.md"]
+#[ignore = "special: cargo test --test manual write_ -- --ignored"]
 fn write_configuration_reference() {
     std::fs::write(repository().join(CONFIGURATION), configuration_page()).unwrap();
 }

@@ -1,15 +1,22 @@
 //! Runs a script in a temporary directory, with free loopback ports in place of the documented addresses.
 
 use std::os::unix::fs::symlink;
+use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::mpsc::sync_channel;
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::page::{read, repository};
 use crate::ports::free_ports;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_metcd");
 /// A page takes seconds. The limit stops a command that hangs.
-const LIMIT_SECONDS: &str = "300";
+const LIMIT: Duration = Duration::from_secs(300);
+/// Time for the script to report its step and to stop its members.
+const CLEANUP_LIMIT: Duration = Duration::from_secs(30);
 
 /// Gives each documented pair of a client and a peer address its own ports, so that a command for the wrong member fails.
 fn with_free_ports(script: &str) -> String {
@@ -51,6 +58,21 @@ pub fn is_installed(program: &str) -> bool {
     std::env::split_paths(&search_path()).any(|directory| directory.join(program).is_file())
 }
 
+/// Waits for the leader of a process group, and stops the group after [`LIMIT`].
+fn wait_with_limit(mut leader: Child) -> ExitStatus {
+    let group = Pid::from_child(&leader);
+    let (sender, exit) = sync_channel(1);
+    std::thread::spawn(move || sender.send(leader.wait().unwrap()));
+    for (limit, signal) in [(LIMIT, Signal::TERM), (CLEANUP_LIMIT, Signal::KILL)] {
+        if let Ok(status) = exit.recv_timeout(limit) {
+            return status;
+        }
+        // The group can have exited just now.
+        let _ = kill_process_group(group, signal);
+    }
+    exit.recv().unwrap()
+}
+
 /// Runs `script` after prelude.sh. The error contains the output of the failed step.
 pub fn run(script: &str) -> Result<(), String> {
     let directory = tempfile::tempdir().unwrap();
@@ -59,8 +81,9 @@ pub fn run(script: &str) -> Result<(), String> {
     let script = with_free_ports(&(with_own_files(&read("tests/manual/prelude.sh")) + script));
     std::fs::write(home.join("page.sh"), script).unwrap();
     let report = std::fs::File::create(home.join("report")).unwrap();
-    let status = Command::new("timeout")
-        .args(["--kill-after=30", LIMIT_SECONDS, "bash", "page.sh"])
+    let bash = Command::new("bash")
+        .arg("page.sh")
+        .process_group(0)
         .current_dir(home)
         .env_clear()
         .env("PATH", search_path())
@@ -70,8 +93,9 @@ pub fn run(script: &str) -> Result<(), String> {
         .stdin(Stdio::null())
         .stdout(report.try_clone().unwrap())
         .stderr(report)
-        .status()
+        .spawn()
         .unwrap();
+    let status = wait_with_limit(bash);
     let report = std::fs::read(home.join("report")).unwrap();
     if status.success() {
         Ok(())

@@ -38,7 +38,7 @@ use run::run;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Number of fixed seeds that CI runs.
+/// Number of fixed seeds that a release runs.
 const CI_SEEDS: u64 = 200;
 
 #[test]
@@ -53,6 +53,7 @@ fn the_same_seed_has_the_same_history() {
 }
 
 #[test]
+#[ignore = "release: 200 seeds"]
 fn invariants_hold_under_all_faults() {
     let stats = report::explore(0, CI_SEEDS, &report::RunOptions::default());
     // Guard against a vacuous pass: every fault and every check must have occurred.
@@ -139,6 +140,7 @@ fn printed_command_reproduces_the_settings() {
 /// With an injected bug, the shrunken command that is printed reproduces the same failure.
 #[cfg(feature = "mutants")]
 #[test]
+#[ignore = "special: scripts/simulate --mutants"]
 fn a_failure_is_repeated_by_the_command_that_is_printed() {
     use metcd::testing::mutants::Mutant;
     for mutant in [Mutant::ApplyTwice, Mutant::OldOffer, Mutant::ShortLeases] {
@@ -163,7 +165,7 @@ fn a_failure_is_repeated_by_the_command_that_is_printed() {
 
 /// Entry point of `scripts/simulate`.
 #[test]
-#[ignore = "run by scripts/simulate"]
+#[ignore = "extended: 40 seeds, or those of scripts/simulate"]
 fn explore() {
     let asked = report::RunOptions::from_environment();
     report::explore(asked.from, asked.seeds, &asked);
@@ -172,7 +174,7 @@ fn explore() {
 /// The simulation detects every injected bug.
 #[cfg(feature = "mutants")]
 #[test]
-#[ignore = "run by scripts/simulate --mutants"]
+#[ignore = "special: scripts/simulate --mutants"]
 fn mutants_are_found() {
     report::find_mutants(1_000);
 }

@@ -92,6 +92,7 @@ fn killed_first_start_is_recoverable_with_sled() {
 
 #[cfg(feature = "rocksdb")]
 #[test]
+#[ignore = "release: an optional engine"]
 fn killed_first_start_is_recoverable_with_rocksdb() {
     survives_a_killed_first_start("rocksdb", "rocksdb");
 }
@@ -102,12 +103,14 @@ fn killed_start_loses_no_data_with_sled() {
 }
 
 #[test]
+#[ignore = "release: an optional engine"]
 fn killed_start_loses_no_data_with_raft_engine() {
     survives_a_killed_start("raft-engine", "memory");
 }
 
 #[cfg(feature = "rocksdb")]
 #[test]
+#[ignore = "release: an optional engine"]
 fn killed_start_loses_no_data_with_rocksdb() {
     survives_a_killed_start("rocksdb", "rocksdb");
 }

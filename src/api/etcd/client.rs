@@ -66,6 +66,10 @@ pub(crate) struct Connection {
 impl Connection {
     /// Connects to `url`. `trust` must come from [`Trust::for_http2`].
     pub(crate) async fn open(url: &MemberUrl, trust: &Trust) -> Result<Connection, Trouble> {
+        Connection::open_with_pings(url, trust, Some(PING_AFTER)).await
+    }
+
+    async fn open_with_pings(url: &MemberUrl, trust: &Trust, ping_after: Option<Duration>) -> Result<Connection, Trouble> {
         let url = url.to_string();
         let uri: Uri = url.parse().map_err(|error| lost(&error))?;
         let is_secure = uri.scheme_str() == Some("https");
@@ -80,7 +84,7 @@ impl Connection {
             .timer(TokioTimer::new())
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
-            .keep_alive_interval(PING_AFTER)
+            .keep_alive_interval(ping_after)
             .keep_alive_timeout(PING_TIMEOUT)
             .handshake(TokioIo::new(socket))
             .await
@@ -245,7 +249,8 @@ mod tests {
             skip_to_frame(&mut socket, 6).await;
             socket
         });
-        let connection = Connection::open(&url, &Trust::system()).await.unwrap();
+        // This server responds to no ping, so a ping would limit the duration of the test.
+        let connection = Connection::open_with_pings(&url, &Trust::system(), None).await.unwrap();
         let (_requests, mut responses) = connection.converse("a.B/C", (), 100).await.unwrap();
         let _socket = server.await.unwrap();
         for _ in 0..COUNT {

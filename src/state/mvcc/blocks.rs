@@ -346,6 +346,7 @@ mod tests {
 
     proptest! {
         #[test]
+        #[ignore = "extended: tries many sequences"]
         fn block_sums_match_the_key_counts(
             ends in prop::array::uniform2(0u16..12_000), is_open: bool, births in prop::collection::vec((0u16..10_000, 1u64..9), 0..20),
             cut in prop::collection::vec(0u16..2000, 0..60),

@@ -493,7 +493,7 @@ fn bounded(backend: StoreBackend, test: &str, body: impl FnOnce()) {
 }
 
 macro_rules! engines {
-    ($($(#[$feature:meta])? $engine:ident: $backend:expr, $cases:expr;)*) => {$(
+    ($($(#[$feature:meta])? $engine:ident: $backend:expr, $cases:expr $(, #[$tier:meta])?;)*) => {$(
         $(#[$feature])?
         mod $engine {
             use super::*;
@@ -514,6 +514,7 @@ macro_rules! engines {
             );
 
             #[test]
+            $(#[$tier])?
             fn random_operations_agree_with_a_model() {
                 bounded($backend, concat!(module_path!(), "::random_operations_agree_with_a_model"), || {
                     let config = ProptestConfig { cases: $cases, failure_persistence: None, ..ProptestConfig::default() };
@@ -536,7 +537,7 @@ macro_rules! engines {
 }
 
 engines! {
-    memory: StoreBackend::Memory, 200;
+    memory: StoreBackend::Memory, 200, #[ignore = "extended: tries many sequences"];
     sled: StoreBackend::Sled, 12;
     #[cfg(feature = "rocksdb")]
     rocksdb: StoreBackend::RocksDb, 12;

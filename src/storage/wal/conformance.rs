@@ -482,7 +482,7 @@ macro_rules! suite {
             );
         }
     };
-    ($engine:ident, dir $open:expr) => {
+    ($engine:ident, dir $open:expr, #[$exhaustive:meta]) => {
         mod $engine {
             use super::*;
             suite!(@child dir_fixture($open);
@@ -498,22 +498,24 @@ macro_rules! suite {
                 a_random_history_matches_the_model
             );
             suite!(@dir $open;
-                bit_flip_in_any_file_is_detected_or_harmless
+                #[$exhaustive] bit_flip_in_any_file_is_detected_or_harmless
                 truncated_file_is_detected_or_harmless
                 directory_of_another_engine_or_format_is_rejected
                 engine_behind_its_durability_record_reports_data_loss
                 durability_record_follows_the_open_log
-                torn_last_write_is_atomic_at_every_byte
+                #[$exhaustive] torn_last_write_is_atomic_at_every_byte
             );
         }
     };
     (@tests $place:expr; $($test:ident)*) => { $(#[test] fn $test() { super::$test(&mut $place); })* };
     (@child $place:expr; $($test:ident)*) => { $(#[test] fn $test() { in_a_child!($test, super::$test(&mut $place)); })* };
-    (@dir $open:expr; $($test:ident)*) => { $(#[test] fn $test() { in_a_child!($test, super::$test($open)); })* };
+    (@dir $open:expr; $($(#[$tier:meta])? $test:ident)*) => {
+        $(#[test] $(#[$tier])? fn $test() { in_a_child!($test, super::$test($open)); })*
+    };
 }
 
 suite!(on_memory, memory_fixture());
-suite!(on_sled, dir open_sled);
-suite!(on_raft_engine, dir open_raft_engine);
+suite!(on_sled, dir open_sled, #[ignore = "extended: tries each byte"]);
+suite!(on_raft_engine, dir open_raft_engine, #[ignore = "release: tries each byte of an optional engine"]);
 #[cfg(feature = "rocksdb")]
-suite!(on_rocksdb, dir open_rocksdb);
+suite!(on_rocksdb, dir open_rocksdb, #[ignore = "release: tries each byte of an optional engine"]);

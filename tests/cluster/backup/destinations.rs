@@ -20,7 +20,7 @@ async fn reports(cluster: &Cluster, id: u64, field: &str, text: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_with_another_or_no_destination_are_reported_and_a_follower_uploads() {
     let (store, other) = (Store::directory(), Store::directory());
-    let mut cluster = Cluster::prepare(Setup::of(3).set("backup.max_lag=200ms")).await;
+    let mut cluster = Cluster::prepare(Setup::of(3).steady().set("backup.max_lag=200ms")).await;
     cluster.node(2).add_env("METCD__BACKUP__URL", &store.url);
     cluster.nodes.iter_mut().for_each(|node| node.start());
     cluster.all_ready().await;
@@ -52,7 +52,7 @@ async fn an_idle_cluster_lists_once_per_check_and_reports_read_only_credentials(
         ..Content::default()
     })
     .await;
-    let mut cluster = Cluster::prepare(store.configure(Setup::of(3))).await;
+    let mut cluster = Cluster::prepare(store.configure(Setup::of(3).steady())).await;
     cluster.node(3).add_env("AWS_ACCESS_KEY_ID", "member3");
     cluster.nodes.iter_mut().for_each(|node| node.start());
     cluster.all_ready().await;
@@ -76,8 +76,19 @@ async fn an_idle_cluster_lists_once_per_check_and_reports_read_only_credentials(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_member_uploads_the_rest_at_its_shutdown() {
+    // The upload has a short time limit, which a busy machine can miss. An upload that hangs misses it each time.
+    for _ in 0..4 {
+        if shutdown_uploads_in_time().await {
+            return;
+        }
+    }
+    panic!("the last upload timed out at each shutdown");
+}
+
+/// Stops the last member of a cluster. Unless it reports a timeout, the backup must be complete.
+async fn shutdown_uploads_in_time() -> bool {
     let store = Store::directory();
-    let mut cluster = Cluster::start(store.configure(Setup::of(3)).set("backup.max_lag=1h")).await;
+    let mut cluster = Cluster::start(store.configure(Setup::of(3).steady()).set("backup.max_lag=1h")).await;
     status_where(&cluster, "a verified backup", |status| status["verification"] == "passed").await;
     put(&cluster, "k", "v").await;
     let (expected, leader) = (live_hash(&cluster, None).await, cluster.leader().await);
@@ -88,8 +99,11 @@ async fn every_member_uploads_the_rest_at_its_shutdown() {
     }
     cluster.node(follower).terminate();
     assert!(cluster.node(follower).ended(SOON).await.success());
-    let is_in_time = !cluster.node(follower).log_text().contains("backup of the last changes timed out");
-    assert!(store.restore(&[]).await == Ok(expected) || !is_in_time);
+    if cluster.node(follower).log_text().contains("backup of the last changes timed out") {
+        return false;
+    }
+    assert_eq!(store.restore(&[]).await, Ok(expected));
+    true
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -20,6 +20,7 @@ async fn directory_outages_delay_the_backup_or_cause_a_reported_gap() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "release: the test of S3 has the same scenario"]
 async fn directory_with_corrupted_objects_offers_an_intact_point() {
     corrupted_objects(Store::directory()).await;
 }
@@ -30,6 +31,7 @@ async fn directory_of_another_cluster_is_not_written() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "release: the test of S3 has the same scenario"]
 async fn directory_backup_survives_kills_and_changes_of_leaders_members_and_users() {
     kills_and_changes(Store::directory()).await;
 }

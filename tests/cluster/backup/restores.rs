@@ -137,7 +137,7 @@ async fn a_graceful_shutdown_uploads_the_last_changes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_members_report_a_verification_on_demand() {
     let store = Store::directory();
-    let cluster = Cluster::start(store.configure(Setup::of(3))).await;
+    let cluster = Cluster::start(store.configure(Setup::of(3).steady())).await;
     caught_up(&cluster).await;
     let revision = put(&cluster, "k", "v").await;
     caught_up(&cluster).await;

@@ -70,7 +70,7 @@ impl Backups {
             "backup: {faults} faults of the destination; {restorable} of {end} revisions in {periods} periods; {moments} restored with the hash of the cluster"
         );
 
-        let writers = Writers::start(&cluster.urls(), 8, "last");
+        let writers = Writers::start_on(cluster, 8, "last", Duration::ZERO);
         tokio::time::sleep(3 * MAX_LAG + Duration::from_millis(seed.below(2_000))).await;
         let killed_at = Instant::now();
         cluster.nodes.iter_mut().for_each(|node| node.kill());

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::asking::{Answer, ask};
 use super::book::{ACCOUNTS, Account, Book, DEPOSIT, SLOTS, account, text_of};
 use crate::common::linear::Expect;
-use crate::harness::{SOON, Seed, client, eventually};
+use crate::harness::{SOON, Seed, eventually};
 
 /// Time that a client waits beyond the server-side timeout before it records an unknown outcome.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,11 +26,11 @@ pub struct Client {
 }
 
 impl Client {
-    pub fn new(book: Arc<Book>, urls: Arc<[String]>, seed: u64) -> Client {
+    pub fn new(book: Arc<Book>, http: reqwest::Client, urls: Arc<[String]>, seed: u64) -> Client {
         Client {
             book,
             seed: Seed(seed),
-            http: client(),
+            http,
             urls,
             known: BTreeMap::new(),
         }

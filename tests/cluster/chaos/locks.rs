@@ -15,9 +15,9 @@ use serde_json::{Value, json};
 use tokio::task::{JoinSet, spawn_blocking};
 
 use super::{END_WITHIN, parameter};
-use crate::harness::{Cluster, SOON, Seed, Setup, binary, client, eventually};
+use crate::harness::{Cluster, SOON, Seed, Setup, binary, client_with, eventually};
 use crate::program::{Running, program};
-use crate::secrets;
+use crate::secrets::Credentials;
 
 /// All keys of this workload have this prefix.
 pub const PREFIX: &str = "lock/";
@@ -60,14 +60,15 @@ pub struct Contenders {
 
 impl Contenders {
     /// Starts `count` contenders, which pause for up to `pause_ms` between acquisitions.
-    pub fn start(urls: &Arc<[String]>, count: u64, seed: u64, pause_ms: u64) -> Contenders {
+    pub fn start(cluster: &Cluster, count: u64, seed: u64, pause_ms: u64) -> Contenders {
         let (record, stop, mut tasks) = (Arc::<Mutex<Record>>::default(), Arc::<AtomicBool>::default(), JoinSet::new());
         for (number, kind) in (0..count).zip(KINDS.into_iter().cycle()) {
             let contender = Contender {
                 kind,
                 seed: Seed(seed * 1_000 + 500 + number),
-                http: client(),
-                urls: urls.clone(),
+                http: client_with(cluster.credentials.as_ref()),
+                credentials: cluster.credentials.clone(),
+                urls: cluster.urls().into(),
                 record: record.clone(),
             };
             tasks.spawn(contender.run(stop.clone(), pause_ms));
@@ -116,6 +117,7 @@ struct Contender {
     kind: Kind,
     seed: Seed,
     http: reqwest::Client,
+    credentials: Option<Credentials>,
     urls: Arc<[String]>,
     record: Arc<Mutex<Record>>,
 }
@@ -185,7 +187,8 @@ impl Contender {
         urls.rotate_left(self.seed.below(self.urls.len() as u64) as usize);
         let mut command = program(binary());
         command.args(["lock", "chaos", "--timeout", "20s", "--ttl", &format!("{}s", TTL.as_secs())]);
-        command.args(["--endpoints", &urls.join(",")]).envs(secrets::environment());
+        command.args(["--endpoints", &urls.join(",")]);
+        command.envs(self.credentials.iter().flat_map(Credentials::environment));
         let mut process = Running(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
         let output = BufReader::new(process.0.stdout.take().unwrap());
         let line = spawn_blocking(|| output.lines().next()).await.unwrap()?.unwrap();
@@ -279,7 +282,7 @@ impl Contender {
 /// Ten clients acquire the lock `acquisitions` times. The leader is killed after each `per_crash` acquisitions.
 async fn contend_under_leader_crashes(acquisitions: u64, per_crash: u64, seed: u64, setup: Setup) {
     let (mut cluster, begun) = (Cluster::start(setup).await, Instant::now());
-    let mut contenders = Contenders::start(&cluster.urls().into(), 10, seed, 0);
+    let mut contenders = Contenders::start(&cluster, 10, seed, 0);
     let mut crashes = 0;
     loop {
         let next = acquisitions.min(contenders.acquisitions() + per_crash);
@@ -303,7 +306,7 @@ async fn contend_under_leader_crashes(acquisitions: u64, per_crash: u64, seed: u
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by scripts/chaos --locks"]
+#[ignore = "special: scripts/chaos --locks"]
 async fn long_run() {
     let setup = Setup::of(parameter("METCD_CHAOS_NODES", 3)).secured(parameter("METCD_CHAOS_SECURE", 0) > 0);
     let (acquisitions, seed) = (parameter("METCD_CHAOS_LOCKS", 10_000), parameter("METCD_CHAOS_SEED", 1));

@@ -20,9 +20,8 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::harness::{Cluster, SOON, Setup, eventually};
+use crate::harness::{Cluster, SOON, Setup, client_with, eventually};
 use crate::load::{Record, Writers, check, value_of};
-use crate::secrets;
 use crate::small_disk::{FILLER, SmallDisk};
 use book::Book;
 use clients::Client;
@@ -126,7 +125,7 @@ fn summary(book: &Book, record: &Record) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by scripts/chaos"]
+#[ignore = "special: scripts/chaos"]
 async fn chaos() {
     let seconds = parameter("METCD_CHAOS_SECONDS", 60);
     let number = parameter("METCD_CHAOS_SEED", 1);
@@ -153,7 +152,7 @@ async fn short_chaos_run() {
 }
 
 /// Switches the clients to a user that has access to all keys and no other permission.
-async fn become_a_user(cluster: &Cluster) {
+async fn become_a_user(cluster: &mut Cluster) {
     let id = cluster.ids()[0];
     let all = json!({ "permissions": [{ "access": "readwrite", "prefix": "" }] });
     let mut response = Value::Null;
@@ -166,7 +165,7 @@ async fn become_a_user(cluster: &Cluster) {
         assert_eq!(status, 201, "{path}: {responded}");
         response = responded;
     }
-    secrets::sign_in(response["token"].as_str().unwrap());
+    cluster.credentials.as_mut().unwrap().token = response["token"].as_str().unwrap().to_owned();
 }
 
 /// Runs until all `kinds` have occurred, even beyond `seconds`, because churn is slow on a busy machine.
@@ -190,17 +189,19 @@ async fn chaos_of(seconds: u64, number: u64, setup: Setup, kinds: &[&str]) -> Fa
     }
     cluster.all_ready().await;
     if is_secured {
-        become_a_user(&cluster).await;
+        become_a_user(&mut cluster).await;
     }
     report(&cluster, "at the start");
     let urls: Arc<[String]> = cluster.urls().into();
     let book = Arc::new(Book::new());
-    let someone = |salt: u64| Client::new(book.clone(), urls.clone(), number * 1_000 + salt);
+    let credentials = cluster.credentials.clone();
+    let http = || client_with(credentials.as_ref());
+    let someone = |salt: u64| Client::new(book.clone(), http(), urls.clone(), number * 1_000 + salt);
     someone(0).found_bank().await;
     // Otherwise a serializable read on a lagging member could find no accounts.
     cluster.same_content(&cluster.ids()).await;
 
-    let writers = Writers::start_slow(&urls, 8, "w", Duration::from_millis(5));
+    let writers = Writers::start_on(&cluster, 8, "w", Duration::from_millis(5));
     let (stop, stop_watches) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
     let (mut clients, mut counters, mut watches) = (JoinSet::new(), JoinSet::new(), JoinSet::new());
     (0..KEY_CLIENTS).for_each(|n| drop(clients.spawn(someone(100 + n).use_keys(stop.clone()))));
@@ -210,7 +211,7 @@ async fn chaos_of(seconds: u64, number: u64, setup: Setup, kinds: &[&str]) -> Fa
         let counting = someone(400 + counter).count(counter, stop.clone());
         counters.spawn(async move { (format!("counter{counter}"), counting.await) });
     }
-    let mut contenders = Contenders::start(&urls, LOCK_CLIENTS, number, 300);
+    let mut contenders = Contenders::start(&cluster, LOCK_CLIENTS, number, 300);
     let mut positions = Vec::new();
     for (first, prefix) in WATCHED.into_iter().enumerate() {
         let position = Arc::new(AtomicU64::new(1));
@@ -221,7 +222,7 @@ async fn chaos_of(seconds: u64, number: u64, setup: Setup, kinds: &[&str]) -> Fa
             position,
             stop: stop_watches.clone(),
         };
-        watches.spawn(watch.follow(urls.clone(), first));
+        watches.spawn(watch.follow(http(), urls.clone(), first));
     }
 
     let mut faults = Faults::new(number, disk);

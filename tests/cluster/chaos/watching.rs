@@ -8,7 +8,6 @@ use serde_json::Value;
 
 use super::book::Book;
 use crate::common::history::KeyChange;
-use crate::harness::client;
 
 /// Maximum time before a watch switches to another member.
 const STREAM_FOR: Duration = Duration::from_secs(5);
@@ -23,8 +22,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    pub async fn follow(self, urls: Arc<[String]>, first: usize) {
-        let http = client();
+    pub async fn follow(self, http: reqwest::Client, urls: Arc<[String]>, first: usize) {
         for turn in first.. {
             if self.stop.load(Ordering::Relaxed) {
                 return;

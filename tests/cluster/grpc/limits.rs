@@ -148,7 +148,7 @@ async fn rule_31_an_open_stream_creates_no_watch_while_an_authentication_change_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn alarm_list_has_the_alarms_of_each_member_that_responds() {
-    let mut cluster = Cluster::prepare(Setup::default().secured(false)).await;
+    let mut cluster = Cluster::prepare(Setup::default()).await;
     cluster.node(2).add_args(&["--set", "limits.max_store_bytes=1000"]);
     for id in cluster.ids() {
         cluster.node(id).start();

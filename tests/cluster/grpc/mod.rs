@@ -34,7 +34,7 @@ pub fn is_ready(port: u16) -> bool {
 
 /// Starts a cluster without TLS and connects to member 1.
 async fn start(setup: Setup) -> (Cluster, Client) {
-    let mut cluster = Cluster::start(setup.secured(false).set("limits.request_timeout=60s")).await;
+    let mut cluster = Cluster::start(setup.set("limits.request_timeout=60s")).await;
     let client = Client::connect(cluster.node(1).client_port);
     (cluster, client)
 }

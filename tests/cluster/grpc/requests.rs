@@ -71,7 +71,7 @@ async fn gzip_is_accepted_up_to_the_decompressed_size_limit() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn largest_write_replicates_to_members_with_default_limits() {
-    let mut cluster = Cluster::prepare(Setup::of(3).secured(false).set("limits.request_timeout=60s")).await;
+    let mut cluster = Cluster::prepare(Setup::of(3).steady().set("limits.request_timeout=60s")).await;
     cluster
         .node(1)
         .add_args(&["--set", "etcd.max_request_bytes=32MiB", "--set", "limits.max_value_bytes=32MiB"]);

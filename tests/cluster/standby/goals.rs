@@ -76,7 +76,7 @@ async fn start_and_measure() -> (Cluster, Phase, Phase) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a long run: see tests/README.md"]
+#[ignore = "special: cargo test --test cluster goals_under_load -- --ignored"]
 async fn goals_under_load() {
     const UNTIL_STOPPED: Duration = Duration::from_secs(120);
     let (mut cluster, alone_1, with_1) = start_and_measure().await;

@@ -36,7 +36,7 @@ async fn measure(cluster: &mut Cluster, name: &str, writers: usize, pause: Durat
 }
 
 #[tokio::test]
-#[ignore = "a long run: see tests/README.md"]
+#[ignore = "special: cargo test --test cluster memory_and_disk_writes -- --ignored"]
 async fn memory_and_disk_writes() {
     let mut cluster = start_pair(Setup::default()).await;
     wait_for_standby(&cluster).await;

@@ -67,7 +67,7 @@ async fn loss_of_any_member_loses_no_acknowledged_write() {
 }
 
 #[tokio::test]
-#[ignore = "a long run: see tests/README.md"]
+#[ignore = "special: cargo test --test cluster many_kills -- --ignored"]
 async fn many_kills() {
     use Failure::{FollowerCrash, FollowerSilence, LeaderCrash, LeaderSilence};
     let kills: usize = std::env::var("METCD_WITNESS_KILLS").map_or(100, |text| text.parse().unwrap());

@@ -45,7 +45,7 @@ async fn commands_mark_the_witness_and_a_restore_skips_it() {
 
 #[tokio::test]
 async fn witness_does_not_replace_a_data_member() {
-    let mut cluster = start_pair(Setup::default()).await;
+    let mut cluster = start_pair(Setup::default().steady()).await;
     cluster.have_lead(1, 1).await;
     let node = cluster.joiner(Some(4));
     node.add_args(&AS_WITNESS);
@@ -66,7 +66,7 @@ async fn witness_does_not_replace_a_data_member() {
 
 #[tokio::test]
 async fn witnesses_never_become_a_majority() {
-    let mut cluster = start_pair(Setup::default()).await;
+    let mut cluster = start_pair(Setup::default().steady()).await;
     cluster.have_lead(1, 1).await;
     let node = cluster.joiner(Some(4));
     node.add_args(&AS_WITNESS);

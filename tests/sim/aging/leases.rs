@@ -49,7 +49,7 @@ impl Run {
 }
 
 #[test]
-fn short_punctual_holder_needs_no_commit_after_a_grant() {
+fn punctual_holder_needs_no_commit_after_a_grant() {
     for ttl_ms in [10 * SECOND, HOUR] {
         for pause_ms in [0, ttl_ms / 2] {
             let mut run = Run::new(0, 3);
@@ -63,7 +63,7 @@ fn short_punctual_holder_needs_no_commit_after_a_grant() {
 }
 
 #[test]
-fn short_punctual_holder_needs_no_commit_after_failovers() {
+fn punctual_holder_needs_no_commit_after_failovers() {
     for fail_over in FAILOVERS {
         let mut run = Run::new(0, 3);
         let lease = run.grant(MINUTE);
@@ -79,7 +79,7 @@ fn short_punctual_holder_needs_no_commit_after_failovers() {
 }
 
 #[test]
-fn short_record_that_the_previous_release_passes_on_is_withdrawn() {
+fn record_that_the_previous_release_passes_on_is_withdrawn() {
     let mut run = Run::new(0, 3);
     let lease = run.grant(MINUTE);
     run.idle(10 * SECOND);
@@ -94,7 +94,7 @@ fn short_record_that_the_previous_release_passes_on_is_withdrawn() {
 }
 
 #[test]
-fn short_late_renewal_waits_for_a_commit_and_delays_no_other_lease() {
+fn late_renewal_waits_for_a_commit_and_delays_no_other_lease() {
     let mut run = Run::new(0, 3);
     let (late, punctual) = (run.grant(MINUTE), run.grant(HOUR));
     run.idle(40 * SECOND);
@@ -111,7 +111,7 @@ fn short_late_renewal_waits_for_a_commit_and_delays_no_other_lease() {
 }
 
 #[test]
-fn short_late_holder_of_many_leases_waits_for_one_commit_per_round() {
+fn late_holder_of_many_leases_waits_for_one_commit_per_round() {
     for fail_over in [
         |_: &mut Cluster| {},
         Cluster::transfer,
@@ -133,7 +133,7 @@ fn short_late_holder_of_many_leases_waits_for_one_commit_per_round() {
 }
 
 #[test]
-fn short_holder_that_misses_several_leaders_waits_for_one_commit() {
+fn holder_that_misses_several_leaders_waits_for_one_commit() {
     for fail_over in FAILOVERS {
         let mut run = Run::new(0, 3);
         let leases: Vec<u64> = (0..10).map(|_| run.grant_unchecked(MINUTE)).collect();
@@ -147,7 +147,7 @@ fn short_holder_that_misses_several_leaders_waits_for_one_commit() {
 }
 
 #[test]
-fn short_abandoned_lease_expires_despite_late_holders_and_failovers() {
+fn abandoned_lease_expires_despite_late_holders_and_failovers() {
     let mut run = Run::new(0, 3);
     let abandoned = run.grant_unchecked(MINUTE);
     let mut led_ms = 0;
@@ -163,7 +163,7 @@ fn short_abandoned_lease_expires_despite_late_holders_and_failovers() {
 }
 
 #[test]
-fn short_successor_with_another_election_timeout_keeps_the_ttl_of_a_renewal() {
+fn successor_with_another_election_timeout_keeps_the_ttl_of_a_renewal() {
     for (ticks, successor_ticks) in [(100, 10), (10, 4)] {
         for pause_ms in [400, 4 * SECOND] {
             let mut run = Run::new(0, 3);
@@ -185,7 +185,7 @@ fn short_successor_with_another_election_timeout_keeps_the_ttl_of_a_renewal() {
 }
 
 #[test]
-fn short_failovers_give_a_short_lease_the_grace_period() {
+fn failovers_give_a_short_lease_the_grace_period() {
     let mut run = Run::new(0, 3);
     let lease = run.grant_unchecked(2 * SECOND);
     for _ in 0..4 {
@@ -197,7 +197,7 @@ fn short_failovers_give_a_short_lease_the_grace_period() {
 }
 
 #[test]
-fn short_abandoned_lease_expires_despite_constant_failovers() {
+fn abandoned_lease_expires_despite_constant_failovers() {
     for fail_over in FAILOVERS {
         let mut run = Run::new(0, 3);
         let lease = run.grant(MINUTE);
@@ -212,7 +212,7 @@ fn short_abandoned_lease_expires_despite_constant_failovers() {
 }
 
 #[test]
-fn short_failovers_pass_on_the_remaining_time_and_a_grace_period() {
+fn failovers_pass_on_the_remaining_time_and_a_grace_period() {
     let mut run = Run::new(0, 3);
     let lease = run.grant(MINUTE);
     run.idle(2 * SECOND);
@@ -235,7 +235,7 @@ fn short_failovers_pass_on_the_remaining_time_and_a_grace_period() {
 }
 
 #[test]
-fn short_failover_after_a_slow_grant_keeps_the_ttl_from_the_response() {
+fn failover_after_a_slow_grant_keeps_the_ttl_from_the_response() {
     let mut run = Run::new(0, 3);
     run.cluster
         .write_slowly(&command(Body::LeaseGrant(LeaseGrant { ttl_ms: MINUTE, id: 7 })), 4 * SECOND);

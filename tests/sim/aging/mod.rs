@@ -311,12 +311,13 @@ fn age(seed: u64, members: u64, periods: u64) {
 }
 
 #[test]
-fn short_run_of_a_year_keeps_all_limits() {
+fn run_of_a_year_keeps_all_limits() {
     age(0, 1, 18);
 }
 
 /// `AGING_SEEDS` sets the number of runs.
 #[test]
+#[ignore = "extended: a year for each retention period"]
 fn years_with_each_retention_keep_all_limits() {
     let seeds = std::env::var("AGING_SEEDS").map_or(RETENTIONS.len() as u64, |seeds| seeds.parse().unwrap());
     for seed in 0..seeds {

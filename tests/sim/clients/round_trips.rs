@@ -167,16 +167,19 @@ fn assert_round_trips(members: u64, has_witness: bool, to_confirm: f64) {
 }
 
 #[test]
+#[ignore = "extended: many simulated clusters"]
 fn three_members() {
     assert_round_trips(3, false, 1.0);
 }
 
 #[test]
+#[ignore = "extended: many simulated clusters"]
 fn five_members() {
     assert_round_trips(5, false, 2.0);
 }
 
 #[test]
+#[ignore = "extended: many simulated clusters"]
 fn two_members_and_a_witness() {
     assert_round_trips(3, true, 1.0);
 }
@@ -250,6 +253,7 @@ fn follower_in_a_later_term_relays_no_renewal_to_its_former_leader() {
 
 #[cfg(feature = "mutants")]
 #[test]
+#[ignore = "special: scripts/simulate --mutants"]
 fn renewal_without_a_quorum_is_found() {
     metcd::testing::mutants::switch(Some(metcd::testing::mutants::Mutant::RenewWithoutQuorum));
     assert!(renews_with_one_follower(5));

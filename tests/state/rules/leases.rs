@@ -113,6 +113,7 @@ fn assigned_lease_ids_are_never_used_again() {
 
 /// A member of the previous release deletes each lease in one revision, so the steps begin with level 4.
 #[test]
+#[ignore = "extended: writes many keys"]
 fn a_large_lease_is_deleted_in_steps() {
     use metcd::state::lease::{MAX_ATOMIC_KEYS, STEP_KEYS};
     let mut node = Node::at_level(3);

@@ -8,7 +8,8 @@
 //! and admits the peer if that table is a successor of the local table:
 //!
 //! - It has the same cluster ID and a higher applied index.
-//! - It contains the peer and this member, each with the matching incarnation.
+//! - It contains the peer and this member, each with the matching incarnation or with none. Only a leader can commit an incarnation, so
+//!   an election must not need it. The first contact binds such a peer, as it does for the local table.
 //! - It lists each locally known member as present or removed, and each locally removed member as removed.
 //!
 //! A member that has a leader requests no introductions. It learns of new members from the log and rejects unknown peers. An introduction
@@ -94,6 +95,12 @@ pub struct MemberTable {
 }
 
 impl MemberTable {
+    /// Whether the member can have this data directory. Incarnation 0 is an initial or manually added member that is not bound yet.
+    fn accepts(&self, id: u64, incarnation: u64) -> bool {
+        self.incarnation_of(id)
+            .is_some_and(|recorded| recorded == 0 || recorded == incarnation)
+    }
+
     fn incarnation_of(&self, id: u64) -> Option<u64> {
         self.members.iter().find(|member| member.id == id).map(|member| member.incarnation)
     }
@@ -183,11 +190,15 @@ impl Admissions {
             Admission::Uninitialized => Ok(()),
             Admission::Removed => self.admit_removed(sender, &view()),
             Admission::Unknown => match self.introduced(reader).and_then(|table| table.incarnation_of(member)) {
+                Some(0) => {
+                    let members = self.newest_members(reader);
+                    self.admit_unbound(members, sender)
+                }
                 Some(incarnation) if incarnation == sender.incarnation => Ok(()),
                 Some(_) => refuse(REINCARNATED, reincarnated(member)),
                 None => refuse(UNKNOWN, format!("member {member} is not in the member list of member {}", self.id)),
             },
-            Admission::Member { incarnation: 0 } => self.admit_unbound(reader, sender),
+            Admission::Member { incarnation: 0 } => self.admit_unbound(reader.members(), sender),
             Admission::Member { incarnation } if incarnation == sender.incarnation => Ok(()),
             Admission::Member { .. } => refuse(REINCARNATED, reincarnated(member)),
         }
@@ -213,9 +224,9 @@ impl Admissions {
 
     /// Binds a member without a recorded incarnation to the first sender that uses its ID. A manually added member must also advertise the
     /// peer URL that it was added with.
-    fn admit_unbound(&mut self, reader: &StateReader, sender: &SenderIdentity<'_>) -> Result<(), PeerRejection> {
+    fn admit_unbound(&mut self, members: Vec<MemberRecord>, sender: &SenderIdentity<'_>) -> Result<(), PeerRejection> {
         let member = sender.member;
-        if let Some(record) = reader.members().into_iter().find(|record| record.id == member)
+        if let Some(record) = members.into_iter().find(|record| record.id == member)
             && record.bound_by_url
             && sender.peer_url != Some(&record.peer_url)
         {
@@ -277,13 +288,11 @@ impl Admissions {
             "the member list is not newer than the local state",
         )?;
         holds(
-            incarnation != 0 && table.incarnation_of(member) == Some(incarnation),
+            incarnation != 0 && table.accepts(member, incarnation),
             "the member list does not contain the sender with its data directory",
         )?;
-        // Incarnation 0 is an initial or manually added member that is not bound yet.
-        let own = table.incarnation_of(self.id);
         holds(
-            own.is_some_and(|own| own == 0 || own == self.incarnation) || table.removed.contains(&self.id),
+            table.accepts(self.id, self.incarnation) || table.removed.contains(&self.id),
             "the member list does not contain this member with its data directory",
         )?;
         let present: BTreeSet<u64> = table.members.iter().map(|member| member.id).collect();
@@ -307,10 +316,7 @@ impl Admissions {
 
     /// Returns the peer addresses from the state or a newer introduction, plus the last known addresses of leaving members.
     pub fn peers(&mut self, reader: &StateReader, leaving: &[u64]) -> Vec<Peer> {
-        let members = match self.introduced(reader) {
-            Some(table) => table.members.clone(),
-            None => reader.members(),
-        };
+        let members = self.newest_members(reader);
         self.seen.retain(|id, _| leaving.contains(id));
         self.seen.extend(members.into_iter().map(|member| (member.id, member)));
         let others = self.seen.values().filter(|member| member.id != self.id);
@@ -321,6 +327,13 @@ impl Admissions {
             boot: boots.get(&member.id).copied().unwrap_or(0),
         };
         others.map(peer).collect()
+    }
+
+    fn newest_members(&mut self, reader: &StateReader) -> Vec<MemberRecord> {
+        match self.introduced(reader) {
+            Some(table) => table.members.clone(),
+            None => reader.members(),
+        }
     }
 
     fn is_seen(&self, sender: &SenderIdentity<'_>) -> bool {

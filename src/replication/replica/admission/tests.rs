@@ -117,6 +117,47 @@ fn rule_28_unknown_peer_with_a_successor_table_is_admitted() {
     );
 }
 
+/// Only a leader can commit the incarnation of a new voter, and its election can need the vote of this member.
+#[test]
+fn rule_28_introduced_member_without_an_incarnation_is_bound_at_its_first_contact() {
+    let (state, mut admissions) = member(&initial_members());
+    let reader = state.reader();
+    let unbound = |id| MemberRecord {
+        incarnation: 0,
+        bound_by_url: true,
+        ..record(id)
+    };
+    let table = MemberTable {
+        members: vec![record(1), unbound(4), unbound(5)],
+        ..newer()
+    };
+    assert!(matches!(
+        admissions.introduce(&reader, (4, 0), table.clone()),
+        Introduction::Refused(_)
+    ));
+    let of_an_empty_directory = MemberTable {
+        applied_index: 1,
+        ..table.clone()
+    };
+    assert!(matches!(
+        admissions.introduce(&reader, (4, 9), of_an_empty_directory),
+        Introduction::Refused(_)
+    ));
+
+    assert_eq!(admissions.introduce(&reader, (4, 104), table), Introduction::Accepted);
+    for id in [4, 5] {
+        let own_url = url(id);
+        let voter = sender(id, Some(&own_url));
+        assert_eq!(
+            code(admissions.admit(&reader, &sender(id, Some(&url(9))), follower)),
+            PEER_URL_MISMATCH
+        );
+        assert_eq!(code(admissions.admit(&reader, &voter, follower)), "admitted");
+        let wiped = SenderIdentity { incarnation: 9, ..voter };
+        assert_eq!(code(admissions.admit(&reader, &wiped, follower)), REINCARNATED);
+    }
+}
+
 #[test]
 fn rule_27_table_that_is_not_a_successor_is_rejected() {
     let (state, mut admissions) = member(&initial_members());
@@ -143,16 +184,6 @@ fn rule_27_table_that_is_not_a_successor_is_rejected() {
                 record(1),
                 MemberRecord {
                     incarnation: 9,
-                    ..record(4)
-                },
-            ],
-            ..newer()
-        },
-        MemberTable {
-            members: vec![
-                record(1),
-                MemberRecord {
-                    incarnation: 0,
                     ..record(4)
                 },
             ],

@@ -144,7 +144,7 @@ fn read_log(wal: &mut dyn Wal, state: &mut State, snapshot_index: Option<u64>) -
 }
 
 /// Opens the durable state and the log of a stopped member. The only modifications are those of a start: completing a snapshot installation
-/// and rebuilding an unclean sled store. The store is closed on return, so only a memory store can be written.
+/// and rebuilding or copying a sled store. The store is closed on return, so only a memory store can be written.
 pub(super) fn open_offline(config: &Config, data_dir: &DataDir) -> Result<(State, Box<dyn Wal>, Recovered), RecoveryError> {
     if data_dir.identity().witness {
         return Err(RecoveryError::Refused(

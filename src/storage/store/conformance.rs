@@ -13,6 +13,7 @@ use proptest::{prelude::*, test_runner::TestRunner};
 
 use super::{KvStore, MAX_KEY_BYTES, Op, Order, StoreError, TABLES, Table, WriteBatch};
 use crate::config::StoreBackend;
+use crate::testing::random::Random;
 
 type Records = Vec<(Vec<u8>, Vec<u8>)>;
 type Model = BTreeMap<(Table, Vec<u8>), Vec<u8>>;
@@ -484,6 +485,52 @@ fn run_against_model(backend: StoreBackend, actions: Vec<Action>) {
     }
 }
 
+/// Many keys share each prefix, so the boundaries between the pages of an engine contain the runs.
+fn keys_with_runs_of_extreme_bytes_keep_their_order(backend: StoreBackend) {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(backend, dir.path());
+    let mut random = Random(1);
+    let mut random_key = || {
+        let mut key = vec![random.below(30) as u8];
+        for _ in 0..random.below(4) {
+            let byte = [0, 0xfe, 0xff, 0xff][random.index(4)];
+            key.extend(std::iter::repeat_n(byte, random.index(10)));
+        }
+        key
+    };
+    let mut model = Model::new();
+    for round in 0..50 {
+        let mut batch = WriteBatch::default();
+        for number in 0..100 {
+            let key = random_key();
+            if number % 10 == 9 {
+                batch.delete(Table::Revision, key.clone());
+                model.remove(&(Table::Revision, key));
+            } else {
+                let value = value_of(round, if number == 0 { 9000 } else { 8 });
+                batch.put(Table::Revision, key.clone(), value.clone());
+                model.insert((Table::Revision, key), value);
+            }
+        }
+        store.write(batch).unwrap();
+    }
+    let check = |range: (Bound<&[u8]>, Bound<&[u8]>)| {
+        for order in [Order::Asc, Order::Desc] {
+            let expected = model_scan(&model, Table::Revision, range, order);
+            assert!(scan(&*store, Table::Revision, range, order) == expected, "{order:?} in {range:?}");
+        }
+    };
+    check((Bound::Unbounded, Bound::Unbounded));
+    for _ in 0..20 {
+        let [low, high] = [random_key(), random_key()];
+        check((Bound::Included(&low), Bound::Excluded(&high)));
+        check((Bound::Excluded(&low), Bound::Included(&high)));
+    }
+    for ((table, key), value) in &model {
+        assert_eq!(get(&*store, *table, key).as_ref(), Some(value), "{key:?}");
+    }
+}
+
 /// Runs tests of third-party engines in a child process that can be killed if it hangs.
 fn bounded(backend: StoreBackend, test: &str, body: impl FnOnce()) {
     match backend {
@@ -501,6 +548,7 @@ macro_rules! engines {
             engines!(@tests $backend;
                 put_get_and_delete_work,
                 scans_keep_to_their_bounds_in_both_orders,
+                keys_with_runs_of_extreme_bytes_keep_their_order,
                 a_scan_stops_where_the_visitor_breaks,
                 the_last_operation_of_a_batch_on_a_key_wins,
                 keys_and_values_of_every_size_round_trip,

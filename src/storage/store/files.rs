@@ -28,6 +28,8 @@ use crate::storage::disk;
 
 const FILE_NAME: &str = "STORE";
 const CLEAN_NAME: &str = "CLEAN";
+/// Releases up to 0.5.0 name this field of `CLEAN` `batch`. They cannot read escaped keys, and rebuild a store without their field.
+const ESCAPED_BATCH: &str = "escaped_batch";
 
 /// The format that this build reads and writes. sled format 1 had neither `CLEAN` nor a snapshot to rebuild from, so the two formats are
 /// incompatible in both directions.
@@ -42,6 +44,13 @@ pub(super) struct Marker {
     pub(super) generation: u64,
     /// Number of the last batch known to be durable in it.
     pub(super) fence: u64,
+}
+
+/// Contents of the `CLEAN` file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct CleanClose {
+    pub(super) batch: u64,
+    pub(super) has_escaped_keys: bool,
 }
 
 /// Marker of a new store.
@@ -92,25 +101,26 @@ impl StoreDir {
     }
 
     /// Records that the current generation is durable up to `batch`. No writes may follow before [`take_clean`](Self::take_clean).
-    pub(super) fn mark_clean(&self, batch: u64) -> Result<(), StoreError> {
+    pub(super) fn mark_clean(&self, CleanClose { batch, has_escaped_keys }: CleanClose) -> Result<(), StoreError> {
+        let name = if has_escaped_keys { ESCAPED_BATCH } else { "batch" };
         write_durably(
             &self.dir,
             CLEAN_NAME,
-            &format!("generation {}\nbatch {batch}", self.marker().generation),
+            &format!("generation {}\n{name} {batch}", self.marker().generation),
         )
     }
 
-    /// Durably removes the `CLEAN` marker. Returns its batch number if it was valid for the current generation.
-    pub(super) fn take_clean(&self) -> Result<Option<u64>, StoreError> {
+    /// Durably removes the `CLEAN` marker. Returns its contents if it was valid for the current generation.
+    pub(super) fn take_clean(&self) -> Result<Option<CleanClose>, StoreError> {
         let path = self.dir.join(CLEAN_NAME);
-        let batch = match fs::read(&path) {
-            Ok(bytes) => clean_batch(&bytes, self.marker().generation),
+        let closed = match fs::read(&path) {
+            Ok(bytes) => parse_clean(&bytes, self.marker().generation),
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(io_error("reading", &path, error)),
         };
         fs::remove_file(&path).map_err(|error| io_error("removing", &path, error))?;
         sync_dir(&self.dir)?;
-        Ok(batch)
+        Ok(closed)
     }
 
     /// Replaces the current generation with an empty generation.
@@ -254,15 +264,18 @@ fn field<'a>(body: &'a str, name: &str) -> Option<&'a str> {
     body.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))
 }
 
-/// Returns the batch number of a valid `CLEAN` file of this generation.
-fn clean_batch(bytes: &[u8], generation: u64) -> Option<u64> {
+/// Returns the contents of a valid `CLEAN` file of this generation.
+fn parse_clean(bytes: &[u8], generation: u64) -> Option<CleanClose> {
     let body = checked_body(str::from_utf8(bytes).ok()?)?;
     let number = |name: &str| field(body, name)?.parse::<u64>().ok();
-    if number("generation")? == generation {
-        number("batch")
-    } else {
-        None
+    if number("generation")? != generation {
+        return None;
     }
+    let escaped_batch = number(ESCAPED_BATCH);
+    Some(CleanClose {
+        batch: escaped_batch.or(number("batch"))?,
+        has_escaped_keys: escaped_batch.is_some(),
+    })
 }
 
 fn replace(dir: &Path, engine: &str, marker: Marker) -> Result<(), StoreError> {
@@ -363,10 +376,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let opened = StoreDir::open(dir.path(), "sled").unwrap();
         assert_eq!(opened.take_clean().unwrap(), None);
-        opened.mark_clean(7).unwrap();
+        let closed = CleanClose {
+            batch: 7,
+            has_escaped_keys: true,
+        };
+        opened.mark_clean(closed).unwrap();
         let path = dir.path().join(CLEAN_NAME);
         let good = fs::read(&path).unwrap();
-        assert_eq!(opened.take_clean().unwrap(), Some(7));
+        assert_eq!(opened.take_clean().unwrap(), Some(closed));
         assert!(!path.exists());
         assert_eq!(opened.take_clean().unwrap(), None);
         for i in 0..good.len() - 1 {

@@ -14,10 +14,15 @@
 //! - `sync` calls sled's flush (which only writes), then fsyncs `blobs/`, then fdatasyncs `db` through a separate descriptor.
 //! - `close` syncs all pending writes and creates the `CLEAN` marker with the newest batch number. No writes follow. `open` removes the
 //!   marker before sled touches a file. A generation without a matching marker is discarded and rebuilt from a snapshot and the log.
+//! - sled gets each tree key in the form of [`escape`](mod@escape). A store that 0.5.0 or an earlier release has closed is copied into that form.
+//!   If the copy fails, the store keeps its form until the next start.
 //! - Values are split at 4 KiB and segments are 2 MiB, so a leaf of 17 records with the longest keys stays below sled's blob threshold (a
 //!   quarter of a segment). Only an inner node of keys with long common prefixes can exceed it, and such blobs are also synced.
 
+mod escape;
+
 use std::{
+    borrow::Cow,
     collections::BTreeMap,
     fs::{self, File},
     ops::{Bound, ControlFlow},
@@ -31,9 +36,11 @@ use std::{
 
 use parking_lot::{Mutex, RwLock};
 
-use super::files::{StoreDir, disk_bytes, io_error, sync_dir};
+use self::escape::{escape, unescape};
+use super::files::{CleanClose, StoreDir, disk_bytes, io_error, sync_dir};
 use super::{KeyRange, KvStore, Op, Order, StoreError, Table, Visitor, WriteBatch, check_keys};
-use crate::storage::engines;
+use crate::storage::{disk, engines};
+use crate::telemetry::Progress;
 
 /// Default page cache size.
 pub(super) const DEFAULT_CACHE_BYTES: u64 = 64 << 20;
@@ -50,6 +57,10 @@ const BATCH_KEY: &[u8] = &[0];
 const MAX_VALUE_BYTES: usize = CHUNK_BYTES * u16::MAX as usize;
 /// Maximum attempts to read a record that is modified concurrently. Each retry requires another write to the same record.
 const READ_ATTEMPTS: usize = 100;
+/// Records between two flushes of a copy. Their values fill at most half a segment.
+const COPIED_PER_FLUSH: u64 = 256;
+/// A copy stops at this free disk space, which the log needs.
+const MIN_FREE_DURING_COPY: u64 = 64 << 20;
 
 /// The sled [`KvStore`].
 #[derive(Debug)]
@@ -76,6 +87,8 @@ struct Writer {
 struct Engine {
     db: sled::Db,
     file: File,
+    /// False only for a store of an earlier release that is not copied yet.
+    has_escaped_keys: bool,
 }
 
 impl SledStore {
@@ -84,7 +97,7 @@ impl SledStore {
         let files = StoreDir::open(dir, "sled")?;
         let was_new = files.is_new()?;
         let whole = match files.take_clean()? {
-            Some(batch) => Engine::open_at(&files.current(), cache_bytes, batch)?.map(|engine| (engine, batch)),
+            Some(closed) => Engine::reopen(&files, cache_bytes, closed)?.map(|engine| (engine, closed.batch)),
             None => None,
         };
         let (engine, newest_batch) = match whole {
@@ -122,19 +135,19 @@ impl SledStore {
     /// Adds one operation to the tree's batch: heads and chunks to write, chunks of the former value to remove.
     fn plan(engine: &Engine, op: &Op, number: u64, tree: &mut sled::Batch) -> Result<(), StoreError> {
         let head_key = head_key(op.table(), op.key());
-        let chunks_before = match engine.db.get(&head_key).map_err(failed)? {
+        let chunks_before = match engine.db.get(engine.stored_key(&head_key)).map_err(failed)? {
             Some(head) => Head::decode(&head_key, &head)?.chunks(),
             None => 0,
         };
         let chunks_now = match op {
-            Op::Put { value, .. } => put_record(tree, op, &head_key, value, number)?,
+            Op::Put { value, .. } => put_record(engine, tree, op, &head_key, value, number)?,
             Op::Delete { .. } => {
-                tree.remove(head_key);
+                tree.remove(engine.stored_key(&head_key));
                 0
             }
         };
         for n in chunks_now + 1..=chunks_before {
-            tree.remove(chunk_key(op.table(), op.key(), n));
+            tree.remove(engine.stored_key(&chunk_key(op.table(), op.key(), n)));
         }
         Ok(())
     }
@@ -150,7 +163,7 @@ impl Writer {
 }
 
 /// Writes the head and chunks. Returns the number of continuation chunks.
-fn put_record(tree: &mut sled::Batch, op: &Op, head_key: &[u8], value: &[u8], number: u64) -> Result<usize, StoreError> {
+fn put_record(engine: &Engine, tree: &mut sled::Batch, op: &Op, head_key: &[u8], value: &[u8], number: u64) -> Result<usize, StoreError> {
     if value.len() > MAX_VALUE_BYTES {
         return Err(StoreError::Engine(format!(
             "a value of {} bytes is over the limit of {MAX_VALUE_BYTES}",
@@ -159,13 +172,16 @@ fn put_record(tree: &mut sled::Batch, op: &Op, head_key: &[u8], value: &[u8], nu
     }
     let mut parts = value.chunks(CHUNK_BYTES);
     let total = (value.len() as u32).to_le_bytes();
-    tree.insert(head_key, seal(head_key, number, &[&total, parts.next().unwrap_or_default()]));
+    tree.insert(
+        engine.stored_key(head_key),
+        seal(head_key, number, &[&total, parts.next().unwrap_or_default()]),
+    );
     let mut chunks = 0;
     for part in parts {
         chunks += 1;
         let key = chunk_key(op.table(), op.key(), chunks);
         let sealed = seal(&key, number, &[part]);
-        tree.insert(key, sealed);
+        tree.insert(engine.stored_key(&key), sealed);
     }
     Ok(chunks)
 }
@@ -186,7 +202,88 @@ impl Engine {
         file.sync_all().map_err(|error| io_error("syncing", &path, error))?;
         sync_dir(&dir.join("blobs"))?;
         sync_dir(dir)?;
-        Ok(Engine { db, file })
+        Ok(Engine {
+            db,
+            file,
+            has_escaped_keys: true,
+        })
+    }
+
+    /// Opens the current generation after a clean close. Returns `None` if it must be rebuilt.
+    fn reopen(files: &StoreDir, cache_bytes: u64, closed: CleanClose) -> Result<Option<Engine>, StoreError> {
+        let Some(mut engine) = Engine::open_at(&files.current(), cache_bytes, closed.batch)? else {
+            return Ok(None);
+        };
+        engine.has_escaped_keys = closed.has_escaped_keys;
+        if engine.has_escaped_keys {
+            return Ok(Some(engine));
+        }
+        match engine.escaped_copy(files, cache_bytes, closed.batch) {
+            Ok(copy) => {
+                files.switch_to_next()?;
+                engine = copy;
+            }
+            Err(error) => tracing::warn!(
+                %error,
+                "the sled store keeps its old format, in which a descending list of binary keys can abort this member: correct the \
+                 cause, and restart the member"
+            ),
+        }
+        files.remove_other_generations()?;
+        files.take_clean()?;
+        Ok(Some(engine))
+    }
+
+    /// Makes the generation durable, and creates the `CLEAN` marker. No write may follow while the marker exists.
+    fn mark_clean(&self, files: &StoreDir, batch: u64) -> Result<(), StoreError> {
+        let dir = files.current();
+        self.sync(&dir)?;
+        // Also sync sled's page table snapshots, which are stored next to `db`.
+        sync_files(&dir)?;
+        files.mark_clean(CleanClose {
+            batch,
+            has_escaped_keys: self.has_escaped_keys,
+        })
+    }
+
+    fn stored_key(&self, tree_key: &[u8]) -> Vec<u8> {
+        if self.has_escaped_keys {
+            escape(tree_key)
+        } else {
+            tree_key.to_vec()
+        }
+    }
+
+    fn tree_key<'a>(&self, stored_key: &'a [u8]) -> Cow<'a, [u8]> {
+        if self.has_escaped_keys {
+            unescape(stored_key)
+        } else {
+            Cow::Borrowed(stored_key)
+        }
+    }
+
+    /// Fills the next generation. A change of single keys would not suffice, because the boundary of a leaf can contain a deleted key.
+    fn escaped_copy(&self, files: &StoreDir, cache_bytes: u64, batch: u64) -> Result<Engine, StoreError> {
+        check_space_for_copy(&files.current())?;
+        // The snapshot for a rebuild can be corrupted, so a crash during the copy must not discard this store.
+        self.mark_clean(files, batch)?;
+        tracing::info!("copying the sled store of an earlier release into the current format");
+        let dir = &files.prepare_next()?;
+        let copy = Engine::open(dir, cache_bytes)?;
+        let mut progress = Progress::new("copying the sled store", 0);
+        for (count, record) in (0_u64..).zip(self.db.iter()) {
+            let (tree_key, sealed) = record.map_err(failed)?;
+            unseal(&tree_key, &sealed)?;
+            copy.db.insert(escape(&tree_key), sealed).map_err(failed)?;
+            // As in `write`, queued writes must not occupy all threads of sled.
+            if count.is_multiple_of(COPIED_PER_FLUSH) {
+                copy.db.flush().map_err(failed)?;
+                check_space_for_copy(dir)?;
+                progress.reach(count);
+            }
+        }
+        copy.sync(dir)?;
+        Ok(copy)
     }
 
     /// Opens a generation that was closed at `batch`. Returns `None` if it is corrupted or at another batch.
@@ -231,7 +328,7 @@ impl Engine {
         value.extend_from_slice(head.bytes);
         for n in 1..=head.chunks() {
             let chunk_key = chunk_key(table, key, n);
-            let Some(chunk) = self.db.get(&chunk_key).map_err(failed)? else {
+            let Some(chunk) = self.db.get(self.stored_key(&chunk_key)).map_err(failed)? else {
                 return Ok(None);
             };
             let (batch, bytes) = unseal(&chunk_key, &chunk)?;
@@ -249,7 +346,7 @@ impl Engine {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Arc<[u8]>>, StoreError> {
         let head_key = head_key(table, key);
         for _ in 0..READ_ATTEMPTS {
-            let Some(sealed) = self.db.get(&head_key).map_err(failed)? else {
+            let Some(sealed) = self.db.get(self.stored_key(&head_key)).map_err(failed)? else {
                 return Ok(None);
             };
             let head = Head::decode(&head_key, &sealed)?;
@@ -277,6 +374,14 @@ impl Engine {
     }
 }
 
+fn check_space_for_copy(dir: &Path) -> Result<(), StoreError> {
+    let free = disk::free_bytes(dir).map_err(|error| io_error("measuring the free space of", dir, error))?;
+    if free < MIN_FREE_DURING_COPY {
+        return Err(io_error("copying", dir, std::io::ErrorKind::StorageFull.into()));
+    }
+    Ok(())
+}
+
 /// Syncs a directory and its files. Ignores files that sled removes concurrently.
 fn sync_files(dir: &Path) -> Result<(), StoreError> {
     let sync = || -> std::io::Result<()> {
@@ -299,17 +404,20 @@ impl KvStore for SledStore {
     }
 
     fn scan(&self, table: Table, range: KeyRange<'_>, order: Order, visit: Visitor<'_>) -> Result<(), StoreError> {
-        let Some(range) = tree_range(table, range) else { return Ok(()) };
+        let Some((low, high)) = tree_range(table, range) else {
+            return Ok(());
+        };
         let engine = self.engine.read();
-        let mut records = engine.db.range::<Vec<u8>, _>(range);
+        let stored = |key: Vec<u8>| engine.stored_key(&key);
+        let mut records = engine.db.range((low.map(stored), high.map(stored)));
         loop {
             let next = match order {
                 Order::Asc => records.next(),
                 Order::Desc => records.next_back(),
             };
             let Some(record) = next else { return Ok(()) };
-            let (tree_key, sealed) = record.map_err(failed)?;
-            if engine.visit(table, &tree_key, &sealed, visit)?.is_break() {
+            let (stored_key, sealed) = record.map_err(failed)?;
+            if engine.visit(table, &engine.tree_key(&stored_key), &sealed, visit)?.is_break() {
                 return Ok(());
             }
         }
@@ -355,11 +463,7 @@ impl KvStore for SledStore {
         if writer.closed {
             return Ok(());
         }
-        let dir = self.files.current();
-        self.engine.read().sync(&dir)?;
-        // Also sync sled's page table snapshots, which are stored next to `db`.
-        sync_files(&dir)?;
-        self.files.mark_clean(writer.newest_batch)?;
+        self.engine.read().mark_clean(&self.files, writer.newest_batch)?;
         writer.closed = true;
         Ok(())
     }
@@ -565,6 +669,77 @@ mod tests {
             assert!(mark.exists());
             assert_eq!(records(&store), (round as usize + 1) * 10, "it can still be read");
         }
+    }
+
+    /// Closes a store as 0.5.0 does, with 400 keys that defeat its descending scan.
+    fn close_unescaped(dir: &Path, is_corrupted: bool) -> Vec<Vec<u8>> {
+        let store = open(dir);
+        let keys = Vec::from_iter((0..400_u64).map(|n| [&[(n / 40) as u8][..], &(u64::MAX - 39 + n % 40).to_be_bytes()].concat()));
+        let db = &store.engine.read().db;
+        for key in &keys {
+            let tree_key = head_key(Table::Revision, key);
+            let mut sealed = seal(&tree_key, 0, &[&9_u32.to_le_bytes(), key]);
+            sealed[0] ^= u8::from(is_corrupted && *key == keys[300]);
+            db.insert(tree_key, sealed).unwrap();
+        }
+        store.close().unwrap();
+        let marker = "generation 1\nbatch 0";
+        fs::write(
+            dir.join("CLEAN"),
+            format!("{marker}\ncrc32c {:08x}\n", crc32c::crc32c(marker.as_bytes())),
+        )
+        .unwrap();
+        keys
+    }
+
+    #[test]
+    fn store_with_unescaped_keys_is_copied_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let keys = close_unescaped(dir.path(), false);
+        for _ in 0..2 {
+            let store = open(dir.path());
+            let mut unseen = keys.clone();
+            let check = &mut |key: &[u8], value: &[u8]| {
+                assert!(key == value && key == unseen.pop().unwrap());
+                ControlFlow::Continue(())
+            };
+            store
+                .scan(Table::Revision, (Bound::Unbounded, Bound::Unbounded), Order::Desc, check)
+                .unwrap();
+            assert!(unseen.is_empty());
+            assert!(store.files.current().ends_with("sled-2") && !dir.path().join("sled-1").exists());
+            store.close().unwrap();
+            let marker = fs::read_to_string(dir.path().join("CLEAN")).unwrap();
+            assert!(!marker.contains("\nbatch "), "0.5.0 would read the escaped keys: {marker}");
+        }
+    }
+
+    #[test]
+    fn store_that_cannot_be_copied_keeps_its_records_and_its_format() {
+        let dir = tempfile::tempdir().unwrap();
+        let keys = close_unescaped(dir.path(), true);
+        for expected in [&keys[0][..], b"new"] {
+            let store = open(dir.path());
+            assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "STORE and one generation");
+            assert_eq!(store.get(Table::Revision, &keys[0]).unwrap().as_deref(), Some(expected));
+            let mut batch = WriteBatch::default();
+            batch.put(Table::Revision, keys[0].clone(), *b"new");
+            store.write(batch).unwrap();
+            store.close().unwrap();
+        }
+    }
+
+    #[test]
+    fn store_survives_a_crash_before_the_switch_to_its_copy() {
+        let dir = tempfile::tempdir().unwrap();
+        let keys = close_unescaped(dir.path(), false);
+        let files = StoreDir::open(dir.path(), "sled").unwrap();
+        files.take_clean().unwrap();
+        let mut engine = Engine::open(&files.current(), DEFAULT_CACHE_BYTES).unwrap();
+        engine.has_escaped_keys = false;
+        engine.escaped_copy(&files, DEFAULT_CACHE_BYTES, 0).unwrap();
+        drop(engine);
+        assert_eq!(records(&open(dir.path())), keys.len());
     }
 
     #[test]

@@ -455,6 +455,30 @@ fn random_step(random: &mut Random, model: &mut Model, wal: &mut Box<dyn Wal>, p
     }
 }
 
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
+fn raft_engine_reads_little_more_than_it_returns() {
+    const ENTRY_BYTES: u64 = 64 << 10;
+    let bytes_read = || -> u64 {
+        let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+        counters
+            .lines()
+            .find_map(|line| line.strip_prefix("rchar: "))
+            .unwrap()
+            .parse()
+            .unwrap()
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let mut wal = open_raft_engine(dir.path()).unwrap();
+    for index in 1..=40 {
+        wal.append(&batch(vec![entry(index, 1, ENTRY_BYTES as usize)])).unwrap();
+    }
+    let before = bytes_read();
+    assert_eq!(all(wal.as_ref(), 0, 40).len(), 40);
+    let entries_read = (bytes_read() - before) / ENTRY_BYTES;
+    assert!((30..=80).contains(&entries_read), "{entries_read} entries were read for 40");
+}
+
 macro_rules! in_a_child {
     ($test:ident, $body:expr) => {
         crate::testing::child::run(

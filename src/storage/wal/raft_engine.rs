@@ -28,8 +28,6 @@ const REGION_KEY: &[u8] = b"region";
 const FILE_BYTES: u64 = 16 * 1024 * 1024;
 /// Log size above which files are purged. Live entries can span two files.
 const PURGE_BYTES: u64 = 64 * 1024 * 1024;
-/// Entries fetched at once.
-const FETCH_ENTRIES: u64 = 64;
 
 /// Each record is stored as the data of a Raft entry.
 struct Stored;
@@ -104,20 +102,17 @@ impl Backend for RaftEngineBackend {
         let Some((first, last)) = self.engine.first_index(self.region).zip(self.engine.last_index(self.region)) else {
             return Ok(());
         };
-        let (mut next, end) = (low.max(first), high.min(last + 1));
         let mut fetched = Vec::new();
-        while next < end {
-            fetched.clear();
-            let to = end.min(next + FETCH_ENTRIES);
+        // The visitor can stop at any entry. The engine caches its last block, so the entries of a block need only one read.
+        for index in low.max(first)..high.min(last + 1) {
             self.engine
-                .fetch_entries_to::<Stored>(self.region, next, to, None, &mut fetched)
+                .fetch_entries_to::<Stored>(self.region, index, index + 1, None, &mut fetched)
                 .map_err(engine_error)?;
-            for entry in &fetched {
-                if visit(entry.index, &entry.data)? == ControlFlow::Break(()) {
-                    return Ok(());
-                }
+            if let Some(entry) = fetched.pop()
+                && visit(entry.index, &entry.data)? == ControlFlow::Break(())
+            {
+                break;
             }
-            next = to;
         }
         Ok(())
     }

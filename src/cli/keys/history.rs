@@ -8,6 +8,7 @@ use similar::TextDiff;
 
 use super::kv::{shortened, similar_key_hint};
 use crate::cli::backup::online::args::OnlineArgs;
+use crate::cli::backup::online::no_space;
 use crate::cli::client::Session;
 use crate::cli::client::args::{Keys, PrefixFlag, bytes, key, prefix};
 use crate::cli::io::output::{self, Format, Table, visible};
@@ -138,9 +139,16 @@ fn show(session: &Session, changes: Vec<PastChange>, next: Option<u64>) -> Resul
         }
     }
     match session.format {
-        Format::Table => table.print(),
-        Format::Plain | Format::Json => print(&lines),
+        Format::Table => table.print()?,
+        Format::Plain | Format::Json => print(&lines)?,
     }
+    // A reader would take the last line for the start of an accident.
+    if let Some(next) = next {
+        output::warn(&format!(
+            "note: changes before revision {next} can exist: raise --limit to see them"
+        ));
+    }
+    Ok(())
 }
 
 pub(crate) async fn diff(session: &Session, args: &DiffArgs) -> Result<(), CliError> {
@@ -216,7 +224,11 @@ pub(crate) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
         condition: now.map_or(Condition::Absent, |now| Condition::Revision(now.mod_revision)),
         ..PutOptions::default()
     };
-    let put = session.client.put_with(key, old.value, &options).await?;
+    let put = session.client.put_with(key, old.value, &options).await;
+    let put = put.map_err(|error| match no_space::reached_limit(&error) {
+        Some(limit) => CliError::Failed(format!("{limit}. {}", no_space::KEEP_HISTORY)),
+        None => error.into(),
+    })?;
     if had_lease {
         let typed = session.key_as_typed(key);
         output::warn(&format!(

@@ -38,7 +38,9 @@ pub(super) const CASES: &[Case] = &[
     (
         "log",
         |stage| {
-            let newest = stage.ok(&["log", "stage/a", "-n", "1"]);
+            let done = stage.server().metcd(&["log", "stage/a", "-n", "1"]);
+            assert_eq!(done.code, 0, "{}", done.stderr);
+            let newest = done.text();
             let fields: Vec<&str> = newest.trim_end().split('\t').collect();
             assert_eq!(
                 (fields[0], &fields[3..]),

@@ -122,6 +122,7 @@ fn old_keys(source: &mut Source<'_>, cluster: &Cluster<'_>) -> Result<OldKeys, C
     let reader = rebuilt.state.reader();
     let end = source.catalog.head().unwrap_or(rebuilt.point);
     Ok(OldKeys {
+        is_from_history: false,
         keys: copy_keys(&reader, cluster.prefix, source.interrupt)?,
         revision: rebuilt.point.revision,
         coverage: Coverage {

@@ -32,6 +32,7 @@ pub(in crate::cli) fn run(client: &ClientArgs, args: &OnlineArgs) -> Result<(), 
         // The next compaction can remove the old keys, so they are copied first.
         let read = |rest: &UnreadKeys| cluster.page_at(rest, revision).map_err(explain);
         let old = OldKeys {
+            is_from_history: true,
             keys: cluster.copy("reading the history", Bytes::copy_from_slice, read)?,
             revision,
             coverage: Coverage {

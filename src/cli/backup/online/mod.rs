@@ -16,6 +16,7 @@ pub(in crate::cli) mod args;
 pub(super) mod cluster;
 pub(super) mod copy;
 pub(in crate::cli) mod history;
+pub(in crate::cli) mod no_space;
 pub(in crate::cli) mod snapshot;
 mod summary;
 pub(super) mod write;

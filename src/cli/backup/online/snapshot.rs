@@ -137,6 +137,7 @@ fn old_keys(cluster: &Cluster<'_>, input: &SnapshotInput, mut content: Content) 
         None => false,
     };
     Ok(OldKeys {
+        is_from_history: false,
         keys: keys.finish()?,
         revision,
         coverage: Coverage {

@@ -5,6 +5,7 @@ use bytes::Bytes;
 
 use super::cluster::{Cluster, digest};
 use super::copy::KeyCopy;
+use super::no_space;
 use super::summary::Summary;
 use crate::cli::client::args::{prefix_flag, warn_of_wildcard};
 use crate::cli::import::batch::{Batch, BatchWriter, Change, KeyResult, Write};
@@ -20,6 +21,8 @@ pub(in crate::cli::backup) struct OldKeys {
     pub(in crate::cli::backup) keys: KeyCopy,
     pub(in crate::cli::backup) revision: u64,
     pub(in crate::cli::backup) coverage: Coverage,
+    /// The source is the history of the running cluster, so a compaction would delete it.
+    pub(in crate::cli::backup) is_from_history: bool,
 }
 
 /// The relation between the source and the running cluster.
@@ -56,6 +59,7 @@ pub(in crate::cli::backup) fn run(cluster: &Cluster<'_>, old: OldKeys, current: 
     let mut restore = Restore {
         cluster,
         coverage: old.coverage,
+        is_from_history: old.is_from_history,
         // The comparisons make a retry safe.
         writer: BatchWriter::new(cluster.session.client.clone().without_idempotency_keys()),
         summary: Summary {
@@ -74,6 +78,7 @@ pub(in crate::cli::backup) fn run(cluster: &Cluster<'_>, old: OldKeys, current: 
 struct Restore<'a> {
     cluster: &'a Cluster<'a>,
     coverage: Coverage,
+    is_from_history: bool,
     writer: BatchWriter,
     summary: Summary,
 }
@@ -158,11 +163,20 @@ impl Restore<'_> {
     fn write(&mut self, batch: &Batch<bool>) -> Result<(), CliError> {
         let writing = self.writer.write(batch, |write, result| self.summary.add(write, result));
         self.cluster.runtime.block_on(writing).map_err(|failure| {
-            CliError::Failed(format!(
-                "{}: the restore stopped at the key {}, with {}. Correct the cause, and run the command again for the rest",
-                CliError::from(failure.error),
+            let stopped = format!(
+                "the restore stopped at the key {}, with {}",
                 argument(&failure.first.key),
                 self.summary.so_far()
+            );
+            if self.is_from_history
+                && let Some(limit) = no_space::reached_limit(&failure.error)
+            {
+                let remedy = no_space::remedy_for_prefix(self.cluster, self.summary.restored_revision);
+                return CliError::Failed(format!("{limit}: {stopped}. {remedy}"));
+            }
+            let error = CliError::from(failure.error);
+            CliError::Failed(format!(
+                "{error}: {stopped}. Correct the cause, and run the command again for the rest"
             ))
         })
     }

@@ -51,6 +51,8 @@ pub(super) struct Marker {
 pub(super) struct CleanClose {
     pub(super) batch: u64,
     pub(super) has_escaped_keys: bool,
+    /// A start has begun to copy the store. Earlier releases ignore this field.
+    pub(super) is_being_copied: bool,
 }
 
 /// Marker of a new store.
@@ -101,13 +103,13 @@ impl StoreDir {
     }
 
     /// Records that the current generation is durable up to `batch`. No writes may follow before [`take_clean`](Self::take_clean).
-    pub(super) fn mark_clean(&self, CleanClose { batch, has_escaped_keys }: CleanClose) -> Result<(), StoreError> {
-        let name = if has_escaped_keys { ESCAPED_BATCH } else { "batch" };
-        write_durably(
-            &self.dir,
-            CLEAN_NAME,
-            &format!("generation {}\n{name} {batch}", self.marker().generation),
-        )
+    pub(super) fn mark_clean(&self, closed: CleanClose) -> Result<(), StoreError> {
+        let name = if closed.has_escaped_keys { ESCAPED_BATCH } else { "batch" };
+        let mut body = format!("generation {}\n{name} {}", self.marker().generation, closed.batch);
+        if closed.is_being_copied {
+            body += "\ncopying 1";
+        }
+        write_durably(&self.dir, CLEAN_NAME, &body)
     }
 
     /// Durably removes the `CLEAN` marker. Returns its contents if it was valid for the current generation.
@@ -275,6 +277,7 @@ fn parse_clean(bytes: &[u8], generation: u64) -> Option<CleanClose> {
     Some(CleanClose {
         batch: escaped_batch.or(number("batch"))?,
         has_escaped_keys: escaped_batch.is_some(),
+        is_being_copied: number("copying").is_some(),
     })
 }
 
@@ -379,6 +382,7 @@ mod tests {
         let closed = CleanClose {
             batch: 7,
             has_escaped_keys: true,
+            is_being_copied: false,
         };
         opened.mark_clean(closed).unwrap();
         let path = dir.path().join(CLEAN_NAME);

@@ -218,10 +218,18 @@ impl Engine {
         if engine.has_escaped_keys {
             return Ok(Some(engine));
         }
-        match engine.escaped_copy(files, cache_bytes, closed.batch) {
+        match engine.escaped_copy(files, cache_bytes, closed) {
             Ok(copy) => {
                 files.switch_to_next()?;
                 engine = copy;
+                // The deletion of the old generation can take long.
+                engine.mark_clean(
+                    files,
+                    CleanClose {
+                        has_escaped_keys: true,
+                        ..closed
+                    },
+                )?;
             }
             Err(error) => tracing::warn!(
                 %error,
@@ -235,15 +243,12 @@ impl Engine {
     }
 
     /// Makes the generation durable, and creates the `CLEAN` marker. No write may follow while the marker exists.
-    fn mark_clean(&self, files: &StoreDir, batch: u64) -> Result<(), StoreError> {
+    fn mark_clean(&self, files: &StoreDir, closed: CleanClose) -> Result<(), StoreError> {
         let dir = files.current();
         self.sync(&dir)?;
         // Also sync sled's page table snapshots, which are stored next to `db`.
         sync_files(&dir)?;
-        files.mark_clean(CleanClose {
-            batch,
-            has_escaped_keys: self.has_escaped_keys,
-        })
+        files.mark_clean(closed)
     }
 
     fn stored_key(&self, tree_key: &[u8]) -> Vec<u8> {
@@ -263,10 +268,20 @@ impl Engine {
     }
 
     /// Fills the next generation. A change of single keys would not suffice, because the boundary of a leaf can contain a deleted key.
-    fn escaped_copy(&self, files: &StoreDir, cache_bytes: u64, batch: u64) -> Result<Engine, StoreError> {
+    fn escaped_copy(&self, files: &StoreDir, cache_bytes: u64, closed: CleanClose) -> Result<Engine, StoreError> {
+        // A copy that exceeds the memory or the patience of a supervisor must not prevent each start.
+        if closed.is_being_copied {
+            return Err(StoreError::Engine("the previous start exited during the copy".into()));
+        }
         check_space_for_copy(&files.current())?;
         // The snapshot for a rebuild can be corrupted, so a crash during the copy must not discard this store.
-        self.mark_clean(files, batch)?;
+        self.mark_clean(
+            files,
+            CleanClose {
+                is_being_copied: true,
+                ..closed
+            },
+        )?;
         tracing::info!("copying the sled store of an earlier release into the current format");
         let dir = &files.prepare_next()?;
         let copy = Engine::open(dir, cache_bytes)?;
@@ -463,7 +478,13 @@ impl KvStore for SledStore {
         if writer.closed {
             return Ok(());
         }
-        self.engine.read().mark_clean(&self.files, writer.newest_batch)?;
+        let engine = self.engine.read();
+        let closed = CleanClose {
+            batch: writer.newest_batch,
+            has_escaped_keys: engine.has_escaped_keys,
+            is_being_copied: false,
+        };
+        engine.mark_clean(&self.files, closed)?;
         writer.closed = true;
         Ok(())
     }
@@ -734,12 +755,17 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let keys = close_unescaped(dir.path(), false);
         let files = StoreDir::open(dir.path(), "sled").unwrap();
-        files.take_clean().unwrap();
-        let mut engine = Engine::open(&files.current(), DEFAULT_CACHE_BYTES).unwrap();
-        engine.has_escaped_keys = false;
-        engine.escaped_copy(&files, DEFAULT_CACHE_BYTES, 0).unwrap();
+        let closed = files.take_clean().unwrap().unwrap();
+        let engine = Engine::open(&files.current(), DEFAULT_CACHE_BYTES).unwrap();
+        engine.escaped_copy(&files, DEFAULT_CACHE_BYTES, closed).unwrap();
         drop(engine);
-        assert_eq!(records(&open(dir.path())), keys.len());
+        // The copy can be the cause of the crash, so only the second start repeats it.
+        for is_copied in [false, true] {
+            let store = open(dir.path());
+            assert_eq!(records(&store), keys.len());
+            assert_eq!(store.engine.read().has_escaped_keys, is_copied);
+            store.close().unwrap();
+        }
     }
 
     #[test]

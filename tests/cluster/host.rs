@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 const INTERVAL: Duration = Duration::from_millis(250);
 /// Shorter delays are normal beside other tests, and make no member report a slow resource.
 const MIN_DELAY: Duration = Duration::from_millis(125);
-/// Delays of this sum can cause an election or a timeout: it is a little less than the default election timeout.
-const OVERLOAD: Duration = Duration::from_millis(750);
+/// Delays of this sum can cause an election after 900 ms without a heartbeat, because a sleep of the monitor hides up to one interval.
+const OVERLOAD: Duration = Duration::from_millis(600);
 
 pub struct HostMonitor(Mutex<Measurements>);
 

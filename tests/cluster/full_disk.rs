@@ -287,33 +287,36 @@ async fn small_disk_accepts_writes_after_all_keys_are_deleted() {
 
 /// The log holds only current values, so only a snapshot of the remaining values can free it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn small_disk_accepts_writes_after_half_of_the_keys_are_deleted() {
-    const MEGABYTES: u64 = 240;
+async fn small_disk_warns_and_recovers_after_half_of_the_keys_are_deleted() {
+    const MEGABYTES: u64 = 400;
+    const WARNING: &str = "the disk is too small for a snapshot";
     let mut cluster = Cluster::prepare(Setup::of(1).engines("sled", "memory")).await;
     let Some(disk) = SmallDisk::mount(&mut cluster, MEGABYTES) else {
         return;
     };
     cluster.node(1).start();
     cluster.ready(1).await;
-    let value = noise(1_000_000);
-    let mut written = 0;
-    loop {
-        match put_large(&cluster, &format!("{}/{written}", written % 2), &value).await {
-            201 => written += 1,
-            507 => break,
-            status => panic!("{status}"),
-        }
+    let value = noise(1 << 20);
+    for number in 0..MEGABYTES / 2 + 15 {
+        // A snapshot in progress can take the free space for a moment.
+        eventually("a put", SOON, async || {
+            (put_large(&cluster, &format!("{}/{number}", number % 2), &value).await == 201).then_some(())
+        })
+        .await;
     }
-    assert!(written > MEGABYTES / 2, "only {written} values were accepted");
+    eventually("the warning", SOON, async || {
+        cluster.node(1).log_text().contains(WARNING).then_some(())
+    })
+    .await;
+    eventually("a write after the warning", SOON, async || {
+        (status_of_put(&cluster, "k").await? == 201).then_some(())
+    })
+    .await;
     let (status, deleted) = cluster.call(Method::DELETE, 1, "/v1/kv?prefix=0/", None).await;
     assert_eq!(status, 200, "{deleted}");
     let compact = json!({ "revision": deleted["revision"] });
     assert_eq!(cluster.call(Method::POST, 1, "/v1/compact", Some(compact)).await.0, 200);
-    eventually("writes to resume", 3 * SOON, async || {
-        (status_of_put(&cluster, "k").await? == 201).then_some(())
-    })
-    .await;
-    eventually("the space of the deleted values", SOON, async || {
+    eventually("the space of the deleted values", 3 * SOON, async || {
         (disk.free_bytes() > (MEGABYTES / 2) << 20).then_some(())
     })
     .await;

@@ -1,7 +1,5 @@
 //! Rejects writes that grow the store (507) while disk space is low. Writes resume automatically. Also checks the disk of a witness.
 
-mod small_volume;
-
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,10 +9,9 @@ use crate::config::Config;
 use crate::datadir::reserve;
 use crate::replication::raft_loop::NodeShared;
 use crate::storage::disk::{self, Space};
-use small_volume::{SmallVolume, Usage};
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The interval if the data is a large part of the volume. The writes of one second could take the space of the next snapshot.
+/// The interval if the data is a large part of the volume. The writes of one second could fill it.
 const SHORT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Disk space of a witness: up to 96 MiB of log, the copies that raft-engine makes to free old files, and the reserve file.
@@ -52,8 +49,8 @@ pub(super) fn check_witness_disk(config: &Config, is_new: bool) -> Result<(), Se
 pub async fn watch(config: Arc<Config>, shared: Arc<NodeShared>) {
     let path = &config.node.data_dir;
     // An explicit limit is the choice of the operator, and the size of a store on disk does not predict that of a snapshot.
-    let keeps_space_for_a_snapshot = config.limits.min_free_disk.is_none() && !shared.store.keeps_records();
-    let mut volume = SmallVolume::new(config.as_etcd.is_some());
+    let needs_snapshots = config.limits.min_free_disk.is_none() && !shared.store.keeps_records();
+    let mut has_warned = false;
     let mut pause = Duration::ZERO;
     let mut failed = false;
     loop {
@@ -67,15 +64,24 @@ pub async fn watch(config: Arc<Config>, shared: Arc<NodeShared>) {
             }
         };
         let min_free = space.min_free(config.limits.min_free_disk);
-        let mut reason = rejection(space, min_free);
-        if keeps_space_for_a_snapshot {
-            let usage = usage(space, &shared);
-            if usage.live_bytes > space.total / 8 {
+        if needs_snapshots {
+            let live_bytes = live_bytes(&shared);
+            if live_bytes > space.total / 8 {
                 pause = SHORT_INTERVAL;
             }
-            reason = volume.rejection(usage).or(reason);
+            // Only a new snapshot frees the space of deleted data, and the old files stay until it is complete.
+            if live_bytes > space.total / 2 && !has_warned {
+                has_warned = true;
+                tracing::warn!(
+                    live_bytes,
+                    total = space.total,
+                    "the disk is too small for a snapshot of the keys, so the log will fill it: enlarge the disk"
+                );
+            } else if live_bytes < space.total / 3 {
+                has_warned = false;
+            }
         }
-        if let Some(reason) = reason {
+        if let Some(reason) = rejection(space, min_free) {
             if !failed {
                 tracing::warn!(free = space.free, min_free, "writes fail with 507: {reason}");
             }
@@ -96,15 +102,12 @@ pub async fn watch(config: Arc<Config>, shared: Arc<NodeShared>) {
     }
 }
 
-fn usage(space: Space, shared: &NodeShared) -> Usage {
+/// Estimates the size of a snapshot without history.
+fn live_bytes(shared: &NodeShared) -> u64 {
     // Only the store knows the size of its compressed values, but its size includes the history.
     let live_bytes = shared.reader.live_bytes();
     let stored_share = shared.store.bytes() as f64 / shared.reader.logical_bytes().max(1) as f64;
-    Usage {
-        space,
-        live_bytes: (live_bytes as f64 * stored_share.min(1.0)) as u64,
-        snapshots: shared.metrics.snapshots_written.view().count,
-    }
+    (live_bytes as f64 * stored_share.min(1.0)) as u64
 }
 
 /// Returns the error message if disk space is low.

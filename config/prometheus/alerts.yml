@@ -51,6 +51,13 @@ groups:
           summary: "the state of {{ $labels.instance }} differs from the majority"
           description: "The member is quarantined and serves no requests. Keep its data directory for analysis and replace the member."
 
+      - alert: MetcdStoreReadFailed
+        expr: metcd_store_read_failed == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "the store of {{ $labels.instance }} has reported corruption or an I/O error"
+          description: "Check the member's log and its disk, then replace the member. If no member is intact, restore a backup."
+
       - alert: MetcdClusterConflict
         # The delay ignores an address that is reused only while a pod restarts.
         expr: metcd_cluster_conflict == 1

@@ -17,7 +17,7 @@ use super::client::local::{DEFAULT_FILE_VARIABLE, is_image};
 use crate::config::generated::GeneratedDir;
 use crate::config::{self, Config, ConfigError, Flag, FlagValue, Loaded, Sources, StoreBackend, WalEngine};
 use crate::datadir::{DataDir, file_system, nearby};
-use crate::server::{self, ServerError, descriptors};
+use crate::server::{self, ServerError, StoreSetting, descriptors};
 use crate::socket_url::SocketUrl;
 use crate::telemetry::{self, LogHandle};
 
@@ -249,7 +249,14 @@ pub fn run_witness(args: &ConfigArgs) -> Result<(), CliError> {
 
 /// Like [`run`], with a loaded configuration. `notes` are logged at startup.
 pub(super) fn run_with(mut loaded: Loaded, notes: &[String]) -> Result<(), CliError> {
+    // Huge pages would give an idle member nine times the memory, without a gain in speed.
+    linux::decline_huge_pages();
     record_generated(&mut loaded);
+    let store = if loaded.is_given("store.backend") {
+        StoreSetting::Explicit
+    } else {
+        StoreSetting::Default
+    };
     let Loaded { config, mut warnings, .. } = loaded;
     let name = config.name().unwrap_or_else(|| "joining".to_owned());
     let has_log_file = !telemetry::writes_to_stderr(&config.log);
@@ -264,7 +271,7 @@ pub(super) fn run_with(mut loaded: Loaded, notes: &[String]) -> Result<(), CliEr
     warnings.extend(of_the_machine.into_iter().flatten());
     warn(&warnings, has_log_file);
     notes.iter().for_each(|note| tracing::info!("{note}"));
-    let result = run_to_the_end(config, log.clone());
+    let result = run_to_the_end(config, store, log.clone());
     // The caller prints the error on stderr.
     if let Err(error) = &result
         && has_log_file
@@ -302,7 +309,7 @@ fn warn(warnings: &[String], has_log_file: bool) {
     }
 }
 
-fn run_to_the_end(config: Config, log: LogHandle) -> Result<(), CliError> {
+fn run_to_the_end(config: Config, store: StoreSetting, log: LogHandle) -> Result<(), CliError> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     if config.node.witness {
         // Each thread has its own heap.
@@ -313,15 +320,15 @@ fn run_to_the_end(config: Config, log: LogHandle) -> Result<(), CliError> {
         .thread_name("metcd-worker")
         .build()
         .map_err(|error| CliError::Failed(format!("cannot start the runtime's threads: {error}")))?;
-    let result = runtime.block_on(serve(config, log));
+    let result = runtime.block_on(serve(config, store, log));
     // Do not wait for tasks that are blocked on a disk or a peer.
     runtime.shutdown_background();
     result
 }
 
-async fn serve(config: Config, log: LogHandle) -> Result<(), CliError> {
+async fn serve(config: Config, store: StoreSetting, log: LogHandle) -> Result<(), CliError> {
     let stop = stop_signal().map_err(|error| CliError::Failed(format!("cannot listen for signals: {error}")))?;
-    match server::run(config, log, stop).await {
+    match server::run_with(config, store, log, stop).await {
         Ok(()) => Ok(()),
         Err(error @ (ServerError::StartAgain | ServerError::ConvertAgain)) => {
             if matches!(error, ServerError::StartAgain) {

@@ -89,6 +89,20 @@ impl Config {
     }
 }
 
+impl StoreBackend {
+    pub(crate) fn named(name: &str) -> Option<StoreBackend> {
+        let all = [StoreBackend::Memory, StoreBackend::Sled, StoreBackend::RocksDb];
+        all.into_iter().find(|backend| backend.name() == name)
+    }
+}
+
+impl Loaded {
+    /// Whether a file, a variable or a flag sets the key.
+    pub(crate) fn is_given(&self, path: &str) -> bool {
+        self.origins.get(path).is_some_and(|origin| origin != layer::DEFAULT_ORIGIN)
+    }
+}
+
 impl ClusterConfig {
     /// Whether a member with an empty data directory joins a running cluster instead of creating one.
     pub fn joins(&self) -> bool {

@@ -7,7 +7,7 @@ use super::keys::KEYS;
 
 /// Keys that affect only the member itself and the requests that it receives from clients.
 const LOCAL: &str = "
-    node.name node.data_dir
+    node.name node.data_dir store.backend
     listen.client listen.extra_client_urls listen.extra_peers listen.metrics_urls listen.insecure advertise.client_url
     listen.sockets listen.sockets_only etcd.drop_in etcd.host_whitelist log.outputs log.keep_age log.compress
     cluster.members cluster.join cluster.join_ca cluster.join_token_file cluster.join_cert cluster.join_key cluster.join_peers
@@ -33,7 +33,7 @@ const ORDERED: &str = "
     raft.tick raft.heartbeat_ticks raft.election_ticks listen.peer advertise.peer_url cluster.feature_level
     tls.peer.secret_file tls.peer.cert tls.peer.key tls.peer.ca tls.peer.crl tls.peer.allowed_names tls.peer.present tls.peer.plain";
 /// Keys that a data directory records. A member with another value does not start.
-const FIXED: &str = "node.id node.witness cluster.name wal.engine store.backend";
+const FIXED: &str = "node.id node.witness cluster.name wal.engine";
 
 #[test]
 fn every_key_has_one_effect_in_a_rolling_change() {

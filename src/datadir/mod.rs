@@ -345,6 +345,20 @@ impl DataDir {
         Ok(())
     }
 
+    /// Records durably which engine owns the store.
+    pub(crate) fn note_store_backend(&mut self, backend: crate::config::StoreBackend) -> Result<(), DataDirError> {
+        if self.identity.store_backend == backend.name() {
+            return Ok(());
+        }
+        let identity = Identity {
+            store_backend: backend.name().to_owned(),
+            ..self.identity.clone()
+        };
+        identity.write(&self.path)?;
+        self.identity = identity;
+        Ok(())
+    }
+
     /// Records the feature level durably, so that an older release rejects the directory before modifying it.
     ///
     /// # Errors
@@ -531,7 +545,8 @@ fn check(path: &Path, identity: &Identity, config: &Config) -> Result<(), DataDi
         "configure the original engine; to change the engine, add a new member with an empty directory and remove this member";
     let (wal, store) = (config.wal.engine.name(), config.store.backend.name());
     agree(path, "the WAL engine", &*identity.wal_engine, wal, engine_stays)?;
-    agree(path, "the store backend", &*identity.store_backend, store, engine_stays)
+    let only_explicitly = "pass the --config of this member, or set store.backend: only an explicit setting changes the store";
+    agree(path, "the store backend", &*identity.store_backend, store, only_explicitly)
 }
 
 fn agree<T: ToString>(path: &Path, what: &'static str, theirs: T, ours: T, remedy: &'static str) -> Result<(), DataDirError> {

@@ -18,6 +18,7 @@ mod offline;
 mod replay;
 mod revert;
 mod start;
+pub(crate) mod store_change;
 mod survivor;
 
 use std::io;
@@ -31,6 +32,7 @@ pub use log::reconcile;
 pub use new_cluster::{REVISION_JUMP, Restored, create, prepare_restore, random_cluster_id, restore};
 pub use replay::replay;
 pub use revert::{RevertOptions, RevertedCluster, revert, revert_unbound};
+pub(crate) use start::open_checked;
 pub use start::{RecoveredMember, check_formats, open};
 pub use survivor::force_new_cluster;
 

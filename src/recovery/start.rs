@@ -17,15 +17,18 @@ use super::{RecoveryError, log};
 use crate::config::Config;
 use crate::datadir::{DataDir, WAY_OUT};
 use crate::replication::consensus::LogImage;
-use crate::snapshot::{self, SnapshotError, files};
+use crate::snapshot::{self, Check, SnapshotError, files};
 use crate::state::auth::AccountChange;
-use crate::state::{State, StateError};
+use crate::state::{State, StateError, run_length};
 use crate::storage::disk::create_dir_durably;
 use crate::storage::store::{self, KvStore};
 use crate::storage::wal::{self, Recovered, Wal};
 
 /// Maximum size of the unapplied entries in memory after startup.
 const HELD_BYTES: u64 = 16 << 20;
+
+/// The batches that wait for apply. They cover the next read from the log, and delay a stop.
+const RUNS_AHEAD: usize = 8;
 
 /// The recovered data of a member.
 pub struct RecoveredMember {
@@ -64,6 +67,16 @@ pub fn check_formats(config: &Config, data_dir: &DataDir) -> Result<(), Recovery
 /// # Errors
 /// Data is corrupted, missing or belongs to another member.
 pub fn open(config: &Config, data_dir: &DataDir, founds: Option<u64>) -> Result<RecoveredMember, RecoveryError> {
+    open_checked(config, data_dir, founds, &mut || Ok(()))
+}
+
+/// Like [`open`], with a check between the steps that rebuild the store.
+pub(crate) fn open_checked(
+    config: &Config,
+    data_dir: &DataDir,
+    founds: Option<u64>,
+    check: Check<'_>,
+) -> Result<RecoveredMember, RecoveryError> {
     let snapshot_dir = data_dir.snapshot_dir();
     create_dir_durably(&snapshot_dir)?;
     let mut wal = wal::open(config.wal.engine, &data_dir.wal_dir(), config.wal.sync)?;
@@ -76,7 +89,7 @@ pub fn open(config: &Config, data_dir: &DataDir, founds: Option<u64>) -> Result<
     {
         super::new_cluster::write_empty(config, &snapshot_dir, cluster_id, 0)?;
     }
-    let mut state = open_state(&store, data_dir)?;
+    let mut state = open_state(&store, data_dir, check)?;
     if config.node.witness {
         state.make_witness()?;
     } else if state.reader().is_witness() {
@@ -88,7 +101,12 @@ pub fn open(config: &Config, data_dir: &DataDir, founds: Option<u64>) -> Result<
         state.set_member(id);
     }
     let newest = files::newest(&snapshot_dir)?;
-    let image = read_log(wal.as_mut(), &mut state, newest.as_ref().map(|(index, _)| *index))?;
+    let image = read_log(wal.as_mut(), &mut state, newest.as_ref().map(|(index, _)| *index), check);
+    // Only the check returns this error. The store is intact, so the next start can continue the replay.
+    if let Err(RecoveryError::Io(_)) = image {
+        store.close()?;
+    }
+    let image = image?;
     let applied = state.applied();
     if let Some((_, file)) = &newest
         && store.survives_crashes()
@@ -114,9 +132,9 @@ pub fn open(config: &Config, data_dir: &DataDir, founds: Option<u64>) -> Result<
 }
 
 /// Reads the log. A second thread applies the entries that exceed [`HELD_BYTES`].
-fn read_log(wal: &mut dyn Wal, state: &mut State, snapshot_index: Option<u64>) -> Result<LogImage, RecoveryError> {
+fn read_log(wal: &mut dyn Wal, state: &mut State, snapshot_index: Option<u64>, check: Check<'_>) -> Result<LogImage, RecoveryError> {
     let applied = state.applied();
-    let (read, chunks) = mpsc::sync_channel::<Vec<Entry>>(1);
+    let (read, chunks) = mpsc::sync_channel::<Vec<Entry>>(RUNS_AHEAD);
     thread::scope(|scope| {
         let applying = scope.spawn(move || {
             for entries in chunks {
@@ -127,12 +145,17 @@ fn read_log(wal: &mut dyn Wal, state: &mut State, snapshot_index: Option<u64>) -
             Ok::<_, RecoveryError>(())
         });
         let mut begun = false;
-        let image = log::reconcile(wal, &applied, snapshot_index, HELD_BYTES, &mut |entries| {
+        let image = log::reconcile(wal, &applied, snapshot_index, HELD_BYTES, &mut |mut entries| {
             if !std::mem::replace(&mut begun, true) {
                 tracing::info!(after = applied.index, "applying a long log");
             }
-            read.send(entries)
-                .map_err(|_| RecoveryError::Refused("the log could not be applied".into()))
+            while !entries.is_empty() {
+                check()?;
+                let run = entries.drain(..run_length(&entries).max(1)).collect();
+                read.send(run)
+                    .map_err(|_| RecoveryError::Refused("the log could not be applied".into()))?;
+            }
+            Ok(())
         });
         drop(read);
         // An apply error is the cause of a send error, so it takes precedence.
@@ -155,7 +178,7 @@ pub(super) fn open_offline(config: &Config, data_dir: &DataDir) -> Result<(State
     let snapshot_dir = data_dir.snapshot_dir();
     let mut wal = wal::open(config.wal.engine, &data_dir.wal_dir(), config.wal.sync)?;
     let store = store::open(config.store.backend, &data_dir.store_dir())?;
-    let state = open_state(&store, data_dir)?;
+    let state = open_state(&store, data_dir, &mut || Ok(()))?;
     let newest = files::newest(&snapshot_dir)?.map(|(index, _)| index);
     let recovered = log::reconcile_bounds(wal.as_mut(), &state.applied(), newest)?;
     store.close()?;
@@ -164,7 +187,7 @@ pub(super) fn open_offline(config: &Config, data_dir: &DataDir) -> Result<(State
 
 /// Opens the state from the store or a newer snapshot. A crash-safe store has a snapshot file only during an installation. It may then
 /// contain partial data with any index, so the installation is repeated or continued. Other stores are empty after a crash.
-fn open_state(store: &Arc<dyn KvStore>, data_dir: &DataDir) -> Result<State, RecoveryError> {
+fn open_state(store: &Arc<dyn KvStore>, data_dir: &DataDir, check: Check<'_>) -> Result<State, RecoveryError> {
     let newest = files::newest(&data_dir.snapshot_dir())?;
     if let Some((index, file)) = &newest
         && files::installed_bytes(file)?.is_some()
@@ -193,7 +216,9 @@ fn open_state(store: &Arc<dyn KvStore>, data_dir: &DataDir) -> Result<State, Rec
         Err(error) => return Err(error.into()),
     }
     let loaded = if !store.keeps_records() {
-        snapshot::fill(&file, store.as_ref()).map(drop)
+        snapshot::fill_checked(&file, store.as_ref(), check).map(drop)
+    } else if !store.survives_crashes() {
+        snapshot::verify_file(&file).and_then(|_| snapshot::fill_checked(&file, store.as_ref(), check).map(drop))
     } else if data_dir.unbound()?.is_some() {
         // The first start of a restored member needs the file again.
         snapshot::install(&file, store.as_ref()).map(drop)

@@ -113,7 +113,12 @@ pub fn warning(config: &Config) -> Option<String> {
 fn engine_files(config: &Config) -> u64 {
     let wal = match config.wal.engine {
         WalEngine::Sled => 8,
-        WalEngine::RaftEngine => 16,
+        WalEngine::RaftEngine if config.node.witness => 16,
+        // This engine keeps each file of 16 MiB open, and the log can be as large as the store.
+        WalEngine::RaftEngine => match config.limits.max_store_bytes {
+            0 => 1024,
+            bytes => 32 + bytes / (16 << 20),
+        },
         WalEngine::RocksDb => 80,
     };
     let store = match config.store.backend {
@@ -138,6 +143,13 @@ mod tests {
         let asked = getrlimit(Resource::Nofile);
         let read = open_files_limit();
         assert_eq!((read.current, read.maximum), (asked.current, asked.maximum));
+    }
+
+    #[test]
+    fn raft_engine_has_a_descriptor_for_each_file_of_a_full_log() {
+        let mut config = Config::default();
+        (config.wal.engine, config.limits.max_store_bytes) = (WalEngine::RaftEngine, 760 << 20);
+        assert!((52..100).contains(&engine_files(&config)));
     }
 
     #[test]

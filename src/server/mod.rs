@@ -30,6 +30,7 @@ mod probe;
 mod readiness;
 pub mod reload;
 mod stop;
+mod store_setting;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -37,6 +38,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use futures_util::future::FusedFuture as _;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc::{Sender, channel, unbounded_channel};
 
@@ -48,6 +50,7 @@ use first_start::{Listening, Settled, join};
 use peer_port::PeerPort;
 use peer_thread::PeerThread;
 use stop::Running;
+pub(crate) use store_setting::StoreSetting;
 
 pub use self::error::ServerError;
 use self::error::no_transport;
@@ -78,6 +81,16 @@ const HANG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs a member until `stop` resolves or the member fails.
 pub async fn run(config: Config, log: LogHandle, stop: impl Future<Output = ()>) -> Result<(), ServerError> {
+    run_with(config, StoreSetting::Default, log, stop).await
+}
+
+/// Like [`run`], and can change the store.
+pub(crate) async fn run_with(
+    config: Config,
+    store: StoreSetting,
+    log: LogHandle,
+    stop: impl Future<Output = ()>,
+) -> Result<(), ServerError> {
     tokio::spawn(orphans::collect());
     let drain = config.server.drain;
     // An invalid key file is reported before the member joins a cluster.
@@ -85,13 +98,14 @@ pub async fn run(config: Config, log: LogHandle, stop: impl Future<Output = ()>)
     first_admin::read_root_token(&config.auth).map_err(ServerError::Config)?;
     let mut data_of_etcd = recovery::find_data_of_etcd(&config)?;
     if data_of_etcd.is_none() && config.forces_new_cluster() {
-        forced::force_new_cluster(&config).await?;
+        forced::force_new_cluster(&store.before_change(&config)).await?;
         data_of_etcd = recovery::find_data_of_etcd(&config)?;
     }
     crate::datadir::nearby::reject_nested(&config)?;
-    let mut data_dir = DataDir::open(&config).inspect_err(|error| etcd_lines::not_opened(&config, error))?;
+    let mut data_dir = DataDir::open(&store.before_change(&config)).inspect_err(|error| etcd_lines::not_opened(&config, error))?;
     check_witness(&config, &data_dir)?;
-    recovery::check_formats(&config, &data_dir)?;
+    recovery::store_change::finish(&mut data_dir)?;
+    recovery::check_formats(&store.before_change(&config), &data_dir)?;
     free_space::check_witness_disk(&config, data_dir.is_new())?;
     let clients = Clients::listen(&config, data_dir.node_id()).await?;
     let _address = clients.record_address(&config);
@@ -99,8 +113,10 @@ pub async fn run(config: Config, log: LogHandle, stop: impl Future<Output = ()>)
     if config.tls_client.ca.is_some() || config.tls_peer.ca.is_some() {
         tokio::spawn(files::watch_trust(config.clone()));
     }
-    let mut stop = pin!(stop);
+    let mut stop = pin!(stop.fuse());
+    let changed = store.apply(&config, &mut data_dir, &mut || check_stop(stop.as_mut()));
     let settle = async {
+        changed?;
         let port = PeerPort::bind(&config).await?;
         let (settled, listening) = first_start::find_identity(&config, &mut data_dir, data_of_etcd, &port, &clients).await?;
         if config.as_etcd.is_some() {
@@ -113,16 +129,19 @@ pub async fn run(config: Config, log: LogHandle, stop: impl Future<Output = ()>)
         () = &mut stop => Ok(None),
     };
     let started = match settled {
-        Ok(Some(settled)) => start(config.clone(), log, &mut data_dir, settled, &clients, signals.clone())
-            .await
-            .map(Some),
+        Ok(Some(settled)) => {
+            let check = || check_stop(stop.as_mut());
+            start(config.clone(), log, &mut data_dir, settled, &clients, signals.clone(), check)
+                .await
+                .map(Some)
+        }
         not_settled => not_settled.map(|_| None),
     };
     let (member, backup) = match started {
         Ok(Some(started)) => started,
         not_started => {
             clients.give_up().await;
-            return not_started.map(|_| ());
+            return if stop.is_terminated() { Ok(()) } else { not_started.map(|_| ()) };
         }
     };
     let client_server = clients.started(member.shared.clone());
@@ -181,6 +200,14 @@ pub async fn run(config: Config, log: LogHandle, stop: impl Future<Output = ()>)
     }
 }
 
+/// Ends a step that blocks the start, once `stop` has resolved.
+fn check_stop(stop: impl Future<Output = ()>) -> std::io::Result<()> {
+    match stop.now_or_never() {
+        Some(()) => Err(std::io::ErrorKind::Interrupted.into()),
+        None => Ok(()),
+    }
+}
+
 /// Rejects a feature level without witnesses, and a witness that would create a cluster without two data members.
 fn check_witness(config: &Config, data_dir: &DataDir) -> Result<(), ServerError> {
     if config.node.witness && config.cluster.feature_level.is_some_and(|level| level < WITNESSES) {
@@ -218,6 +245,7 @@ async fn start(
     prepared: Prepared,
     clients: &Clients,
     signals: Arc<cluster_check::Signals>,
+    mut check_stop: impl FnMut() -> std::io::Result<()>,
 ) -> Result<(Running, Option<backup::Service>), ServerError> {
     let Prepared {
         settled,
@@ -229,7 +257,8 @@ async fn start(
     port.limits.member.store(id, Ordering::Relaxed);
     port.limits.detects_tls = false;
     // Logged after the checks above, so that a rejected start prints only its error.
-    tracing::info!(version = env!("CARGO_PKG_VERSION"), data_dir = %config.node.data_dir.display(), "starting");
+    let (wal, store) = (config.wal.engine.name(), config.store.backend.name());
+    tracing::info!(version = env!("CARGO_PKG_VERSION"), data_dir = %config.node.data_dir.display(), %wal, %store, "starting");
 
     // The stored member ID overrides the default of the configuration.
     let name = config.node.name.clone().unwrap_or_else(|| crate::config::default_name(id));
@@ -238,7 +267,7 @@ async fn start(
 
     // 1. The log and the store. A member whose log is missing must not create an empty one, with which it could vote twice (rule 9).
     data_dir.check_log()?;
-    let found = recovery::open(&config, data_dir, None)?;
+    let found = recovery::open_checked(&config, data_dir, None, &mut check_stop)?;
     if found.state.applied().index == 0 {
         advertised_info(&config, &name).write_first(data_dir.path())?;
     }

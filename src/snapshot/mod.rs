@@ -64,6 +64,14 @@ pub fn load(mut reader: SnapshotReader<impl Read>, store: &dyn KvStore) -> Resul
 /// Replaces the contents of the store in one pass, while a separate thread reads and verifies the file. Use it only with a verified file or
 /// a disposable in-memory store. After an error, the store is incomplete and must not be used.
 pub fn fill(path: &Path, store: &dyn KvStore) -> Result<SnapshotMeta, SnapshotError> {
+    fill_checked(path, store, &mut || Ok(()))
+}
+
+/// Called between the steps of a long task, which ends with its first error.
+pub(crate) type Check<'a> = &'a mut dyn FnMut() -> std::io::Result<()>;
+
+/// Like [`fill`], with a check before each chunk.
+pub(crate) fn fill_checked(path: &Path, store: &dyn KvStore, check: Check<'_>) -> Result<SnapshotMeta, SnapshotError> {
     let mut reader = open_for(path, "loading the snapshot")?;
     store.clear()?;
     let (read, batches) = mpsc::sync_channel(BATCHES_AHEAD);
@@ -78,6 +86,7 @@ pub fn fill(path: &Path, store: &dyn KvStore) -> Result<SnapshotMeta, SnapshotEr
             Ok(reader.meta().clone())
         });
         for batch in batches {
+            check().map_err(io_error("loading", path))?;
             store.write(batch)?;
         }
         let meta = reading.join().unwrap_or_else(|_| Err(corrupt("the reader thread failed")))?;

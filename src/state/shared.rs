@@ -22,7 +22,7 @@ use super::tables::meta::MetaRecord;
 use super::tables::quota::Quotas;
 use super::tables::samples::Samples;
 use super::watch::hub::{Group, Hub};
-use crate::storage::store::KvStore;
+use crate::storage::store::{KvStore, Monitored};
 
 /// Shared by the state, its readers, watchers and pins.
 ///
@@ -31,6 +31,8 @@ use crate::storage::store::KvStore;
 /// - The revision is published before the applied index, and both before any waiter is woken.
 pub(super) struct StateShared {
     pub(super) store: Arc<dyn KvStore>,
+    /// The same object as `store`.
+    pub(super) monitor: Arc<Monitored>,
     pub(super) counts: Counts,
     revision: AtomicU64,
     compacted_revision: AtomicU64,
@@ -93,8 +95,10 @@ impl StateShared {
     pub(super) fn new(store: Arc<dyn KvStore>, counts: Counts, published: Published) -> StateShared {
         let meta = &published.meta;
         let progress = Progress::of(meta);
+        let monitor = Arc::new(Monitored::new(store));
         StateShared {
-            store,
+            store: monitor.clone(),
+            monitor,
             counts,
             revision: AtomicU64::new(meta.revision),
             compacted_revision: AtomicU64::new(meta.compacted_revision),
@@ -206,6 +210,7 @@ impl StateShared {
     /// Publishes a state that was replaced by a snapshot, and discards the buffered watch events.
     pub(super) fn republish(&self, published: Published) {
         self.begin_replacement();
+        self.monitor.reset();
         let progress = Progress::of(&published.meta);
         {
             let mut old = self.published.write();

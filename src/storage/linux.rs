@@ -25,6 +25,13 @@ macro_rules! if_linux {
     }};
 }
 
+/// Declines transparent huge pages for this process and its children. Does nothing on macOS.
+pub(crate) fn decline_huge_pages() {
+    // A system call filter can reject this, which only costs memory.
+    #[cfg(target_os = "linux")]
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
+}
+
 /// Opens a file that bypasses the page cache. Fails on macOS, as on a file system without direct I/O.
 pub(crate) fn open_direct(options: &OpenOptions, path: &Path) -> io::Result<File> {
     if_linux!({

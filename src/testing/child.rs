@@ -1,5 +1,5 @@
-//! Runs disk engine tests in a child process with a timeout. Third-party engines can hang: the batches of the sled store can deadlock
-//! sled 0.34.7, and RocksDB can loop on a corrupted manifest.
+//! Runs disk engine tests in a child process with a timeout. Third-party engines can hang: for example,
+//! RocksDB can loop on a corrupted manifest.
 
 use std::io::Read;
 use std::process::{Command, Stdio};

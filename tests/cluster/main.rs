@@ -9,6 +9,7 @@
 #[path = "../common/mod.rs"]
 mod common;
 mod engines;
+mod full_memory;
 mod gateway;
 mod harness;
 mod identity;
@@ -63,6 +64,7 @@ mod secured;
 mod settings;
 mod standby;
 mod stateful_set;
+mod stores;
 mod trouble;
 mod upgrade;
 mod usage;

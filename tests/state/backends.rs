@@ -238,3 +238,24 @@ proptest! {
         same(&mut engines, |engine| engine.observe());
     }
 }
+
+#[test]
+#[ignore = "extended: writes more than the cache of sled"]
+fn sled_completes_a_batch_that_exceeds_its_cache() {
+    use metcd::storage::store::{Table, WriteBatch};
+    let directory = tempfile::tempdir().unwrap();
+    let store = open(StoreBackend::Sled, directory.path()).unwrap();
+    let (written, is_written) = std::sync::mpsc::sync_channel(1);
+    std::thread::spawn(move || {
+        for round in 0..2_u8 {
+            let mut batch = WriteBatch::default();
+            (0..100_u8).for_each(|key| batch.put(Table::Revision, [key], vec![round; 1 << 20]));
+            store.write(batch).unwrap();
+        }
+        written.send(store.get(Table::Revision, &[50]).unwrap()).unwrap();
+    });
+    let value = is_written
+        .recv_timeout(std::time::Duration::from_secs(300))
+        .expect("sled has stalled");
+    assert!(value.unwrap()[..] == vec![1; 1 << 20]);
+}

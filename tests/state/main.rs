@@ -10,6 +10,7 @@ mod counts;
 mod etcd_format;
 mod formats;
 mod installation;
+mod lists;
 mod many_keys;
 mod model;
 mod observed;

@@ -94,6 +94,10 @@ impl Api {
         Ok(node.shared().quota.memory().percent)
     }
 
+    pub(crate) fn has_failed_read(&self, caller: &Caller) -> Result<bool, FailedRequest> {
+        Ok(self.0.access.authorized_node(caller, Request::Figures)?.reader().has_failed_read())
+    }
+
     /// Returns the number of keys in the local state. The count does not scan them.
     pub async fn count_keys(&self, caller: &Caller) -> Result<u64, FailedRequest> {
         let reader = self.0.access.authorized_node(caller, Request::Figures)?.reader().clone();

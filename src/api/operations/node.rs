@@ -126,7 +126,7 @@ impl Node {
     pub(crate) fn alarms(&self) -> Alarms {
         Alarms {
             is_full: self.shared.quota.error_for(self.shared.reader.logical_bytes()).is_some(),
-            is_quarantined: self.shared.quarantine().is_some(),
+            is_quarantined: self.shared.quarantine().is_some() || self.shared.check_store().is_err(),
         }
     }
 
@@ -161,7 +161,7 @@ impl Node {
         deadline: Instant,
         stages: &Stages,
     ) -> Result<CommandResult, ProposeError> {
-        self.admit(&body, idempotency.as_ref(), caller, deadline).await?;
+        let _memory = self.admit(&body, idempotency.as_ref(), caller, deadline).await?;
         // The proposal is counted until the consensus layer also drops it, so a disconnecting client does not free its queue slot early.
         let gate = Arc::new(Gate::counted(&self.shared.waiting.count));
         if self.shared.waiting.count.load(Ordering::Relaxed) > self.shared.waiting.max + reserve {
@@ -256,14 +256,14 @@ impl Node {
         }
     }
 
-    /// Runs the admission checks for a command before it is proposed.
+    /// Runs the admission checks for a command before it is proposed. The result reserves its memory.
     async fn admit(
         &self,
         body: &Body,
         idempotency: Option<&Idempotency>,
         caller: Option<CallerId>,
         deadline: Instant,
-    ) -> Result<(), ProposeError> {
+    ) -> Result<Option<impl Sized + use<'_>>, ProposeError> {
         match self.shared.serving() {
             Ok(()) => {}
             // Commands are accepted during log replay or snapshot installation. They are applied afterwards, in log order.
@@ -280,6 +280,7 @@ impl Node {
             Some(Ok(())) => self.shared.check_prefix_quotas(body, deadline).await,
             checked => checked.unwrap_or(Ok(())),
         };
+        let failed = failed.and_then(|()| self.shared.reserve_for_command(body).map(Some));
         let (Err(rejection), Some(idempotency)) = (&failed, idempotency) else {
             return failed;
         };
@@ -290,7 +291,7 @@ impl Node {
             Unavailable::Timeout(_) | Unavailable::NotReady(_) | Unavailable::Quarantined(_) => rejection.clone(),
         })?;
         if self.shared.reader.has_stored_result(&idempotency.key, caller) {
-            Ok(())
+            Ok(None)
         } else {
             failed
         }
@@ -305,6 +306,7 @@ impl Node {
     /// acknowledged writes.
     pub async fn snapshot_view(&self, deadline: Instant) -> Result<SnapshotView, Unavailable> {
         self.shared.serving()?;
+        self.shared.check_store()?;
         let (reply, view) = oneshot::channel();
         self.shared.send(Event::Backup(reply));
         match tokio::time::timeout_at(deadline, view).await {
@@ -395,7 +397,7 @@ impl Node {
         if self.shared.life.is_draining() {
             return Some("about to shut down (server.drain)".into());
         }
-        if let Err(reason) = self.shared.has_state() {
+        if let Err(reason) = self.shared.has_state().and_then(|()| self.shared.check_store()) {
             return Some(reason.to_string());
         }
         if let Some(reason) = self.shared.quarantine() {

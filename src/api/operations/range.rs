@@ -19,6 +19,7 @@ use super::scans::{Admit, Threads, memory_of};
 use super::{Api, Unavailable};
 use crate::config::LimitsConfig;
 use crate::listener::{Charge, ResponseBudget, SMALL_BYTES};
+use crate::replication::raft_loop::NodeShared;
 use crate::state::command::{Body, DeleteRange};
 use crate::state::listing::{EncodedLen, KeptKeys, Listing, RangeSummary};
 use crate::state::outcome::{DeleteRangeResult, KeyValue, Success};
@@ -41,7 +42,7 @@ const UNLIMITED_HISTORY_BYTES: u64 = 4 << 30;
 /// A large page keeps its revision during a pause of this time, even if `limits.max_stream` is shorter.
 const MIN_PAUSE: Duration = Duration::from_secs(60);
 /// The interval at which a large page checks its pin, or the end of a snapshot installation.
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 fn chunk_bytes(budget: &ResponseBudget) -> usize {
     if budget.is_scarce() { SCARCE_CHUNK_BYTES } else { CHUNK_BYTES }
@@ -113,12 +114,14 @@ impl Api {
     ) -> Result<Listed<T>, FailedRequest> {
         let access = &self.0.access;
         access.reach(context, query.revision).await?;
+        let free_bytes = self.shared().ok().and_then(|shared| shared.quota.memory().for_requests);
+        let max_key_bytes = free_bytes.unwrap_or(u64::MAX) / 4;
         let (to_read, to_encode, budget) = (query.clone(), query.clone(), access.scans.budget.clone());
         let read = move |reader: &StateReader, admit: Admit<'_>| {
             let kept = KeptKeys {
                 page_bytes: page_chunk_bytes(&budget).max(SMALL_BYTES),
                 // Kept keys save a second walk of the index.
-                key_bytes: budget.spare_bytes() / 2,
+                key_bytes: max_key_bytes.min(budget.spare_bytes() / 2),
             };
             let pin = reader.pin(to_read.revision)?;
             let mut listing = reader.list(&to_read, &pin, kept, encoded_len)?;
@@ -140,6 +143,8 @@ impl Api {
             Found::Whole(response) => return Ok(Listed::Whole(response)),
             Found::Large(listing, pin) => (listing, pin),
         };
+        let shared = self.shared()?;
+        shared.check_store()?;
         let charge = access.scans.budget.charge();
         charge.keep_keys(listing.key_bytes());
         charge.clone().attach();
@@ -150,8 +155,12 @@ impl Api {
             summary: listing.summary.clone(),
             listing: Arc::new(Mutex::new(*listing)),
             charge,
-            progress: hold_while_read(pin, reader.clone(), &self.0.config.limits),
+            progress: hold_while_read(pin, shared.clone(), &self.0.config.limits),
         })))
+    }
+
+    fn shared(&self) -> Result<&Arc<NodeShared>, FailedRequest> {
+        Ok(self.0.access.authorized_node(&Caller::Local, Request::Status)?.shared())
     }
 
     async fn scan_range<P, T: Send + 'static>(
@@ -163,6 +172,7 @@ impl Api {
     ) -> Result<T, FailedRequest> {
         let access = &self.0.access;
         let reader = access.read(context, Request::Range(&query.span)).await?;
+        let _memory = self.shared()?.reserve_for_list(query)?;
         let threads = Threads::OfRange(query);
         let page = access.scans.page(reader, threads, context.queue_deadline(), read, encode).await;
         access.confirm(&context.caller, Request::Range(&query.span))?;
@@ -211,6 +221,8 @@ impl Api {
     ) -> Result<RangeStream, FailedRequest> {
         self.0.access.reach(context, query.revision).await?;
         let reader = self.0.access.read(context, Request::Range(&query.span)).await?;
+        let shared = self.shared()?;
+        shared.check_store()?;
         let pin = reader.pin(query.revision)?;
         let deadline = Instant::now() + self.0.config.limits.max_stream;
         query.revision = Some(pin.revision);
@@ -225,7 +237,7 @@ impl Api {
             is_over: false,
             read_bytes: 0,
             charge,
-            _pinned: hold(pin, deadline),
+            _pinned: hold(pin, shared.clone(), deadline),
         })
     }
 
@@ -410,7 +422,9 @@ impl RangeStream {
 
 /// Pins the revision of a page while its client reads, however slowly. The pin keeps compacted history in the store, where no limit counts
 /// it. It therefore ends if the store would be full without the compactions since now. The page then fails if its revision is compacted.
-fn hold_while_read(mut pin: Pin, reader: StateReader, limits: &LimitsConfig) -> watch::Sender<()> {
+fn hold_while_read(mut pin: Pin, shared: Arc<NodeShared>, limits: &LimitsConfig) -> watch::Sender<()> {
+    let reader = shared.reader.clone();
+    let fits_into_memory = memory_check(shared);
     let free_bytes = match limits.max_store_bytes {
         0 => UNLIMITED_HISTORY_BYTES,
         max => max.saturating_sub(reader.logical_bytes()),
@@ -423,7 +437,7 @@ fn hold_while_read(mut pin: Pin, reader: StateReader, limits: &LimitsConfig) -> 
     let (progress, mut chunks) = watch::channel(());
     tokio::spawn(async move {
         let mut read_at = Instant::now();
-        while read_at.elapsed() < max_pause && reader.written_bytes() <= max_written {
+        while read_at.elapsed() < max_pause && reader.written_bytes() <= max_written && fits_into_memory() {
             match timeout(CHECK_INTERVAL, chunks.changed()).await {
                 Ok(Ok(())) => read_at = Instant::now(),
                 Ok(Err(_dropped)) => return,
@@ -439,11 +453,25 @@ fn hold_while_read(mut pin: Pin, reader: StateReader, limits: &LimitsConfig) -> 
 }
 
 /// Pins a revision until the stream is dropped or the deadline passes, so that a stalled client cannot block compaction.
-fn hold(pin: Pin, deadline: Instant) -> oneshot::Sender<()> {
-    let (held, dropped) = oneshot::channel();
+fn hold(pin: Pin, shared: Arc<NodeShared>, deadline: Instant) -> oneshot::Sender<()> {
+    let (held, mut dropped) = oneshot::channel();
+    let fits_into_memory = memory_check(shared);
     tokio::spawn(async move {
         let _pin = pin;
-        let _ = timeout_at(deadline, dropped).await;
+        while Instant::now() < deadline && fits_into_memory() {
+            if timeout_at(deadline.min(Instant::now() + CHECK_INTERVAL), &mut dropped)
+                .await
+                .is_ok()
+            {
+                return;
+            }
+        }
     });
     held
+}
+
+/// Returns a check whether a pin can keep the history that is compacted from now on.
+fn memory_check(shared: Arc<NodeShared>) -> impl Fn() -> bool {
+    let at_start = shared.reader.compacted_bytes();
+    move || shared.can_retain(shared.reader.compacted_bytes().saturating_sub(at_start))
 }

@@ -41,9 +41,12 @@ impl Api {
         }
     }
 
-    /// Returns a warning if the store is nearly full. It names no keys.
+    /// Returns a warning if the store is nearly full or has failed a read. It names no keys.
     pub fn store_warning(&self) -> Option<String> {
         let node = self.0.access.authorized_node(&Caller::Local, Request::Status).ok()?;
+        if node.reader().has_failed_read() {
+            return Some(Unavailable::of_failed_read().to_string());
+        }
         node.shared().quota.warning_for(node.reader().logical_bytes())
     }
 

@@ -70,6 +70,7 @@ pub(super) async fn get(Extension(layers): Extension<Arc<ApiLayers>>, caller: Re
         status,
         metrics: api.metrics(caller)?,
         store_memory_percent: api.store_memory_percent(caller)?,
+        has_failed_read: api.has_failed_read(caller)?,
     };
     match scrape(values, api.count_keys(caller).await.ok()) {
         Ok(page) if wants_openmetrics(&headers) => Ok(respond::with_body(StatusCode::OK, OPENMETRICS, page)),
@@ -134,6 +135,7 @@ struct Scrape {
     status: Status,
     metrics: MemberMetrics,
     store_memory_percent: u64,
+    has_failed_read: bool,
 }
 
 impl fmt::Debug for Scrape {
@@ -424,6 +426,11 @@ impl Scrape {
                 "store_memory_percent",
                 "Use of the memory that the store can get, 100 if it is full, 0 if the store is small or on disk",
                 self.store_memory_percent,
+            ),
+            (
+                "store_read_failed",
+                "1 if the store has reported corruption or an I/O error",
+                u64::from(self.has_failed_read),
             ),
             (
                 "disk_full",

@@ -158,6 +158,9 @@ fn store_problem(writes_refused: Option<&str>, store_warning: Option<&str>) -> O
 /// Prints the warning, and the largest prefixes if the user can read all keys and the scan is fast.
 async fn warn_of_full_store(session: &Session, problem: &str) {
     output::warn(&advice::with_flags(format!("warning: {problem}"), &session.flags));
+    if is_failed_read(problem) {
+        return;
+    }
     let client = session.client.clone().with_serializable_reads(true);
     if let Ok(usage) = client.usage(&Usage::overview()).await
         && !usage.entries.is_empty()
@@ -409,6 +412,11 @@ fn table(seen: &[MemberRow]) -> Result<(), CliError> {
     table.print()
 }
 
+/// Whether a warning about the store has another cause than its size.
+fn is_failed_read(warning: &str) -> bool {
+    warning.contains("cannot read its store")
+}
+
 /// Returns the problem that a member reports, if any.
 fn note(status: &Status) -> String {
     let limits: Vec<&str> = status.exhausted_limits.iter().map(|limit| limit.limit.as_str()).collect();
@@ -420,6 +428,7 @@ fn note(status: &Status) -> String {
         (None, None) if status.leader.is_none() => "no leader".to_owned(),
         (None, None) if status.writes_refused.is_some() => "full, writes are rejected".to_owned(),
         (None, None) if !limits.is_empty() => format!("limit reached: {}", limits.join(", ")),
+        (None, None) if status.store_warning.as_deref().is_some_and(is_failed_read) => "store cannot be read".to_owned(),
         (None, None) if status.store_warning.is_some() => "store nearly full".to_owned(),
         (None, None) => {
             let Some(backup) = &status.backup else { return String::new() };

@@ -8,6 +8,13 @@ use crate::state::command::KeySpan;
 /// Keys per request: the largest page of a list.
 const BATCH: u64 = 10_000;
 
+/// A member without memory for this many keys needs a compaction. Smaller batches would only use up its reserve.
+const SMALL_BATCH: u64 = 200;
+
+fn lacks_memory(error: &ClientError) -> bool {
+    error.problem().is_some_and(|problem| problem.code == "quota_exceeded")
+}
+
 /// Returns whether a delete failed because of `limits.max_range_delete`. The ranges of this command cannot be invalid in another way.
 fn is_too_large(error: &ClientError) -> bool {
     error.problem().is_some_and(|problem| problem.code == "invalid_request")
@@ -71,6 +78,7 @@ async fn delete_all(session: &Session, prefix: &[u8], count: &mut dyn FnMut(&Del
                 }
             }
             Err(error) if is_too_large(&error) && batch > 1 => batch /= 2,
+            Err(error) if lacks_memory(&error) && batch > SMALL_BATCH => batch /= 2,
             Err(error) => return Err(error),
         }
     }

@@ -120,7 +120,13 @@ impl Consensus {
         let has_tried_transfer = self
             .resignation
             .is_some_and(|earlier| earlier.term == term && self.tick - earlier.tick <= attempt_ticks);
-        let Some(reason) = self.health.reason_to_resign() else { return };
+        let Some(reason) = self.health.reason_to_resign() else {
+            // A transfer delays writes, so a failed one is not repeated at once.
+            if self.health.has_failed_read() && !has_tried_transfer {
+                self.transfer_to_intact_member(may_lead);
+            }
+            return;
+        };
         // A member whose disk hangs serves its clients only until the next term, which it cannot store (rule 3). That is worse than a
         // slow leader. But if the requests wait for a slow disk, they already wait for the hung one.
         let hangs = |found: &Impairment| {
@@ -153,6 +159,27 @@ impl Consensus {
         self.draw_election_timeout();
     }
 
+    /// Records whether the store has failed a read.
+    pub(crate) fn set_failed_read(&mut self, has_failed_read: bool) {
+        self.health.set_failed_read(has_failed_read);
+    }
+
+    /// A leader with a corrupted store cannot send snapshots. It still commits writes, so it never steps down without a successor.
+    fn transfer_to_intact_member(&mut self, may_lead: impl Fn(u64) -> bool) {
+        let peers = self.progress();
+        let keeps_up = |id: u64| peers.iter().any(|peer| peer.id == id && peer.keeps_up);
+        let is_eligible = |id: u64| self.health.reports_no_fault(id) && keeps_up(id) && may_lead(id);
+        let Some(to) = select_successor(self.options.id, &self.view().voters, &peers, is_eligible) else {
+            return;
+        };
+        self.resignation = Some(Resignation {
+            term: self.node.raft.term,
+            tick: self.tick,
+        });
+        tracing::warn!(to, "this leader cannot read its store, transferring leadership");
+        self.node.transfer_leader(to);
+    }
+
     fn fitter_successor(&self, reason: Impairment, may_lead: impl Fn(u64) -> bool) -> Option<u64> {
         let raft = &self.node.raft;
         let is_fit = |id: u64| id != raft.id && self.responds(id) && self.health.is_fitter(id, reason);
@@ -182,6 +209,7 @@ impl Consensus {
     /// Whether this member gives its peers a head start in elections. It still votes, and it leads again if no peer can.
     pub(super) fn abstains(&self) -> bool {
         let duration = ABSTENTION_TIMEOUTS * self.options.election_ticks as u64;
-        self.resignation.is_some_and(|resignation| self.tick < resignation.tick + duration) && !mutant!(NeverAbstain)
+        let has_resigned = self.resignation.is_some_and(|resignation| self.tick < resignation.tick + duration);
+        (has_resigned || self.health.has_failed_read()) && !mutant!(NeverAbstain)
     }
 }

@@ -61,6 +61,15 @@ pub enum ProposeError {
 }
 
 impl Unavailable {
+    /// Returns the error of a member whose engine has failed a read. Clients retry it on another member.
+    pub(crate) fn of_failed_read() -> Unavailable {
+        Unavailable::NotReady(
+            "this member cannot read its store, because of corruption or an I/O error: check its log and its disk, then replace the \
+             member, or restore a backup if no member is intact"
+                .into(),
+        )
+    }
+
     /// Returns the error for a data request to a witness.
     pub fn of_witness() -> Unavailable {
         Unavailable::NotReady("this member is a witness and serves no data: use another member".into())

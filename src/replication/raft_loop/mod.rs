@@ -31,6 +31,7 @@ mod quotas;
 mod reach;
 mod read_gate;
 mod renewals;
+mod request_memory;
 mod shared;
 mod stages;
 #[cfg(test)]

@@ -105,6 +105,8 @@ pub(crate) struct StorageQuota {
     /// Error message while disk space is low.
     rejection: RwLock<Option<String>>,
     memory: RwLock<MemoryUse>,
+    /// The part of [`MemoryUse::for_requests`] that requests in flight have reserved.
+    pub(super) reserved_bytes: AtomicU64,
 }
 
 /// The last comparison of the memory store with the memory of this member.
@@ -114,6 +116,8 @@ pub(crate) struct MemoryUse {
     pub(crate) percent: u64,
     pub(crate) limit_bytes: u64,
     pub(crate) rejects_writes: bool,
+    /// The memory that deletions and the keys of lists can take. `None` if this member rejects none of them.
+    pub(crate) for_requests: Option<u64>,
 }
 
 /// Metrics and progress counters of the worker threads.
@@ -218,6 +222,7 @@ impl NodeShared {
                 max_store_bytes: parts.max_store_bytes,
                 rejection: RwLock::new(None),
                 memory: RwLock::default(),
+                reserved_bytes: AtomicU64::new(0),
             },
             prefix_quotas: PrefixQuotas::default(),
             backup: OnceLock::new(),
@@ -472,6 +477,16 @@ impl NodeShared {
     /// Returns the reason for a quarantine: this member has diverged, or no majority agrees on the state.
     pub(crate) fn quarantine(&self) -> Option<String> {
         self.reader.divergence(self.id).or_else(|| self.reader.disagreement())
+    }
+
+    /// Fails if the store has failed a read, and clients have a better member. Such a member leads only if no intact member can.
+    ///
+    /// A response that is sent in chunks needs this check, because clients do not retry it after its start.
+    pub(crate) fn check_store(&self) -> Result<(), Unavailable> {
+        if self.reader.has_failed_read() && self.leader().is_some_and(|leader| leader != self.id) {
+            return Err(Unavailable::of_failed_read());
+        }
+        Ok(())
     }
 
     /// Fails if requests must not be served from the local state.

@@ -229,6 +229,7 @@ impl<F> Replica<F> {
 
     /// Updates the health verdict and acts on it. Called on every tick.
     pub(super) fn check_health(&mut self) {
+        self.core.set_failed_read(self.reader.has_failed_read());
         self.core
             .check_health(self.options.tick_ms, &self.observed.vitals, &self.observed.unreached_by);
         let reader = &self.reader;

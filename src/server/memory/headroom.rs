@@ -13,6 +13,8 @@ const MIN_RESERVE_BYTES: u64 = 64 << 20;
 const MAX_RESERVE_BYTES: u64 = 1 << 30;
 /// The memory of a busy member without keys: the log, its caches and the writes in flight.
 const BASE_BYTES: u64 = 128 << 20;
+/// The memory that deletions always get between two compactions. Otherwise, a member could never leave its reserve.
+const MIN_REQUEST_BYTES: u64 = 4 << 20;
 /// No write load takes memory faster.
 const MAX_BYTES_PER_MS: u64 = 2 << 20;
 
@@ -29,7 +31,7 @@ pub(super) struct Usage {
 
 impl Usage {
     /// The memory for reads, deletions and the writes in flight while the store is full.
-    fn reserve(self) -> u64 {
+    pub(super) fn reserve(self) -> u64 {
         (self.limit / 8).clamp(MIN_RESERVE_BYTES, MAX_RESERVE_BYTES).min(self.limit / 4)
     }
 
@@ -37,6 +39,18 @@ impl Usage {
     /// can take more, but no deletion would free that.
     fn used_for_store(self) -> u64 {
         self.used.min(BASE_BYTES + self.store + self.store / 2)
+    }
+
+    /// Returns the memory for deletions and the keys of lists. `growth` is that of a full store since its last compaction.
+    pub(super) fn for_requests(self, growth: Option<u64>) -> u64 {
+        let free = self.limit.saturating_sub(self.used_for_store());
+        match growth {
+            // The peers apply the same deletions, and can have less free memory.
+            Some(growth) => free
+                .saturating_sub(self.reserve() / 2)
+                .max(MIN_REQUEST_BYTES.saturating_sub(growth)),
+            None => free.max(MIN_REQUEST_BYTES),
+        }
     }
 
     /// Returns a time in which writes cannot take the free memory.
@@ -135,6 +149,19 @@ mod tests {
         let headroom = &mut full();
         assert_accepts(headroom, &[(480, 280), (492, 290)]);
         assert_eq!(percent(headroom, 512, 498, 296), FULL);
+    }
+
+    #[test]
+    fn each_compaction_permits_further_deletions() {
+        let usage = |used: u64| Usage {
+            limit: 256 << 20,
+            used: used << 20,
+            store: 170 << 20,
+        };
+        assert_eq!(usage(200).for_requests(None), 56 << 20);
+        assert_eq!(usage(210).for_requests(Some(9 << 20)), 14 << 20);
+        assert_eq!(usage(230).for_requests(Some(9 << 20)), 0);
+        assert_eq!(usage(250).for_requests(Some(0)), MIN_REQUEST_BYTES);
     }
 
     #[test]

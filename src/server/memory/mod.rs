@@ -44,7 +44,7 @@ fn problem(quota: u64, limit: Limit, is_etcd: bool) -> Option<String> {
     if is_etcd {
         return Some(format!(
             "--quota-backend-bytes does not fit into the {mebibytes} MiB of memory, so the kernel can kill this member before its store is full: \
-             set --quota-backend-bytes={fitting} or less, or replace the member with one that has METCD__STORE__BACKEND=rocksdb"
+             set --quota-backend-bytes={fitting} or less, or restart the member with METCD__STORE__BACKEND=rocksdb"
         ));
     }
     // With the default quota or none, and without a memory limit, the operator has chosen no size that could be wrong.
@@ -61,6 +61,26 @@ fn problem(quota: u64, limit: Limit, is_etcd: bool) -> Option<String> {
     ))
 }
 
+/// Fails if this process uses its reserve, so that a memory store of this size would be full.
+pub(super) fn check_reserve() -> std::io::Result<()> {
+    let root = Path::new("/");
+    let (Some(limit), Some(used)) = (system::limit(root), system::used(root)) else {
+        return Ok(());
+    };
+    let usage = Usage {
+        limit: limit.with_swap,
+        used,
+        store: 0,
+    };
+    if used + usage.reserve() > usage.limit {
+        return Err(std::io::Error::other(format!(
+            "the new store does not fit into {} MiB of memory",
+            usage.limit >> 20
+        )));
+    }
+    Ok(())
+}
+
 /// Compares the memory of this process with its limit.
 pub(super) async fn watch(config: Arc<Config>, shared: Arc<NodeShared>) {
     if !has_keys_in_memory(&config) {
@@ -72,6 +92,8 @@ pub(super) async fn watch(config: Arc<Config>, shared: Arc<NodeShared>) {
     let mut headroom = Headroom::default();
     let mut limit = system::limit(root);
     let mut limit_read_at = Instant::now();
+    // The size of the store when it became full, or at its last compaction.
+    let (mut full_bytes, mut compacted_revision) = (0, 0);
     loop {
         if limit_read_at.elapsed() >= READ_LIMIT_AFTER {
             limit = system::limit(root);
@@ -93,10 +115,16 @@ pub(super) async fn watch(config: Arc<Config>, shared: Arc<NodeShared>) {
             store: shared.store.bytes(),
         };
         let percent = headroom.percent_used(usage);
+        let is_full = percent == headroom::FULL;
+        if !is_full || compacted_revision != shared.reader.compacted_revision() {
+            (full_bytes, compacted_revision) = (usage.store, shared.reader.compacted_revision());
+        }
+        let growth = is_full.then(|| usage.store.saturating_sub(full_bytes));
         shared.quota.set_memory(MemoryUse {
+            for_requests: can_reject.then(|| usage.for_requests(growth)),
             percent,
             limit_bytes: limit.with_swap,
-            rejects_writes: can_reject && percent == headroom::FULL,
+            rejects_writes: can_reject && is_full,
         });
         tokio::time::sleep(usage.next_check()).await;
     }

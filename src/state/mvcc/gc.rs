@@ -143,7 +143,8 @@ fn collect(store: &dyn KvStore, candidate: &Candidate, is_kept: bool, oldest: &m
     }
     *oldest = *revision;
     let keeps_own = own.is_some_and(|own| is_kept || !own.is_tombstone);
-    for version in versions.iter().skip(usize::from(keeps_own)) {
+    // A reader can see a part of a batch, so a tombstone must outlast the versions that it hides.
+    for version in versions.iter().skip(usize::from(keeps_own)).rev() {
         let mut index_key = user.clone();
         index_key.extend_from_slice(&descending(version.revision));
         batch.delete(Table::Index, index_key);

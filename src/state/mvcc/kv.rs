@@ -7,7 +7,7 @@ use super::blocks::ScanSkip;
 use super::key::{IndexSpan, REVISION_LEN, as_bound, descending, escaped, last_of, push_escaped, row_key, split_index_key, unescape};
 use super::row::Version;
 use crate::state::error::StateError;
-use crate::storage::store::{KvStore, Order, Table};
+use crate::storage::store::{ATOMIC_SCAN_RECORDS, KvStore, Order, Table};
 
 /// Maximum records per store scan. Bounds the time for which an engine lock is held.
 const STEP: usize = 1000;
@@ -88,6 +88,7 @@ pub(in crate::state) fn walk(index: AsOf<'_>, mut span: IndexSpan, is_descending
         is_decided: true,
         ..Walk::default()
     };
+    let step = if is_descending { ATOMIC_SCAN_RECORDS } else { STEP };
     while !span.is_empty() {
         let mut seen = 0;
         walk.resume = Resume::Done;
@@ -99,7 +100,7 @@ pub(in crate::state) fn walk(index: AsOf<'_>, mut span: IndexSpan, is_descending
             &mut |index_key, record| {
                 seen += 1;
                 let flow = walk.see(index_key, record, visit);
-                if flow.is_continue() && (seen >= STEP || walk.dead_records >= SKIP_AFTER) {
+                if flow.is_continue() && (seen >= step || walk.dead_records >= SKIP_AFTER) {
                     walk.resume = Resume::Behind(index_key.to_vec());
                     return ControlFlow::Break(());
                 }
@@ -110,6 +111,11 @@ pub(in crate::state) fn walk(index: AsOf<'_>, mut span: IndexSpan, is_descending
             return Err(error);
         }
         let resume = std::mem::replace(&mut walk.resume, Resume::Done);
+        // Before the next step, garbage collection can delete the newer version or the tombstone that hides the candidate.
+        if is_descending && matches!(resume, Resume::Behind(_)) {
+            walk.candidate = newest_of_escaped(store, at, &mut walk.user)?;
+            walk.is_decided = true;
+        }
         if matches!(resume, Resume::Behind(_) | Resume::From(_)) && walk.dead_records >= SKIP_AFTER {
             walk.dead_records = 0;
             let way = match counts {

@@ -368,6 +368,16 @@ impl StateReader {
         self.shared.with(|published| published.idempotency.records)
     }
 
+    /// The logical size of all history that was ever compacted.
+    pub(crate) fn compacted_bytes(&self) -> u64 {
+        self.shared.with(|published| published.meta.forgotten_bytes)
+    }
+
+    /// Whether the engine has reported corruption or an I/O error to a reader.
+    pub(crate) fn has_failed_read(&self) -> bool {
+        self.shared.monitor.has_failed()
+    }
+
     /// Returns the reason for a quarantine if this member's state differs from the majority.
     pub fn divergence(&self, own_id: u64) -> Option<String> {
         self.judge_reports(|reports, voters| reports.divergence(own_id, voters))

@@ -24,6 +24,7 @@ use std::{
 use parking_lot::Mutex;
 
 use super::StoreError;
+use crate::config::StoreBackend;
 use crate::storage::disk;
 
 const FILE_NAME: &str = "STORE";
@@ -205,6 +206,53 @@ pub(super) fn claim(dir: &Path, engine: &str) -> Result<(), StoreError> {
 /// Rejects a directory of another engine or format.
 pub(super) fn check(dir: &Path, engine: &str) -> Result<(), StoreError> {
     read(dir, engine).map(drop)
+}
+
+/// Returns the engine that owns a directory, if any.
+pub(crate) fn stored_backend(dir: &Path) -> Result<Option<StoreBackend>, StoreError> {
+    let path = dir.join(FILE_NAME);
+    let text = match fs::read_to_string(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        text => text.map_err(|error| io_error("reading", &path, error))?,
+    };
+    let backend = checked_body(&text).and_then(|body| StoreBackend::named(field(body, "engine")?));
+    backend
+        .map(Some)
+        .ok_or_else(|| StoreError::Corrupt(format!("{} is corrupted", path.display())))
+}
+
+/// Moves the closed store in `next` to `dir`, which belongs to another engine until the last rename.
+pub(crate) fn adopt(next: &Path, dir: &Path) -> Result<(), StoreError> {
+    let failed = |error| io_error("moving", next, error);
+    for entry in fs::read_dir(next)
+        .and_then(Iterator::collect::<io::Result<Vec<_>>>)
+        .map_err(failed)?
+    {
+        if entry.file_name() != FILE_NAME {
+            fs::rename(entry.path(), dir.join(entry.file_name())).map_err(failed)?;
+        }
+    }
+    sync_dir(dir)?;
+    fs::rename(next.join(FILE_NAME), dir.join(FILE_NAME)).map_err(failed)?;
+    sync_dir(dir)?;
+    sync_dir(next)
+}
+
+/// Removes the files that do not belong to `owner`.
+pub(crate) fn remove_other_engines(dir: &Path, owner: StoreBackend) -> Result<(), StoreError> {
+    let failed = |error| io_error("removing the other store from", dir, error);
+    for entry in fs::read_dir(dir).map_err(failed)? {
+        let name = entry.map_err(failed)?.file_name().to_string_lossy().into_owned();
+        if name == CLEAN_NAME && owner != StoreBackend::Sled {
+            fs::remove_file(dir.join(name)).map_err(failed)?;
+        } else if let Some((engine, generation)) = name.split_once('-')
+            && generation.parse::<u64>().is_ok()
+            && StoreBackend::named(engine).is_some_and(|engine| engine != owner)
+        {
+            remove_tree(&dir.join(name))?;
+        }
+    }
+    sync_dir(dir)
 }
 
 /// The marker, if there is one.

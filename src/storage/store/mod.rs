@@ -1,7 +1,7 @@
 //! Storage engines of the state machine: the ordered, byte-keyed [`KvStore`] trait and its three implementations.
 //!
 //! *Invariants*
-//! - [`KvStore::write`] is atomic, even across a crash.
+//! - [`KvStore::write`] is atomic across a crash. A concurrent reader can see only the first changes of a large batch.
 //! - A batch is visible to all readers when `write` returns, and durable only after [`KvStore::sync`]. The write-ahead log makes commits
 //!   durable, so the store needs a sync only before log compaction (rule 11).
 //! - Synced data survives a crash only if [`KvStore::survives_crashes`] is true. Other engines reopen empty unless [`KvStore::close`] was
@@ -11,6 +11,7 @@
 
 mod files;
 mod memory;
+mod monitored;
 mod open;
 #[cfg(feature = "rocksdb")]
 mod rocksdb;
@@ -22,12 +23,17 @@ mod conformance;
 
 use std::{ops::Bound, ops::ControlFlow, sync::Arc};
 
+pub(crate) use files::{adopt, remove_other_engines, stored_backend};
 pub use memory::MemoryStore;
+pub(crate) use monitored::Monitored;
 pub use open::{check, open};
 pub use scratch::Scratch;
 
 /// Maximum length of a record key. A user key has at most 4 KiB, escaping can double it, and the revision is appended.
 pub const MAX_KEY_BYTES: usize = 12 * 1024;
+
+/// No write takes effect between the first records of a descending scan, up to this number.
+pub(crate) const ATOMIC_SCAN_RECORDS: usize = 256;
 
 /// A separate key space of the store, sorted in byte order. Engines can implement it with a prefix byte.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -139,7 +145,7 @@ pub type KeyRange<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
 /// Called with key and value of each record of a scan.
 pub type Visitor<'a> = &'a mut (dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a);
 
-/// A local engine failure. It stops the member and is never the result of a command.
+/// A local engine failure. It stops the member if apply meets it, and is never the result of a command.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub enum StoreError {

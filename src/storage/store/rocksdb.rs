@@ -184,7 +184,9 @@ impl KvStore for RocksDbStore {
         }
         // The history is large, and is deleted in write order, which RocksDB compacts automatically.
         let is_swept = table != Table::Revision;
-        if is_swept && (self.cache.scan(&mut rest, order, visit).is_break() || rest.is_empty()) {
+        // The iterator must continue in the state that the cache had.
+        let delayed_writes = if is_swept { self.cache.delay_writes() } else { None };
+        if delayed_writes.is_some() && (self.cache.scan(&mut rest, order, visit).is_break() || rest.is_empty()) {
             return Ok(());
         }
         let mut read = ReadOptions::default();
@@ -193,6 +195,7 @@ impl KvStore for RocksDbStore {
         let passed_before = passed_tombstones();
         let mut visited = 0;
         let mut records = db.raw_iterator_opt(read);
+        drop(delayed_writes);
         match order {
             Order::Asc => records.seek_to_first(),
             Order::Desc => records.seek_to_last(),
@@ -309,6 +312,11 @@ fn upper_bound(table: Table, high: Bound<&[u8]>) -> Vec<u8> {
 fn failed(error: rocksdb::Error) -> StoreError {
     if error.kind() == rocksdb::ErrorKind::Corruption {
         StoreError::Corrupt(format!("rocksdb: {error}"))
+    } else if error.kind() == rocksdb::ErrorKind::IOError {
+        StoreError::Io {
+            what: "rocksdb".into(),
+            source: std::io::Error::other(error),
+        }
     } else {
         StoreError::Engine(format!("rocksdb: {error}"))
     }

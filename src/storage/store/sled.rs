@@ -1,16 +1,18 @@
 //! The sled store engine, with additional safeguards. sled 0.34 is not durable on Linux and can silently lose flushed data. After a power
 //! failure it can recover any subset of the unsynced writes, so its contents are trusted only after a clean close.
 //!
-//! All tables share one tree, so that `apply_batch` is atomic across tables. Tree keys:
+//! All tables share one tree. Tree keys:
 //! ```text
 //! tag | key                    head: total length and first bytes of the value
 //! tag + 0x80 | key | n (u16)   chunk n = 1, 2, … of a value longer than a head
-//! 0                            number of the newest batch
+//! 0                            number of the newest batch at the last close
 //! ```
 //!
 //! *Invariants*
 //! - Every tree value has a CRC32C over its tree key, batch number and bytes, which is verified on every read (rule 8). A record with
-//!   chunks from different batches is reread, and is reported as corrupted if the mismatch persists.
+//!   chunks from different batches is corrupted.
+//! - The store uses no batch of sled, which queues any number of writes ([`MAX_UNFLUSHED_BYTES`]) and blocks the sled of the log.
+//!   A lock keeps readers from seeing a part of a record or of a small batch.
 //! - `sync` calls sled's flush (which only writes), then fsyncs `blobs/`, then fdatasyncs `db` through a separate descriptor.
 //! - `close` syncs all pending writes and creates the `CLEAN` marker with the newest batch number. No writes follow. `open` removes the
 //!   marker before sled touches a file. A generation without a matching marker is discarded and rebuilt from a snapshot and the log.
@@ -23,7 +25,6 @@ mod escape;
 
 use std::{
     borrow::Cow,
-    collections::BTreeMap,
     fs::{self, File},
     ops::{Bound, ControlFlow},
     os::unix::fs::MetadataExt,
@@ -34,11 +35,11 @@ use std::{
     },
 };
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use self::escape::{escape, unescape};
 use super::files::{CleanClose, StoreDir, disk_bytes, io_error, sync_dir};
-use super::{KeyRange, KvStore, Op, Order, StoreError, Table, Visitor, WriteBatch, check_keys};
+use super::{ATOMIC_SCAN_RECORDS, KeyRange, KvStore, Op, Order, StoreError, Table, Visitor, WriteBatch, check_keys};
 use crate::storage::{disk, engines};
 use crate::telemetry::Progress;
 
@@ -55,8 +56,11 @@ const CHUNK_HEADER: usize = 12;
 const CHUNK_TAG: u8 = 0x80;
 const BATCH_KEY: &[u8] = &[0];
 const MAX_VALUE_BYTES: usize = CHUNK_BYTES * u16::MAX as usize;
-/// Maximum attempts to read a record that is modified concurrently. Each retry requires another write to the same record.
-const READ_ATTEMPTS: usize = 100;
+/// The changes between two waits for sled's writes. If these writes occupy all seven threads of sled, a queued truncation never runs, and
+/// sled waits for it with a lock that the writes need.
+const MAX_UNFLUSHED_BYTES: usize = SEGMENT_BYTES / 2;
+/// The smallest size that a change counts for, because sled also rewrites its leaf after ten changes.
+const MIN_CHANGE_BYTES: usize = 2048;
 /// Records between two flushes of a copy. Their values fill at most half a segment.
 const COPIED_PER_FLUSH: u64 = 256;
 /// A copy stops at this free disk space, which the log needs.
@@ -71,6 +75,8 @@ pub struct SledStore {
     engine: RwLock<Engine>,
     /// Serialises writers.
     writer: Mutex<Writer>,
+    /// A writer has this lock exclusively. It follows the other locks.
+    records: RwLock<()>,
     /// Last measured size of `blobs/`.
     blob_bytes: AtomicU64,
 }
@@ -78,6 +84,8 @@ pub struct SledStore {
 #[derive(Debug)]
 struct Writer {
     newest_batch: u64,
+    /// See [`MAX_UNFLUSHED_BYTES`].
+    unflushed_bytes: usize,
     /// The `CLEAN` marker exists, so further writes are not allowed.
     closed: bool,
 }
@@ -119,8 +127,10 @@ impl SledStore {
             engine: RwLock::new(engine),
             writer: Mutex::new(Writer {
                 newest_batch,
+                unflushed_bytes: 0,
                 closed: false,
             }),
+            records: RwLock::new(()),
             blob_bytes: AtomicU64::new(0),
         };
         store.measure_blobs();
@@ -131,26 +141,6 @@ impl SledStore {
         self.blob_bytes
             .store(disk_bytes(&self.files.current().join("blobs")), Ordering::Relaxed);
     }
-
-    /// Adds one operation to the tree's batch: heads and chunks to write, chunks of the former value to remove.
-    fn plan(engine: &Engine, op: &Op, number: u64, tree: &mut sled::Batch) -> Result<(), StoreError> {
-        let head_key = head_key(op.table(), op.key());
-        let chunks_before = match engine.db.get(engine.stored_key(&head_key)).map_err(failed)? {
-            Some(head) => Head::decode(&head_key, &head)?.chunks(),
-            None => 0,
-        };
-        let chunks_now = match op {
-            Op::Put { value, .. } => put_record(engine, tree, op, &head_key, value, number)?,
-            Op::Delete { .. } => {
-                tree.remove(engine.stored_key(&head_key));
-                0
-            }
-        };
-        for n in chunks_now + 1..=chunks_before {
-            tree.remove(engine.stored_key(&chunk_key(op.table(), op.key(), n)));
-        }
-        Ok(())
-    }
 }
 
 impl Writer {
@@ -160,30 +150,65 @@ impl Writer {
         }
         Ok(())
     }
+
+    /// Writes the head and the chunks of a record, and removes the further chunks of its former value.
+    fn apply(&mut self, engine: &Engine, op: &Op) -> Result<(), StoreError> {
+        let (head_key, batch) = (head_key(op.table(), op.key()), self.newest_batch);
+        let mut chunks = 0;
+        let former_head = match op {
+            Op::Put { table, key, value } => {
+                let mut parts = value.chunks(CHUNK_BYTES);
+                let total = (value.len() as u32).to_le_bytes();
+                let head = seal(&head_key, batch, &[&total, parts.next().unwrap_or_default()]);
+                for part in parts {
+                    chunks += 1;
+                    let chunk_key = chunk_key(*table, key, chunks);
+                    self.set(engine, &chunk_key, Some(seal(&chunk_key, batch, &[part])))?;
+                }
+                self.set(engine, &head_key, Some(head))?
+            }
+            Op::Delete { .. } => self.set(engine, &head_key, None)?,
+        };
+        let Some(former_head) = former_head else { return Ok(()) };
+        for n in chunks + 1..=Head::decode(&head_key, &former_head)?.chunks() {
+            self.set(engine, &chunk_key(op.table(), op.key(), n), None)?;
+        }
+        Ok(())
+    }
+
+    /// Sets or removes a tree value, and returns the former one.
+    fn set(&mut self, engine: &Engine, tree_key: &[u8], sealed: Option<Vec<u8>>) -> Result<Option<sled::IVec>, StoreError> {
+        // Only a very large record gets here. Its readers must wait for the disk.
+        if self.unflushed_bytes >= 2 * MAX_UNFLUSHED_BYTES {
+            self.flush(engine)?;
+        }
+        self.unflushed_bytes += MIN_CHANGE_BYTES.max(tree_key.len() + sealed.as_ref().map_or(0, Vec::len));
+        let stored_key = engine.stored_key(tree_key);
+        let former = match sealed {
+            Some(sealed) => engine.db.insert(stored_key, sealed),
+            None => engine.db.remove(stored_key),
+        };
+        former.map_err(failed)
+    }
+
+    fn flush(&mut self, engine: &Engine) -> Result<(), StoreError> {
+        self.unflushed_bytes = 0;
+        engine.db.flush().map(drop).map_err(failed)
+    }
 }
 
-/// Writes the head and chunks. Returns the number of continuation chunks.
-fn put_record(engine: &Engine, tree: &mut sled::Batch, op: &Op, head_key: &[u8], value: &[u8], number: u64) -> Result<usize, StoreError> {
-    if value.len() > MAX_VALUE_BYTES {
-        return Err(StoreError::Engine(format!(
-            "a value of {} bytes is over the limit of {MAX_VALUE_BYTES}",
-            value.len()
-        )));
+fn check_values(batch: &WriteBatch) -> Result<(), StoreError> {
+    for op in &batch.ops {
+        if let Op::Put { value, .. } = op
+            && value.len() > MAX_VALUE_BYTES
+        {
+            return Err(StoreError::Engine(format!(
+                "a value of {} bytes is over the limit of {MAX_VALUE_BYTES}",
+                value.len()
+            )));
+        }
     }
-    let mut parts = value.chunks(CHUNK_BYTES);
-    let total = (value.len() as u32).to_le_bytes();
-    tree.insert(
-        engine.stored_key(head_key),
-        seal(head_key, number, &[&total, parts.next().unwrap_or_default()]),
-    );
-    let mut chunks = 0;
-    for part in parts {
-        chunks += 1;
-        let key = chunk_key(op.table(), op.key(), chunks);
-        let sealed = seal(&key, number, &[part]);
-        tree.insert(engine.stored_key(&key), sealed);
-    }
-    Ok(chunks)
+    Ok(())
 }
 
 impl Engine {
@@ -290,7 +315,7 @@ impl Engine {
             let (tree_key, sealed) = record.map_err(failed)?;
             unseal(&tree_key, &sealed)?;
             copy.db.insert(escape(&tree_key), sealed).map_err(failed)?;
-            // As in `write`, queued writes must not occupy all threads of sled.
+            // See `MAX_UNFLUSHED_BYTES`.
             if count.is_multiple_of(COPIED_PER_FLUSH) {
                 copy.db.flush().map_err(failed)?;
                 check_space_for_copy(dir)?;
@@ -337,7 +362,7 @@ impl Engine {
         self.file.sync_data().map_err(|error| io_error("syncing", &dir.join("db"), error))
     }
 
-    /// Joins the chunks of a value. Returns `None` if the record was modified concurrently.
+    /// Joins the chunks of a value. Returns `None` if one of them is missing.
     fn assemble(&self, table: Table, key: &[u8], head: &Head<'_>) -> Result<Option<Vec<u8>>, StoreError> {
         let mut value = Vec::with_capacity(head.total);
         value.extend_from_slice(head.bytes);
@@ -360,19 +385,17 @@ impl Engine {
 
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Arc<[u8]>>, StoreError> {
         let head_key = head_key(table, key);
-        for _ in 0..READ_ATTEMPTS {
-            let Some(sealed) = self.db.get(self.stored_key(&head_key)).map_err(failed)? else {
-                return Ok(None);
-            };
-            let head = Head::decode(&head_key, &sealed)?;
-            if head.chunks() == 0 {
-                return head.whole(&head_key).map(|bytes| Some(bytes.into()));
-            }
-            if let Some(value) = self.assemble(table, key, &head)? {
-                return Ok(Some(value.into()));
-            }
+        let Some(sealed) = self.db.get(self.stored_key(&head_key)).map_err(failed)? else {
+            return Ok(None);
+        };
+        let head = Head::decode(&head_key, &sealed)?;
+        if head.chunks() == 0 {
+            return head.whole(&head_key).map(|bytes| Some(bytes.into()));
         }
-        Err(damaged("chunks are missing", &head_key))
+        match self.assemble(table, key, &head)? {
+            Some(value) => Ok(Some(value.into())),
+            None => Err(damaged("chunks are missing", &head_key)),
+        }
     }
 
     /// Passes one record to the visitor. Skips a record that was removed concurrently.
@@ -415,7 +438,9 @@ fn sync_files(dir: &Path) -> Result<(), StoreError> {
 
 impl KvStore for SledStore {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Arc<[u8]>>, StoreError> {
-        self.engine.read().get(table, key)
+        let engine = self.engine.read();
+        let _records = self.records.read();
+        engine.get(table, key)
     }
 
     fn scan(&self, table: Table, range: KeyRange<'_>, order: Order, visit: Visitor<'_>) -> Result<(), StoreError> {
@@ -425,7 +450,13 @@ impl KvStore for SledStore {
         let engine = self.engine.read();
         let stored = |key: Vec<u8>| engine.stored_key(&key);
         let mut records = engine.db.range((low.map(stored), high.map(stored)));
+        let (mut lock, mut count) = (self.records.read(), 0);
         loop {
+            if count == ATOMIC_SCAN_RECORDS {
+                RwLockReadGuard::bump(&mut lock);
+                count = 0;
+            }
+            count += 1;
             let next = match order {
                 Order::Asc => records.next(),
                 Order::Desc => records.next_back(),
@@ -440,21 +471,22 @@ impl KvStore for SledStore {
 
     fn write(&self, batch: WriteBatch) -> Result<(), StoreError> {
         check_keys(&batch)?;
+        check_values(&batch)?;
         let mut writer = self.writer.lock();
         writer.check_open()?;
         let engine = self.engine.read();
-        let number = writer.newest_batch + 1;
-        let last_ops: BTreeMap<_, _> = batch.ops.iter().map(|op| ((op.table(), op.key()), op)).collect();
-        let mut tree = sled::Batch::default();
-        for op in last_ops.values() {
-            SledStore::plan(&engine, op, number, &mut tree)?;
+        writer.newest_batch += 1;
+        // A small batch then needs no flush, and stays atomic for readers.
+        if writer.unflushed_bytes >= MAX_UNFLUSHED_BYTES / 4 * 3 {
+            writer.flush(&engine)?;
         }
-        tree.insert(BATCH_KEY, seal(BATCH_KEY, number, &[]));
-        // Waits until the previous batch is written. Each batch queues writes for sled's seven threads. If writes occupy all threads,
-        // a queued truncation never runs, and sled waits for it with a lock that those writes need.
-        engine.db.flush().map_err(failed)?;
-        engine.db.apply_batch(tree).map_err(failed)?;
-        writer.newest_batch = number;
+        let mut lock = self.records.write();
+        for op in &batch.ops {
+            if writer.unflushed_bytes >= MAX_UNFLUSHED_BYTES {
+                RwLockWriteGuard::unlocked_fair(&mut lock, || writer.flush(&engine))?;
+            }
+            writer.apply(&engine, op)?;
+        }
         Ok(())
     }
 
@@ -484,6 +516,7 @@ impl KvStore for SledStore {
             has_escaped_keys: engine.has_escaped_keys,
             is_being_copied: false,
         };
+        writer.set(&engine, BATCH_KEY, Some(seal(BATCH_KEY, closed.batch, &[])))?;
         engine.mark_clean(&self.files, closed)?;
         writer.closed = true;
         Ok(())
@@ -621,208 +654,4 @@ fn failed(error: sled::Error) -> StoreError {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn write(store: &SledStore, keys: std::ops::Range<u64>, key_len: usize, value_len: usize) {
-        for i in keys {
-            let mut key = i.to_be_bytes().to_vec();
-            key.resize(key_len, b'k');
-            let mut batch = WriteBatch::default();
-            batch.put(Table::Revision, key, vec![i as u8; value_len]);
-            store.write(batch).unwrap();
-        }
-    }
-
-    fn blobs(store: &SledStore) -> usize {
-        fs::read_dir(store.files.current().join("blobs")).unwrap().count()
-    }
-
-    #[test]
-    fn large_values_and_long_keys_leave_no_blobs() {
-        let dir = tempfile::tempdir().unwrap();
-        let store = SledStore::open(dir.path(), DEFAULT_CACHE_BYTES).unwrap();
-        write(&store, 0..8, 12, 1 << 20);
-        write(&store, 100..400, super::super::MAX_KEY_BYTES, 5000);
-        write(&store, 0..8, 12, 1 << 19);
-        store.sync().unwrap();
-        assert_eq!(blobs(&store), 0);
-    }
-
-    #[test]
-    fn only_the_newest_batch_waits_for_the_threads_of_sled() {
-        let dir = tempfile::tempdir().unwrap();
-        let store = open(dir.path());
-        // All batches fit into the first segment, so no padding counts.
-        for _ in 0..20 {
-            (0..25).for_each(|_| write(&store, 0..1, 12, 1000));
-            let unwritten = store.engine.read().db.flush().unwrap();
-            assert!(unwritten < 4000, "{unwritten} bytes");
-        }
-    }
-
-    fn open(dir: &Path) -> SledStore {
-        SledStore::open(dir, DEFAULT_CACHE_BYTES).unwrap()
-    }
-
-    fn records(store: &SledStore) -> usize {
-        let mut count = 0;
-        let all = (Bound::Unbounded, Bound::Unbounded);
-        let count_one = &mut |_: &[u8], _: &[u8]| {
-            count += 1;
-            ControlFlow::Continue(())
-        };
-        store.scan(Table::Revision, all, Order::Asc, count_one).unwrap();
-        count
-    }
-
-    #[test]
-    fn closed_store_reopens_and_consumes_the_clean_marker() {
-        let dir = tempfile::tempdir().unwrap();
-        let mark = dir.path().join("CLEAN");
-        for round in 0..3 {
-            let store = open(dir.path());
-            assert!(!mark.exists(), "a crash from here on must be seen");
-            assert_eq!(records(&store), round as usize * 10);
-            write(&store, round * 10..(round + 1) * 10, 12, 6000);
-            store.close().unwrap();
-            store.close().unwrap();
-            assert!(mark.exists());
-            assert_eq!(records(&store), (round as usize + 1) * 10, "it can still be read");
-        }
-    }
-
-    /// Closes a store as 0.5.0 does, with 400 keys that defeat its descending scan.
-    fn close_unescaped(dir: &Path, is_corrupted: bool) -> Vec<Vec<u8>> {
-        let store = open(dir);
-        let keys = Vec::from_iter((0..400_u64).map(|n| [&[(n / 40) as u8][..], &(u64::MAX - 39 + n % 40).to_be_bytes()].concat()));
-        let db = &store.engine.read().db;
-        for key in &keys {
-            let tree_key = head_key(Table::Revision, key);
-            let mut sealed = seal(&tree_key, 0, &[&9_u32.to_le_bytes(), key]);
-            sealed[0] ^= u8::from(is_corrupted && *key == keys[300]);
-            db.insert(tree_key, sealed).unwrap();
-        }
-        store.close().unwrap();
-        let marker = "generation 1\nbatch 0";
-        fs::write(
-            dir.join("CLEAN"),
-            format!("{marker}\ncrc32c {:08x}\n", crc32c::crc32c(marker.as_bytes())),
-        )
-        .unwrap();
-        keys
-    }
-
-    #[test]
-    fn store_with_unescaped_keys_is_copied_once() {
-        let dir = tempfile::tempdir().unwrap();
-        let keys = close_unescaped(dir.path(), false);
-        for _ in 0..2 {
-            let store = open(dir.path());
-            let mut unseen = keys.clone();
-            let check = &mut |key: &[u8], value: &[u8]| {
-                assert!(key == value && key == unseen.pop().unwrap());
-                ControlFlow::Continue(())
-            };
-            store
-                .scan(Table::Revision, (Bound::Unbounded, Bound::Unbounded), Order::Desc, check)
-                .unwrap();
-            assert!(unseen.is_empty());
-            assert!(store.files.current().ends_with("sled-2") && !dir.path().join("sled-1").exists());
-            store.close().unwrap();
-            let marker = fs::read_to_string(dir.path().join("CLEAN")).unwrap();
-            assert!(!marker.contains("\nbatch "), "0.5.0 would read the escaped keys: {marker}");
-        }
-    }
-
-    #[test]
-    fn store_that_cannot_be_copied_keeps_its_records_and_its_format() {
-        let dir = tempfile::tempdir().unwrap();
-        let keys = close_unescaped(dir.path(), true);
-        for expected in [&keys[0][..], b"new"] {
-            let store = open(dir.path());
-            assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "STORE and one generation");
-            assert_eq!(store.get(Table::Revision, &keys[0]).unwrap().as_deref(), Some(expected));
-            let mut batch = WriteBatch::default();
-            batch.put(Table::Revision, keys[0].clone(), *b"new");
-            store.write(batch).unwrap();
-            store.close().unwrap();
-        }
-    }
-
-    #[test]
-    fn store_survives_a_crash_before_the_switch_to_its_copy() {
-        let dir = tempfile::tempdir().unwrap();
-        let keys = close_unescaped(dir.path(), false);
-        let files = StoreDir::open(dir.path(), "sled").unwrap();
-        let closed = files.take_clean().unwrap().unwrap();
-        let engine = Engine::open(&files.current(), DEFAULT_CACHE_BYTES).unwrap();
-        engine.escaped_copy(&files, DEFAULT_CACHE_BYTES, closed).unwrap();
-        drop(engine);
-        // The copy can be the cause of the crash, so only the second start repeats it.
-        for is_copied in [false, true] {
-            let store = open(dir.path());
-            assert_eq!(records(&store), keys.len());
-            assert_eq!(store.engine.read().has_escaped_keys, is_copied);
-            store.close().unwrap();
-        }
-    }
-
-    #[test]
-    fn rule_13_unclosed_store_is_discarded_even_if_synced() {
-        let dir = tempfile::tempdir().unwrap();
-        let store = open(dir.path());
-        write(&store, 0..10, 12, 100);
-        store.close().unwrap();
-        drop(store);
-        let store = open(dir.path());
-        assert_eq!(records(&store), 10);
-        write(&store, 10..20, 12, 100);
-        store.sync().unwrap();
-        drop(store);
-        let store = open(dir.path());
-        assert_eq!(records(&store), 0);
-        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "STORE and one generation");
-        write(&store, 0..5, 12, 100);
-        store.close().unwrap();
-        drop(store);
-        assert_eq!(records(&open(dir.path())), 5);
-    }
-
-    #[test]
-    fn stale_or_corrupted_store_is_discarded() {
-        type Harm = fn(&Path, &Path);
-        let older: Harm = |db, before| assert!(fs::copy(before, db).unwrap() > 0);
-        let truncated: Harm = |db, _| File::options().write(true).open(db).unwrap().set_len(SEGMENT_BYTES as u64).unwrap();
-        for harm in [older, truncated] {
-            let dir = tempfile::tempdir().unwrap();
-            let store = open(dir.path());
-            write(&store, 0..10, 12, 100);
-            store.sync().unwrap();
-            let (db, before) = (store.files.current().join("db"), dir.path().join("before"));
-            fs::copy(&db, &before).unwrap();
-            write(&store, 10..1000, 12, 5000);
-            store.close().unwrap();
-            drop(store);
-            // Wait until sled has released its file, which happens asynchronously after the drop.
-            drop(engines::sled::open(sled::Config::new().segment_size(SEGMENT_BYTES), db.parent().unwrap()).unwrap());
-            harm(&db, &before);
-            // sled panics on some corruption. That is acceptable, because the process exits without serving data.
-            let found = std::panic::catch_unwind(|| records(&open(dir.path())));
-            assert!(matches!(found, Ok(0) | Err(_)), "{found:?}");
-        }
-    }
-
-    #[test]
-    fn nothing_is_written_after_the_close() {
-        let dir = tempfile::tempdir().unwrap();
-        let store = open(dir.path());
-        write(&store, 0..1, 12, 100);
-        store.close().unwrap();
-        let mut batch = WriteBatch::default();
-        batch.put(Table::Revision, *b"late", *b"1");
-        assert!(store.write(batch).is_err() && store.clear().is_err());
-        drop(store);
-        assert_eq!(records(&open(dir.path())), 1);
-    }
-}
+mod tests;

@@ -220,6 +220,20 @@ impl Health {
         self.report_of(id).commit_index
     }
 
+    pub(super) fn set_failed_read(&mut self, has_failed_read: bool) {
+        self.own_report.has_failed_read = has_failed_read;
+    }
+
+    pub(super) fn has_failed_read(&self) -> bool {
+        self.own_report.has_failed_read
+    }
+
+    /// Whether the peer has reported in this term that it has no fault.
+    pub(super) fn reports_no_fault(&self, id: u64) -> bool {
+        let report = self.report_of(id);
+        report.commit_index > 0 && report.impairment.is_none() && !report.has_failed_read
+    }
+
     pub(super) fn reports_long_wait(&self, id: u64) -> bool {
         self.report_of(id).longest_wait_ms >= MIN_PERIOD_MS / 2
     }

@@ -17,7 +17,12 @@ pub(super) struct Report {
     /// The longest recent wait for the CPU, the disk or the store.
     pub(super) longest_wait_ms: u64,
     pub(super) impairment: Option<Impairment>,
+    /// The store has failed a read. An impairment hides this.
+    pub(super) has_failed_read: bool,
 }
+
+/// The value of `log_term` for [`Report::has_failed_read`]. It names no resource, so older releases ignore it.
+const FAILED_READ: u64 = 1;
 
 fn carries_report(message: &Message) -> bool {
     use MessageType::{MsgHeartbeat, MsgHeartbeatResponse, MsgTimeoutNow};
@@ -35,6 +40,8 @@ impl Report {
         if let Some(impairment) = self.impairment {
             message.log_term = 2 * impairment.resource as u64 + u64::from(impairment.stalled);
             message.commit_term = impairment.seconds;
+        } else if self.has_failed_read {
+            message.log_term = FAILED_READ;
         }
     }
 
@@ -47,6 +54,7 @@ impl Report {
             commit_index: message.index,
             is_blocked: message.reject,
             longest_wait_ms: message.reject_hint,
+            has_failed_read: message.log_term == FAILED_READ,
             impairment: resource.map(|resource| Impairment {
                 member: message.from,
                 resource,

@@ -29,7 +29,7 @@ use table::Step;
 /// Maximum changes per lock acquisition. Bounds the wait time of readers.
 const OPS_PER_HOLD: usize = 1024;
 /// Maximum records scanned per lock acquisition.
-const RECORDS_PER_HOLD: usize = 256;
+const RECORDS_PER_HOLD: usize = super::ATOMIC_SCAN_RECORDS;
 
 /// Page capacity for sequential inserts.
 const LARGE_PAGE: u16 = 16 * 1024;

@@ -65,9 +65,15 @@ struct Loading {
 }
 
 impl RangeCache {
+    /// Delays the writes to the cached ranges until the result is dropped. Returns `None` during a stalled write.
+    pub(super) fn delay_writes(&self) -> Option<impl Sized> {
+        self.0.try_read_for(PATIENCE)
+    }
+
     /// Visits the cached records with which a scan begins, without their tags, and removes that part from `rest`.
     pub(super) fn scan(&self, rest: &mut Span, order: Order, visit: Visitor<'_>) -> ControlFlow<()> {
-        let Some(copies) = self.0.try_read_for(PATIENCE) else {
+        // The caller can already hold the lock.
+        let Some(copies) = self.0.try_read_recursive_for(PATIENCE) else {
             return ControlFlow::Continue(());
         };
         let found = match order {

@@ -1,0 +1,54 @@
+//! Decides whether a start changes the store, and bounds the disk space and the memory of that change.
+
+use std::io;
+
+use super::{ServerError, memory};
+use crate::config::{Config, StoreBackend};
+use crate::datadir::{DataDir, Identity};
+use crate::recovery::store_change;
+use crate::snapshot::Check;
+use crate::storage::disk;
+
+/// The origin of `store.backend`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StoreSetting {
+    /// The operator can have forgotten `--config`, so a directory with another store is an error.
+    Default,
+    Explicit,
+}
+
+impl StoreSetting {
+    /// Returns the configuration with which the data directory is opened.
+    pub(super) fn before_change(self, config: &Config) -> Config {
+        // Opening the directory reports an unreadable identity.
+        let identity = Identity::read(&config.node.data_dir).ok().flatten();
+        let bound = identity.filter(|identity| self == StoreSetting::Explicit && identity.cluster_id.is_some());
+        let stored = bound.and_then(|identity| StoreBackend::named(&identity.store_backend));
+        store_change::with_backend(config, stored.unwrap_or(config.store.backend))
+    }
+
+    /// Changes the store if the setting asks for that.
+    pub(super) fn apply(self, config: &Config, data_dir: &mut DataDir, check_stop: Check<'_>) -> Result<(), ServerError> {
+        let from = self.before_change(config).store.backend;
+        if from == config.store.backend {
+            return Ok(());
+        }
+        let dir = data_dir.store_dir();
+        let check = &mut || {
+            check_stop()?;
+            if config.store.backend == StoreBackend::Memory {
+                return memory::check_reserve();
+            }
+            let space = disk::space(&dir)?;
+            let min_free = space.min_free(config.limits.min_free_disk);
+            if space.free < min_free {
+                return Err(io::Error::other(format!(
+                    "the free disk space has fallen below {} MiB (limits.min_free_disk)",
+                    min_free >> 20
+                )));
+            }
+            Ok(())
+        };
+        Ok(store_change::change(config, from, data_dir, check)?)
+    }
+}

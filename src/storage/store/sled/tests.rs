@@ -1,0 +1,205 @@
+//! Tests of the safeguards around sled.
+
+use super::*;
+
+fn write(store: &SledStore, keys: std::ops::Range<u64>, key_len: usize, value_len: usize) {
+    for i in keys {
+        let mut key = i.to_be_bytes().to_vec();
+        key.resize(key_len, b'k');
+        let mut batch = WriteBatch::default();
+        batch.put(Table::Revision, key, vec![i as u8; value_len]);
+        store.write(batch).unwrap();
+    }
+}
+
+fn blobs(store: &SledStore) -> usize {
+    fs::read_dir(store.files.current().join("blobs")).unwrap().count()
+}
+
+#[test]
+fn large_values_and_long_keys_leave_no_blobs() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = SledStore::open(dir.path(), DEFAULT_CACHE_BYTES).unwrap();
+    write(&store, 0..8, 12, 1 << 20);
+    write(&store, 100..400, super::super::MAX_KEY_BYTES, 5000);
+    write(&store, 0..8, 12, 1 << 19);
+    store.sync().unwrap();
+    assert_eq!(blobs(&store), 0);
+}
+
+#[test]
+fn few_segments_wait_for_the_threads_of_sled() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    for (records, bytes) in [(3000, 100), (1, 20 << 20), (1, 1)] {
+        write(&store, 0..records, 12, bytes);
+        assert!(store.writer.lock().unflushed_bytes <= SEGMENT_BYTES + 2 * CHUNK_BYTES);
+        let unwritten = store.engine.read().db.flush().unwrap();
+        assert!(unwritten < 6 * SEGMENT_BYTES, "{unwritten} bytes");
+    }
+}
+
+fn open(dir: &Path) -> SledStore {
+    SledStore::open(dir, DEFAULT_CACHE_BYTES).unwrap()
+}
+
+fn records(store: &SledStore) -> usize {
+    let mut count = 0;
+    let all = (Bound::Unbounded, Bound::Unbounded);
+    let count_one = &mut |_: &[u8], _: &[u8]| {
+        count += 1;
+        ControlFlow::Continue(())
+    };
+    store.scan(Table::Revision, all, Order::Asc, count_one).unwrap();
+    count
+}
+
+#[test]
+fn closed_store_reopens_and_consumes_the_clean_marker() {
+    let dir = tempfile::tempdir().unwrap();
+    let mark = dir.path().join("CLEAN");
+    for round in 0..3 {
+        let store = open(dir.path());
+        assert!(!mark.exists(), "a crash from here on must be seen");
+        assert_eq!(records(&store), round as usize * 10);
+        write(&store, round * 10..(round + 1) * 10, 12, 6000);
+        store.close().unwrap();
+        store.close().unwrap();
+        assert!(mark.exists());
+        assert_eq!(records(&store), (round as usize + 1) * 10, "it can still be read");
+    }
+}
+
+/// Closes a store as 0.5.0 does, with 400 keys that defeat its descending scan.
+fn close_unescaped(dir: &Path, is_corrupted: bool) -> Vec<Vec<u8>> {
+    let store = open(dir);
+    let keys = Vec::from_iter((0..400_u64).map(|n| [&[(n / 40) as u8][..], &(u64::MAX - 39 + n % 40).to_be_bytes()].concat()));
+    let db = &store.engine.read().db;
+    for key in &keys {
+        let tree_key = head_key(Table::Revision, key);
+        let mut sealed = seal(&tree_key, 0, &[&9_u32.to_le_bytes(), key]);
+        sealed[0] ^= u8::from(is_corrupted && *key == keys[300]);
+        db.insert(tree_key, sealed).unwrap();
+    }
+    store.close().unwrap();
+    let marker = "generation 1\nbatch 0";
+    fs::write(
+        dir.join("CLEAN"),
+        format!("{marker}\ncrc32c {:08x}\n", crc32c::crc32c(marker.as_bytes())),
+    )
+    .unwrap();
+    keys
+}
+
+#[test]
+fn store_with_unescaped_keys_is_copied_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let keys = close_unescaped(dir.path(), false);
+    for _ in 0..2 {
+        let store = open(dir.path());
+        let mut unseen = keys.clone();
+        let check = &mut |key: &[u8], value: &[u8]| {
+            assert!(key == value && key == unseen.pop().unwrap());
+            ControlFlow::Continue(())
+        };
+        store
+            .scan(Table::Revision, (Bound::Unbounded, Bound::Unbounded), Order::Desc, check)
+            .unwrap();
+        assert!(unseen.is_empty());
+        assert!(store.files.current().ends_with("sled-2") && !dir.path().join("sled-1").exists());
+        store.close().unwrap();
+        let marker = fs::read_to_string(dir.path().join("CLEAN")).unwrap();
+        assert!(!marker.contains("\nbatch "), "0.5.0 would read the escaped keys: {marker}");
+    }
+}
+
+#[test]
+fn store_that_cannot_be_copied_keeps_its_records_and_its_format() {
+    let dir = tempfile::tempdir().unwrap();
+    let keys = close_unescaped(dir.path(), true);
+    for expected in [&keys[0][..], b"new"] {
+        let store = open(dir.path());
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "STORE and one generation");
+        assert_eq!(store.get(Table::Revision, &keys[0]).unwrap().as_deref(), Some(expected));
+        let mut batch = WriteBatch::default();
+        batch.put(Table::Revision, keys[0].clone(), *b"new");
+        store.write(batch).unwrap();
+        store.close().unwrap();
+    }
+}
+
+#[test]
+fn store_survives_a_crash_before_the_switch_to_its_copy() {
+    let dir = tempfile::tempdir().unwrap();
+    let keys = close_unescaped(dir.path(), false);
+    let files = StoreDir::open(dir.path(), "sled").unwrap();
+    let closed = files.take_clean().unwrap().unwrap();
+    let engine = Engine::open(&files.current(), DEFAULT_CACHE_BYTES).unwrap();
+    engine.escaped_copy(&files, DEFAULT_CACHE_BYTES, closed).unwrap();
+    drop(engine);
+    // The copy can be the cause of the crash, so only the second start repeats it.
+    for is_copied in [false, true] {
+        let store = open(dir.path());
+        assert_eq!(records(&store), keys.len());
+        assert_eq!(store.engine.read().has_escaped_keys, is_copied);
+        store.close().unwrap();
+    }
+}
+
+#[test]
+fn rule_13_unclosed_store_is_discarded_even_if_synced() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    write(&store, 0..10, 12, 100);
+    store.close().unwrap();
+    drop(store);
+    let store = open(dir.path());
+    assert_eq!(records(&store), 10);
+    write(&store, 10..20, 12, 100);
+    store.sync().unwrap();
+    drop(store);
+    let store = open(dir.path());
+    assert_eq!(records(&store), 0);
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "STORE and one generation");
+    write(&store, 0..5, 12, 100);
+    store.close().unwrap();
+    drop(store);
+    assert_eq!(records(&open(dir.path())), 5);
+}
+
+#[test]
+fn stale_or_corrupted_store_is_discarded() {
+    type Harm = fn(&Path, &Path);
+    let older: Harm = |db, before| assert!(fs::copy(before, db).unwrap() > 0);
+    let truncated: Harm = |db, _| File::options().write(true).open(db).unwrap().set_len(SEGMENT_BYTES as u64).unwrap();
+    for harm in [older, truncated] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(dir.path());
+        write(&store, 0..10, 12, 100);
+        store.sync().unwrap();
+        let (db, before) = (store.files.current().join("db"), dir.path().join("before"));
+        fs::copy(&db, &before).unwrap();
+        write(&store, 10..1000, 12, 5000);
+        store.close().unwrap();
+        drop(store);
+        // Wait until sled has released its file, which happens asynchronously after the drop.
+        drop(engines::sled::open(sled::Config::new().segment_size(SEGMENT_BYTES), db.parent().unwrap()).unwrap());
+        harm(&db, &before);
+        // sled panics on some corruption. That is acceptable, because the process exits without serving data.
+        let found = std::panic::catch_unwind(|| records(&open(dir.path())));
+        assert!(matches!(found, Ok(0) | Err(_)), "{found:?}");
+    }
+}
+
+#[test]
+fn nothing_is_written_after_the_close() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    write(&store, 0..1, 12, 100);
+    store.close().unwrap();
+    let mut batch = WriteBatch::default();
+    batch.put(Table::Revision, *b"late", *b"1");
+    assert!(store.write(batch).is_err() && store.clear().is_err());
+    drop(store);
+    assert_eq!(records(&open(dir.path())), 1);
+}

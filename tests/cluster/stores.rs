@@ -1,0 +1,273 @@
+//! A change of `store.backend`, and a member whose store is corrupted.
+
+use std::ops::Range;
+use std::path::PathBuf;
+
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use crate::engines::{STORES, built};
+use crate::harness::{Cluster, SOON, Setup, eventually};
+use crate::noise::noise;
+use crate::small_disk::SmallDisk;
+
+pub async fn stop(cluster: &mut Cluster, id: u64) {
+    cluster.node(id).terminate();
+    assert!(cluster.node(id).ended(SOON).await.success());
+}
+
+pub fn start_with(cluster: &mut Cluster, id: u64, store: &str) {
+    let node = cluster.node(id);
+    node.drop_args("--store");
+    node.add_args(&["--store", store]);
+    node.start();
+}
+
+pub async fn fill(cluster: &Cluster, numbers: Range<u32>, value: &str) {
+    for number in numbers {
+        assert!(cluster.put(1, &format!("k/{number:04}"), value).await.unwrap().is_success());
+    }
+}
+
+fn store_files(cluster: &mut Cluster) -> Vec<String> {
+    let entries = std::fs::read_dir(cluster.node(1).data_dir.join("store")).unwrap();
+    let mut names = Vec::from_iter(entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()));
+    names.sort();
+    names
+}
+
+/// Returns the hash, an old revision, the users and the identity of member 1.
+async fn content(cluster: &Cluster) -> Vec<Value> {
+    let mut content = Vec::new();
+    for path in ["/v1/hash", "/v1/kv?prefix=&revision=4", "/v1/auth/users"] {
+        let (status, body) = cluster.call(Method::GET, 1, path, None).await;
+        assert_eq!(status, 200, "{path}: {body}");
+        content.push(body);
+    }
+    let status = cluster.status(1).await;
+    content.extend(["id", "cluster_id", "leases"].map(|field| status.get(field).expect(field).clone()));
+    content
+}
+
+async fn logs_after(cluster: &mut Cluster, offset: usize, text: &str) {
+    eventually(text, SOON, async || {
+        cluster.node(1).log_text()[offset..].contains(text).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn single_member_changes_its_store_in_each_direction() {
+    let setup = Setup::of(1).engines("sled", "memory").set("raft.snapshot_entries=20");
+    let mut cluster = Cluster::start(setup.set("raft.keep_entries=5")).await;
+    assert!(cluster.put(1, "leased?ttl=1h", "v").await.unwrap().is_success());
+    let user = json!({"password": "long enough password"});
+    assert_eq!(cluster.call(Method::PUT, 1, "/v1/auth/users/app", Some(user)).await.0, 201);
+    for is_killed in [false, true] {
+        for store in built(&["sled", "rocksdb", "memory", "rocksdb", "sled", "memory"]) {
+            fill(&cluster, 0..25, store).await;
+            let expected = content(&cluster).await;
+            match is_killed {
+                true => cluster.node(1).kill(),
+                false => stop(&mut cluster, 1).await,
+            }
+            // The second start follows a crash of the new store.
+            for _ in 0..2 {
+                if cluster.node(1).is_running() {
+                    cluster.node(1).kill();
+                }
+                start_with(&mut cluster, 1, store);
+                cluster.ready(1).await;
+                assert_eq!(content(&cluster).await, expected, "{store}");
+            }
+            let files = store_files(&mut cluster);
+            assert!(files.iter().all(|name| name == "STORE" || name.starts_with(store)), "{files:?}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_change_their_stores_one_after_the_other() {
+    let mut cluster = Cluster::start(Setup::of(3).engines("sled", "memory")).await;
+    for (id, store) in (1..=3).zip(Vec::from_iter(built(&STORES[1..])).into_iter().cycle()) {
+        stop(&mut cluster, id).await;
+        assert!(cluster.put(id % 3 + 1, &format!("k{id}"), store).await.unwrap().is_success());
+        start_with(&mut cluster, id, store);
+        cluster.ready(id).await;
+        assert_eq!(cluster.get(id, &format!("k{id}")).await, (200, store.to_owned()));
+    }
+    cluster.same_content(&[1, 2, 3]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn default_setting_does_not_change_the_store() {
+    let mut cluster = Cluster::start(Setup::of(1).engines("sled", "sled")).await;
+    stop(&mut cluster, 1).await;
+    let files = store_files(&mut cluster);
+    cluster.node(1).drop_args("--store");
+    cluster.node(1).start();
+    assert!(!cluster.node(1).ended(SOON).await.success());
+    assert!(cluster.node(1).log_text().contains("set store.backend"));
+    assert_eq!(store_files(&mut cluster), files);
+}
+
+/// strace kills the member before the nth call that changes a directory.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn change_of_the_store_survives_a_kill_at_each_rename() {
+    use std::os::unix::fs::PermissionsExt as _;
+    let large = built(&STORES).last().unwrap();
+    for (from, to) in [("memory", "sled"), (large, "memory")] {
+        let setup = Setup::of(1).engines("sled", from).set("raft.snapshot_entries=20");
+        let mut cluster = Cluster::start(setup.set("raft.keep_entries=5")).await;
+        fill(&cluster, 0..50, "v").await;
+        let expected = content(&cluster).await;
+        let (script, program) = (cluster.dir().join("killed"), crate::harness::binary());
+        let text = format!(
+            "#!/bin/sh\nexec strace -D -o /dev/null -e trace=/^rename -e inject=/^rename:signal=KILL:when=$NTH {program:?} \"$@\"\n"
+        );
+        std::fs::write(&script, text).unwrap();
+        std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o700)).unwrap();
+        for nth in 1.. {
+            stop(&mut cluster, 1).await;
+            let node = cluster.node(1);
+            let offset = node.log_text().len();
+            node.run_as(script.clone().into());
+            node.add_env("NTH", nth.to_string());
+            start_with(&mut cluster, 1, to);
+            let node = cluster.node(1);
+            let is_complete = eventually("the kill", SOON, async || {
+                let is_complete = node.log_text()[offset..].contains("changed the store");
+                (is_complete || !node.is_running()).then_some(is_complete)
+            })
+            .await;
+            if node.is_running() {
+                node.kill();
+            }
+            node.run_as(program.clone());
+            start_with(&mut cluster, 1, from);
+            cluster.ready(1).await;
+            assert_eq!(content(&cluster).await, expected, "{from} to {to}, rename {nth}");
+            let files = store_files(&mut cluster);
+            assert!(files.iter().all(|name| name == "STORE" || name.starts_with(from)), "{files:?}");
+            assert!(nth < 40, "the change never completes: is strace installed?");
+            if is_complete {
+                assert!(nth > 4, "strace has not killed the member");
+                break;
+            }
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn change_without_disk_space_keeps_the_old_store() {
+    let mut cluster = Cluster::prepare(Setup::of(1).engines("sled", "memory")).await;
+    let Some(disk) = SmallDisk::mount(&mut cluster, 400) else { return };
+    cluster.node(1).start();
+    cluster.ready(1).await;
+    fill(&cluster, 0..40, &noise(1_000_000)).await;
+    let expected = content(&cluster).await;
+    stop(&mut cluster, 1).await;
+    disk.fill(60 << 20);
+    for store in built(&STORES[1..]) {
+        let offset = cluster.node(1).log_text().len();
+        start_with(&mut cluster, 1, store);
+        assert!(!cluster.node(1).ended(SOON).await.success());
+        let log = cluster.node(1).log_text().split_off(offset);
+        assert!(log.contains("disk space") && log.contains("store.backend = \"memory\""), "{log}");
+        assert_eq!(store_files(&mut cluster), ["STORE"]);
+    }
+    start_with(&mut cluster, 1, "memory");
+    cluster.ready(1).await;
+    assert!(content(&cluster).await == expected);
+    cluster.node(1).kill();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stop_signal_ends_a_long_replay() {
+    let mut cluster = Cluster::start(Setup::of(1).engines("sled", "sled")).await;
+    fill(&cluster, 0..50, &noise(1_000_000)).await;
+    let expected = content(&cluster).await;
+    // The replay can end before the signal arrives.
+    eventually("a signal during the replay", SOON, async || {
+        cluster.node(1).kill();
+        let offset = cluster.node(1).log_text().len();
+        cluster.node(1).start();
+        logs_after(&mut cluster, offset, "not closed cleanly").await;
+        stop(&mut cluster, 1).await;
+        let has_served = cluster.node(1).log_text()[offset..].contains("serving");
+        cluster.node(1).start();
+        cluster.ready(1).await;
+        assert!(content(&cluster).await == expected);
+        (!has_served).then_some(())
+    })
+    .await;
+}
+
+/// Corrupts the value of `k/0100` in the files of a member, and waits until a read meets it.
+async fn corrupt(cluster: &mut Cluster, id: u64) {
+    use std::os::unix::fs::FileExt as _;
+    assert_eq!(cluster.get(id, "k/0199").await.0, 200);
+    // The restart empties the caches.
+    stop(cluster, id).await;
+    cluster.node(id).start();
+    cluster.ready(id).await;
+    cluster.have_lead(id, id).await;
+    let list = |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().map(|entry| entry.unwrap().path());
+    let value = noise(1900);
+    for path in list(cluster.node(id).data_dir.join("store")).flat_map(list) {
+        let bytes = std::fs::read(&path).unwrap_or_default();
+        for (at, _) in bytes
+            .windows(16)
+            .enumerate()
+            .filter(|(_, part)| *part == &value.as_bytes()[1500..1516])
+        {
+            let file = std::fs::File::options().write(true).open(&path).unwrap();
+            file.write_all_at(b"\0\0\0\0", at as u64).unwrap();
+        }
+    }
+    let (status, error) = cluster.get(id, "k/0100").await;
+    assert!(status == 503 && error.contains("cannot read its store"), "{status} {error}");
+}
+
+async fn with_keys(members: u64, store: &'static str) -> Cluster {
+    let setup = Setup::of(members).engines("sled", store);
+    let cluster = Cluster::start(setup).await;
+    fill(&cluster, 0..100, &noise(1000)).await;
+    fill(&cluster, 100..101, &noise(1900)).await;
+    fill(&cluster, 101..200, &noise(1000)).await;
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_with_a_corrupted_store_is_not_ready_and_does_not_lead() {
+    for store in built(&STORES[1..]) {
+        let mut cluster = with_keys(3, store).await;
+        for id in [1, 2] {
+            corrupt(&mut cluster, id).await;
+        }
+        eventually("the intact leader", SOON, async || (cluster.leader().await == 3).then_some(())).await;
+        for id in [1, 2] {
+            assert_eq!(cluster.get(id, "readyz").await.0, 503);
+            let status = cluster.status(id).await;
+            assert!(status["not_ready_reason"].as_str().unwrap().contains("replace"), "{status}");
+            assert!(cluster.get(id, "metrics").await.1.contains("metcd_store_read_failed 1\n"));
+            // A stream would fail after its status, which no client retries.
+            assert_eq!(cluster.get(id, "v1/snapshot").await.0, 503);
+            // Clients of etcd do not retry a write.
+            assert!(cluster.put(id, "new", "v").await.unwrap().is_success());
+        }
+        assert_eq!(cluster.all(3, "k/").await.len(), 200);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn single_member_with_a_corrupted_store_serves_its_intact_keys() {
+    for store in built(&STORES[1..]) {
+        let mut cluster = with_keys(1, store).await;
+        corrupt(&mut cluster, 1).await;
+        assert_eq!(cluster.all(1, "k/000").await.len(), 10);
+        assert_eq!(cluster.get(1, "readyz").await.0, 200);
+        let status = cluster.status(1).await;
+        assert!(status["store_warning"].as_str().unwrap().contains("restore"), "{status}");
+    }
+}

@@ -1,0 +1,155 @@
+//! Lists of binary keys on each store, and lists during garbage collection.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+
+use metcd::state::command::{Body, Compact, KeySpan};
+use metcd::state::reader::{RangeQuery, StateReader};
+use metcd::storage::store::{KeyRange, KvStore, MemoryStore, Order, StoreError, Table, Visitor, WriteBatch, open};
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use crate::backends::BACKENDS;
+use crate::support::{Node, delete};
+
+fn keys(reader: &StateReader, prefix: &[u8], descending: bool, limit: usize) -> Vec<Vec<u8>> {
+    let query = RangeQuery {
+        descending,
+        limit,
+        keys_only: true,
+        ..RangeQuery::of(KeySpan::prefix(prefix))
+    };
+    reader.range(&query).unwrap().kvs.into_iter().map(|kv| kv.key.to_vec()).collect()
+}
+
+/// Compacts after a further revision, because the changes of the compacted revision stay.
+fn compact(node: &mut Node) {
+    node.put(b"z", b"v");
+    let revision = node.reader().revision();
+    node.run(Body::Compact(Compact { revision })).result.unwrap();
+}
+
+#[test]
+fn each_store_lists_keys_with_runs_of_extreme_bytes_in_both_directions() {
+    for backend in BACKENDS {
+        let (dir, mut random) = (tempfile::tempdir().unwrap(), StdRng::seed_from_u64(1));
+        let mut node = Node::of(open(backend, dir.path()).unwrap(), &[1]);
+        let mut draw = |runs: usize| {
+            let mut key = vec![b'k'; [1, 200][random.random_range(0..2)]];
+            for _ in 0..runs {
+                key.extend(vec![[0, 1, 0xfe, 0xff, 0xff][random.random_range(0..5)]; random.random_range(1..7)]);
+            }
+            key
+        };
+        let mut model = BTreeSet::from_iter((0..3000).map(|number| draw(1 + number % 5)));
+        for key in &model {
+            node.put(key, b"v").result.unwrap();
+        }
+        for key in model.clone().iter().step_by(4) {
+            node.run(delete(key)).result.unwrap();
+            model.remove(key);
+        }
+        for _ in 0..2 {
+            for prefix in (0..20).map(|number| draw(number.min(1 + number % 2))) {
+                let mut expected = Vec::from_iter(model.iter().filter(|key| key.starts_with(&prefix)).cloned());
+                for descending in [false, true] {
+                    for limit in [1, usize::MAX] {
+                        let found = keys(&node.reader(), &prefix, descending, limit);
+                        assert!(
+                            found.iter().eq(expected.iter().take(limit)),
+                            "{backend:?} {prefix:?} {descending} {limit}"
+                        );
+                    }
+                    expected.reverse();
+                }
+            }
+            compact(&mut node);
+            node.collect_all_garbage();
+        }
+    }
+}
+
+type Hook = Mutex<Option<Box<dyn FnMut() + Send>>>;
+
+/// Runs other work where an engine can release its lock.
+#[derive(Default)]
+struct Interleaved {
+    store: MemoryStore,
+    after_scan: Hook,
+    after_change: Hook,
+}
+
+fn call(hook: &Hook) {
+    // The hook itself uses the store.
+    if let Ok(Some(hook)) = hook.try_lock().as_deref_mut() {
+        hook();
+    }
+}
+
+impl KvStore for Interleaved {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Arc<[u8]>>, StoreError> {
+        self.store.get(table, key)
+    }
+    fn scan(&self, table: Table, range: KeyRange<'_>, order: Order, visit: Visitor<'_>) -> Result<(), StoreError> {
+        self.store.scan(table, range, order, visit).inspect(|()| call(&self.after_scan))
+    }
+    fn write(&self, batch: WriteBatch) -> Result<(), StoreError> {
+        for op in batch.ops {
+            self.store.write(WriteBatch { ops: vec![op] })?;
+            call(&self.after_change);
+        }
+        Ok(())
+    }
+    fn sync(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+    fn survives_crashes(&self) -> bool {
+        false
+    }
+    fn keeps_records(&self) -> bool {
+        false
+    }
+    fn clear(&self) -> Result<(), StoreError> {
+        self.store.clear()
+    }
+    fn bytes(&self) -> u64 {
+        self.store.bytes()
+    }
+    fn backend(&self) -> &'static str {
+        "memory"
+    }
+}
+
+/// Deletes each second key, and compacts without garbage collection.
+fn with_garbage(count: u32) -> (Arc<Interleaved>, Node) {
+    let store = Arc::new(Interleaved::default());
+    let mut node = Node::of(store.clone(), &[1]);
+    for number in 0..count {
+        let key = format!("k{number:04}");
+        node.put(key.as_bytes(), b"v");
+        if number % 2 == 1 {
+            node.run(delete(key.as_bytes()));
+        }
+    }
+    compact(&mut node);
+    (store, node)
+}
+
+#[test]
+fn collection_between_two_steps_of_a_list_returns_no_deleted_key() {
+    for (count, descending) in [(800, true), (801, true), (800, false)] {
+        let (store, mut node) = with_garbage(count);
+        let reader = node.reader();
+        *store.after_scan.lock().unwrap() = Some(Box::new(move || node.collect_all_garbage()));
+        assert_eq!(keys(&reader, b"k", descending, usize::MAX).len(), count.div_ceil(2) as usize);
+    }
+}
+
+#[test]
+fn list_within_a_batch_of_the_collection_returns_no_deleted_key() {
+    let (store, mut node) = with_garbage(4);
+    let reader = node.reader();
+    let check = move || assert_eq!(keys(&reader, b"k", false, usize::MAX), [b"k0000", b"k0002"]);
+    *store.after_change.lock().unwrap() = Some(Box::new(check));
+    node.collect_all_garbage();
+}

@@ -41,6 +41,7 @@ pub mod nearby;
 pub mod origin;
 mod replace;
 pub mod reserve;
+mod store_change;
 pub mod unbound;
 
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -239,12 +240,14 @@ impl DataDir {
         release_reserve_if_full(path).map_err(|source| DataDirError::io(path, source))?;
         let identity = Identity::read(path)?.ok_or_else(foreign)?;
         let starts = identity::read_boot(path)?.unwrap_or(0);
-        Ok(Self {
+        let mut opened = Self {
             path: path.to_owned(),
             identity,
             boot: boot::boot_id(starts, 0).unwrap_or(u64::MAX),
             _lock: lock,
-        })
+        };
+        opened.finish_store_change()?;
+        Ok(opened)
     }
 
     /// Returns the path of the directory.
@@ -338,20 +341,6 @@ impl DataDir {
         }
         let identity = Identity {
             has_log: true,
-            ..self.identity.clone()
-        };
-        identity.write(&self.path)?;
-        self.identity = identity;
-        Ok(())
-    }
-
-    /// Records durably which engine owns the store.
-    pub(crate) fn note_store_backend(&mut self, backend: crate::config::StoreBackend) -> Result<(), DataDirError> {
-        if self.identity.store_backend == backend.name() {
-            return Ok(());
-        }
-        let identity = Identity {
-            store_backend: backend.name().to_owned(),
             ..self.identity.clone()
         };
         identity.write(&self.path)?;

@@ -7,7 +7,6 @@
 //! - `store/next` exists until `identity.toml` and the files of the engines agree with `STORE`.
 //! - No entry of the log is removed, and a store that does not survive crashes has its snapshot before the commit point.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::replay::replay;
@@ -20,7 +19,6 @@ use crate::storage::wal::{self, Wal};
 use crate::storage::{disk, store};
 use crate::telemetry::Progress;
 
-const NEXT_NAME: &str = "next";
 /// The snapshot of a store on disk. Each start removes a file with such a name.
 const COPY_NAME: &str = "store-change.tmp";
 /// The entries between two checks.
@@ -33,19 +31,9 @@ pub(crate) fn with_backend(config: &Config, backend: StoreBackend) -> Config {
     config
 }
 
-/// Completes a committed change, or discards an uncommitted one.
-pub(crate) fn finish(data_dir: &mut DataDir) -> Result<(), RecoveryError> {
-    let dir = data_dir.store_dir();
-    if dir.join(NEXT_NAME).try_exists()?
-        && let Some(owner) = store::stored_backend(&dir)?
-    {
-        // This comes first, because the disk can be full.
-        store::remove_other_engines(&dir, owner)?;
-        data_dir.note_store_backend(owner)?;
-        fs::remove_dir_all(dir.join(NEXT_NAME))?;
-        files::remove_incomplete(&data_dir.snapshot_dir())?;
-    }
-    Ok(())
+fn finish(data_dir: &mut DataDir) -> Result<(), RecoveryError> {
+    files::remove_incomplete(&data_dir.snapshot_dir())?;
+    Ok(data_dir.finish_store_change()?)
 }
 
 /// Changes the store from the engine `from` to that of the configuration.
@@ -57,7 +45,7 @@ pub(crate) fn change(config: &Config, from: StoreBackend, data_dir: &mut DataDir
     }
     data_dir.check_log()?;
     tracing::info!(from = from.name(), to = to.name(), "changing the store");
-    let next = dir.join(NEXT_NAME);
+    let next = data_dir.next_store_dir();
     if let Err(error) = build(&with_backend(config, from), to, data_dir, &next, check) {
         if let Err(error) = finish(data_dir) {
             tracing::warn!(%error, "cannot remove the incomplete store, the next start removes it");
@@ -128,15 +116,21 @@ fn snapshot_of_store(old: &Config, data_dir: &DataDir, check: Check<'_>) -> Resu
     found.store.close()?;
     let view = found.state.snapshot_view();
     let index = view.applied.index;
-    if index < found.image.recovered.start.index {
-        return Err(RecoveryError::Refused("the old store is older than the start of the log".into()));
+    let log = &found.image.recovered;
+    if !(log.start.index..=log.last_index).contains(&index) {
+        return Err(RecoveryError::Refused(format!(
+            "the log does not contain entry {index} of the old store"
+        )));
     }
     if index == 0 {
         return Ok(None);
     }
     let file = snapshot_dir.join(COPY_NAME);
     let mut progress = Progress::new("copying the old store", view.estimated_bytes().unwrap_or(0));
-    snapshot::write_file_paced(view, &file, &mut |bytes| progress.reach(bytes))?;
+    snapshot::write_file_checked(view, &file, &mut |bytes| {
+        progress.reach(bytes);
+        check()
+    })?;
     Ok(Some((index, file)))
 }
 

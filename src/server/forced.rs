@@ -12,14 +12,14 @@ use crate::recovery::{self, RecoveryError};
 use crate::state::command::MemberRecord;
 
 /// Makes a bound directory the only member of a new cluster, which its first start then creates.
-pub async fn force_new_cluster(config: &Config) -> Result<(), ServerError> {
+pub(super) async fn force_new_cluster(config: &Config, store: super::StoreSetting) -> Result<(), ServerError> {
     if !config.forces_new_cluster() || !DataDir::is_bound(&config.node.data_dir) {
         return Ok(());
     }
     let data_dir = DataDir::open_offline(&config.node.data_dir)?;
     let (own_id, cluster_id) = (data_dir.node_id(), data_dir.identity().cluster_id.unwrap_or_default());
     let transport = probing_transport(config, &data_dir, cluster_id, peer_tls::security(config)?)?;
-    let (config, runtime) = (config.clone(), Handle::current());
+    let (config, runtime) = (store.before_change(config), Handle::current());
     let check = move |members: &[MemberRecord]| {
         let peers = members.iter().filter(|member| Some(member.id) != own_id);
         let urls: Vec<&str> = peers.map(|member| member.peer_url.as_str()).collect();

@@ -98,13 +98,13 @@ pub(crate) async fn run_with(
     first_admin::read_root_token(&config.auth).map_err(ServerError::Config)?;
     let mut data_of_etcd = recovery::find_data_of_etcd(&config)?;
     if data_of_etcd.is_none() && config.forces_new_cluster() {
-        forced::force_new_cluster(&store.before_change(&config)).await?;
+        forced::force_new_cluster(&config, store).await?;
         data_of_etcd = recovery::find_data_of_etcd(&config)?;
     }
     crate::datadir::nearby::reject_nested(&config)?;
     let mut data_dir = DataDir::open(&store.before_change(&config)).inspect_err(|error| etcd_lines::not_opened(&config, error))?;
     check_witness(&config, &data_dir)?;
-    recovery::store_change::finish(&mut data_dir)?;
+    data_dir.finish_store_change()?;
     recovery::check_formats(&store.before_change(&config), &data_dir)?;
     free_space::check_witness_disk(&config, data_dir.is_new())?;
     let clients = Clients::listen(&config, data_dir.node_id()).await?;

@@ -34,6 +34,7 @@ pub use error::SnapshotError;
 use error::{corrupt, io_error};
 pub use format::{CHUNK_BYTES, MAGIC, SnapshotMeta};
 pub use read::{SnapshotReader, open_for, open_reader, tally_file, verify, verify_checksums, verify_file};
+pub(crate) use write::write_file_checked;
 pub use write::{RecordSource, SnapshotWriter, set_identity, set_identity_at_level, write_file, write_file_paced, write_file_with};
 
 use crate::storage::store::{KvStore, WriteBatch};

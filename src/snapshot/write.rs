@@ -133,14 +133,26 @@ pub fn write_file(view: SnapshotView, path: &Path) -> Result<SnapshotMeta, Snaps
 
 /// Writes a snapshot like [`write_file`], and calls `pace` with the size of the file after each chunk.
 pub fn write_file_paced(view: SnapshotView, path: &Path, pace: &mut dyn FnMut(u64)) -> Result<SnapshotMeta, SnapshotError> {
-    write_to(SnapshotWriter::new(view), path, pace)
+    write_file_checked(view, path, &mut |bytes| {
+        pace(bytes);
+        Ok(())
+    })
+}
+
+/// Like [`write_file_paced`], and ends at the first error of `check`.
+pub(crate) fn write_file_checked(
+    view: SnapshotView,
+    path: &Path,
+    check: &mut dyn FnMut(u64) -> std::io::Result<()>,
+) -> Result<SnapshotMeta, SnapshotError> {
+    write_to(SnapshotWriter::new(view), path, check)
 }
 
 /// Like [`write_file`], but appends the records of `more`. The header comes from `view`. Fails at once if the disk is too small for them.
 pub fn write_file_with(view: SnapshotView, more: impl RecordSource + 'static, path: &Path) -> Result<SnapshotMeta, SnapshotError> {
     ensure_space(parent_of(path), more.expected_bytes()).map_err(io_error("writing", path))?;
     let header = HeaderRecord::from(&view);
-    write_to(SnapshotWriter::of(header, Box::new(Chained { view, more })), path, &mut |_| {})
+    write_to(SnapshotWriter::of(header, Box::new(Chained { view, more })), path, &mut |_| Ok(()))
 }
 
 /// Replaces a snapshot file atomically with a copy that has another cluster ID. The file must be from a restore, without history.
@@ -172,7 +184,7 @@ pub fn set_identity_at_level(path: &Path, cluster_id: u64, level: u32, raise: im
             }),
         ),
         path,
-        &mut |_| {},
+        &mut |_| Ok(()),
     )
     .map(drop)
 }
@@ -211,7 +223,11 @@ impl<S: RecordSource> RecordSource for Chained<S> {
     }
 }
 
-fn write_to(mut writer: SnapshotWriter, path: &Path, pace: &mut dyn FnMut(u64)) -> Result<SnapshotMeta, SnapshotError> {
+fn write_to(
+    mut writer: SnapshotWriter,
+    path: &Path,
+    check: &mut dyn FnMut(u64) -> std::io::Result<()>,
+) -> Result<SnapshotMeta, SnapshotError> {
     let mut meta = SnapshotMeta::from(writer.header.clone());
     let file = NewFile::create(path).map_err(io_error("creating", path))?;
     let mut output = GradualWriter::new(file.file());
@@ -220,7 +236,7 @@ fn write_to(mut writer: SnapshotWriter, path: &Path, pace: &mut dyn FnMut(u64)) 
         headroom.check(chunk.len()).map_err(io_error("writing", path))?;
         output.write_all(&chunk).map_err(io_error("writing", path))?;
         meta.bytes += chunk.len() as u64;
-        pace(meta.bytes);
+        check(meta.bytes).map_err(io_error("writing", path))?;
     }
     file.finish().map_err(io_error("syncing", path))?;
     meta.records = writer.records;

@@ -34,6 +34,8 @@ pub(super) struct StateShared {
     /// The same object as `store`.
     pub(super) monitor: Arc<Monitored>,
     pub(super) counts: Counts,
+    /// The memory for the keys of one read.
+    pub(super) max_list_bytes: AtomicU64,
     revision: AtomicU64,
     compacted_revision: AtomicU64,
     /// See [`MetaRecord::oldest_changes`].
@@ -100,6 +102,7 @@ impl StateShared {
             store: monitor.clone(),
             monitor,
             counts,
+            max_list_bytes: AtomicU64::new(u64::MAX),
             revision: AtomicU64::new(meta.revision),
             compacted_revision: AtomicU64::new(meta.compacted_revision),
             oldest_changes: AtomicU64::new(meta.oldest_changes()),

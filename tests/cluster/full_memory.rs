@@ -116,8 +116,8 @@ async fn full_members_survive_large_reads_and_the_advised_deletion() {
             break;
         }
     }
-    for (order, expected) in [("KEY", 200), ("MOD", 429)] {
-        let range = json!({"key": "aw==", "range_end": "bA==", "keys_only": true, "sort_target": order, "sort_order": "ASCEND"});
+    for (order, min_revision, expected) in [("KEY", 0, 200), ("KEY", 1, 429), ("MOD", 0, 429), ("VALUE", 0, 429)] {
+        let range = json!({"key": "aw==", "range_end": "bA==", "keys_only": true, "sort_target": order, "min_mod_revision": min_revision});
         let request = cluster.http.post(format!("{}/v3/kv/range", cluster.url(1))).json(&range);
         let response = request.send().await.unwrap();
         assert_eq!(response.status(), expected, "{order}");
@@ -141,6 +141,12 @@ async fn full_members_survive_large_reads_and_the_advised_deletion() {
         }
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(round < 20, "{error}");
+        assert_eq!(
+            cluster.call(Method::DELETE, 1, "/missing", None).await.0,
+            404,
+            "small deletions continue"
+        );
+        assert!(!cluster.status(1).await.to_string().contains("prefix_quota"));
         let advice = error.split('`').find(|part| part.starts_with("metcd compact ")).expect(&error);
         assert!(run(&Vec::from_iter(advice.split(' ').skip(1))).status.success(), "{advice}");
         eventually("writes to resume", SOON, async || {

@@ -264,10 +264,33 @@ async fn member_with_a_corrupted_store_is_not_ready_and_does_not_lead() {
 async fn single_member_with_a_corrupted_store_serves_its_intact_keys() {
     for store in built(&STORES[1..]) {
         let mut cluster = with_keys(1, store).await;
+        for number in 0..4 {
+            assert!(
+                cluster
+                    .put(1, &format!("a{number}"), &"x".repeat(1_000_000))
+                    .await
+                    .unwrap()
+                    .is_success()
+            );
+        }
         corrupt(&mut cluster, 1).await;
         assert_eq!(cluster.all(1, "k/000").await.len(), 10);
+        // This list is sent in chunks. It must end, because a retry on this member cannot succeed.
+        let list = cluster
+            .http
+            .post(format!("{}/v3/kv/range", cluster.url(1)))
+            .json(&json!({"key": "YQ==", "range_end": "bA=="}));
+        let body = list.timeout(SOON).send().await.unwrap().text().await;
+        assert!(body.is_err_and(|error| !error.is_timeout()));
         assert_eq!(cluster.get(1, "readyz").await.0, 200);
         let status = cluster.status(1).await;
         assert!(status["store_warning"].as_str().unwrap().contains("restore"), "{status}");
+        // A write can make sled move the corrupted leaf. The member then exits, and rebuilds its store.
+        if store == "sled" {
+            cluster.node(1).kill();
+            cluster.node(1).start();
+            cluster.ready(1).await;
+            assert_eq!(cluster.get(1, "k/0100").await, (200, noise(1900)));
+        }
     }
 }

@@ -33,7 +33,8 @@ fn compact(node: &mut Node) {
 fn each_store_lists_keys_with_runs_of_extreme_bytes_in_both_directions() {
     for backend in BACKENDS {
         let (dir, mut random) = (tempfile::tempdir().unwrap(), StdRng::seed_from_u64(1));
-        let mut node = Node::of(open(backend, dir.path()).unwrap(), &[1]);
+        let store = open(backend, dir.path()).unwrap();
+        let mut node = Node::of(store.clone(), &[1]);
         let mut draw = |runs: usize| {
             let mut key = vec![b'k'; [1, 200][random.random_range(0..2)]];
             for _ in 0..runs {
@@ -45,11 +46,18 @@ fn each_store_lists_keys_with_runs_of_extreme_bytes_in_both_directions() {
         for key in &model {
             node.put(key, b"v").result.unwrap();
         }
-        for key in model.clone().iter().step_by(4) {
+        // The versions of a key are then in several files of RocksDB.
+        store.sync().unwrap();
+        let written = model.clone();
+        for key in written.iter().step_by(4) {
             node.run(delete(key)).result.unwrap();
             model.remove(key);
         }
         for _ in 0..2 {
+            store.sync().unwrap();
+            for key in &written {
+                assert_eq!(node.value(key).is_some(), model.contains(key), "{backend:?} {key:?}");
+            }
             for prefix in (0..20).map(|number| draw(number.min(1 + number % 2))) {
                 let mut expected = Vec::from_iter(model.iter().filter(|key| key.starts_with(&prefix)).cloned());
                 for descending in [false, true] {

@@ -7,6 +7,7 @@ use crate::replication::replica::LeaderError;
 use crate::state::StateError;
 use crate::state::outcome::{AuthError, CommandError};
 use crate::state::reader::ReadError;
+use crate::storage::store::StoreError;
 
 /// The lists of a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -140,6 +141,11 @@ pub struct FailedRequest {
 }
 
 impl FailedRequest {
+    /// Whether the store has failed a read, so that only another member can serve the request.
+    pub(super) fn is_failed_read(&self) -> bool {
+        matches!(&self.rejection, RequestError::Unavailable(cause) if *cause == Unavailable::of_failed_read())
+    }
+
     /// Returns the cause if it concerns credentials, permissions, users, roles or tokens.
     pub fn auth_error(&self) -> Option<&AuthError> {
         let RequestError::State(CommandError::Auth(error)) = &self.rejection else {
@@ -180,6 +186,10 @@ impl From<ReadError> for FailedRequest {
             ReadError::State(StateError::Replaced) => RequestError::not_ready("this member is installing a snapshot"),
             ReadError::State(StateError::Store(cause)) if cause.is_fault_of_disk() => {
                 RequestError::Unavailable(Unavailable::of_failed_read())
+            }
+            ReadError::State(StateError::Store(StoreError::Io { source, .. })) if source.kind() == std::io::ErrorKind::OutOfMemory => {
+                return ProposeError::of_memory("the sorted or filtered list: select a smaller range, or list the keys in their own order")
+                    .into();
             }
             ReadError::State(cause) => {
                 tracing::error!(%cause, "read failed");

@@ -84,7 +84,9 @@ impl Limit {
             RequestError::QueueFull => Some(Limit::PendingWrites),
             RequestError::TooManyWatchers { .. } => Some(Limit::Watchers),
             RequestError::TooManyLeases { .. } => Some(Limit::Leases),
-            RequestError::PrefixQuotaExceeded(_) => Some(Limit::PrefixQuota),
+            RequestError::PrefixQuotaExceeded(detail) if !detail.starts_with(crate::replication::raft_loop::ProposeError::NO_MEMORY) => {
+                Some(Limit::PrefixQuota)
+            }
             RequestError::TooManyLogins => Some(Limit::Logins),
             RequestError::TooManyScans => Some(Limit::Scans),
             _ => None,

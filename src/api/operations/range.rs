@@ -114,14 +114,12 @@ impl Api {
     ) -> Result<Listed<T>, FailedRequest> {
         let access = &self.0.access;
         access.reach(context, query.revision).await?;
-        let free_bytes = self.shared().ok().and_then(|shared| shared.quota.memory().for_requests);
-        let max_key_bytes = free_bytes.unwrap_or(u64::MAX) / 4;
         let (to_read, to_encode, budget) = (query.clone(), query.clone(), access.scans.budget.clone());
         let read = move |reader: &StateReader, admit: Admit<'_>| {
             let kept = KeptKeys {
                 page_bytes: page_chunk_bytes(&budget).max(SMALL_BYTES),
                 // Kept keys save a second walk of the index.
-                key_bytes: max_key_bytes.min(budget.spare_bytes() / 2),
+                key_bytes: (reader.max_list_bytes() / 4).min(budget.spare_bytes() / 2),
             };
             let pin = reader.pin(to_read.revision)?;
             let mut listing = reader.list(&to_read, &pin, kept, encoded_len)?;
@@ -172,7 +170,6 @@ impl Api {
     ) -> Result<T, FailedRequest> {
         let access = &self.0.access;
         let reader = access.read(context, Request::Range(&query.span)).await?;
-        let _memory = self.shared()?.reserve_for_list(query)?;
         let threads = Threads::OfRange(query);
         let page = access.scans.page(reader, threads, context.queue_deadline(), read, encode).await;
         access.confirm(&context.caller, Request::Range(&query.span))?;
@@ -302,6 +299,7 @@ impl LargePage {
                 page.progress.send_replace(());
                 let to_encode = encode.clone();
                 match in_own_task(page.clone().read_chunk(move |chunk| to_encode(chunk))).await {
+                    Err(failed) if failed.is_failed_read() => return Err(failed),
                     // Clients do not retry a response that has begun, and the snapshot usually contains its revision.
                     Err(failed) if matches!(failed.rejection, RequestError::Unavailable(Unavailable::NotReady(_))) => {
                         sleep(CHECK_INTERVAL).await;
@@ -424,7 +422,7 @@ impl RangeStream {
 /// it. It therefore ends if the store would be full without the compactions since now. The page then fails if its revision is compacted.
 fn hold_while_read(mut pin: Pin, shared: Arc<NodeShared>, limits: &LimitsConfig) -> watch::Sender<()> {
     let reader = shared.reader.clone();
-    let fits_into_memory = memory_check(shared);
+    let fits_into_memory = memory_check(shared, pin.revision);
     let free_bytes = match limits.max_store_bytes {
         0 => UNLIMITED_HISTORY_BYTES,
         max => max.saturating_sub(reader.logical_bytes()),
@@ -455,7 +453,7 @@ fn hold_while_read(mut pin: Pin, shared: Arc<NodeShared>, limits: &LimitsConfig)
 /// Pins a revision until the stream is dropped or the deadline passes, so that a stalled client cannot block compaction.
 fn hold(pin: Pin, shared: Arc<NodeShared>, deadline: Instant) -> oneshot::Sender<()> {
     let (held, mut dropped) = oneshot::channel();
-    let fits_into_memory = memory_check(shared);
+    let fits_into_memory = memory_check(shared, pin.revision);
     tokio::spawn(async move {
         let _pin = pin;
         while Instant::now() < deadline && fits_into_memory() {
@@ -471,7 +469,7 @@ fn hold(pin: Pin, shared: Arc<NodeShared>, deadline: Instant) -> oneshot::Sender
 }
 
 /// Returns a check whether a pin can keep the history that is compacted from now on.
-fn memory_check(shared: Arc<NodeShared>) -> impl Fn() -> bool {
+fn memory_check(shared: Arc<NodeShared>, revision: u64) -> impl Fn() -> bool {
     let at_start = shared.reader.compacted_bytes();
-    move || shared.can_retain(shared.reader.compacted_bytes().saturating_sub(at_start))
+    move || shared.reader.compacted_revision() <= revision || shared.can_retain(shared.reader.compacted_bytes().saturating_sub(at_start))
 }

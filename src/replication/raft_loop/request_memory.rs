@@ -1,11 +1,11 @@
-//! Rejects the one deletion or sorted list for which the kernel would kill a member with the memory store.
+//! Rejects the one deletion for which the kernel would kill a member with the memory store.
 //!
-//! Both need memory for each key at once. A deletion also adds tombstones, and only the next compaction frees anything.
+//! A deletion needs memory for all its keys at once. It also adds tombstones, and only the next compaction frees anything.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::{NodeShared, ProposeError};
-use crate::state::command::{Body, DeleteRange, KeySpan, SortBy, Txn, TxnOp, TxnOpBody};
+use crate::state::command::{Body, DeleteRange, KeySpan, Txn, TxnOp, TxnOpBody};
 use crate::state::lease::MAX_ATOMIC_KEYS;
 use crate::state::reader::RangeQuery;
 
@@ -14,7 +14,10 @@ const DELETED_KEY_BYTES: u64 = 700;
 const DELETED_KEY_COPIES: u64 = 5;
 /// The part that stays until the compaction.
 const TOMBSTONE_BYTES: u64 = 100;
-const SORTED_KEY_BYTES: u64 = 250;
+/// Locks and leases need deletions up to this size, so these are rejected last.
+const SMALL_BYTES: u64 = 32 * DELETED_KEY_BYTES;
+/// A list that is read promptly survives a compaction, also on a full member.
+const MIN_RETAINED_BYTES: u64 = 4 << 20;
 /// The number of keys from which the length of all keys in a range is estimated.
 const SAMPLE_KEYS: usize = 16;
 
@@ -41,32 +44,11 @@ struct Keys {
 impl NodeShared {
     /// Reserves the memory for the keys that a command deletes.
     pub(crate) fn reserve_for_command(&self, body: &Body) -> Result<Reservation<'_>, ProposeError> {
-        self.reserve(|| self.bytes_to_apply(body)).ok_or_else(|| {
-            // Unlike `Quota`, this variant keeps its text in etcd's API.
-            ProposeError::PrefixQuota(format!(
-                "the deletion does not fit into this member's {} MiB of memory, because deleted keys need memory until their compaction: \
-                 delete fewer keys at once (`metcd del --prefix P --batches`). If that also fails, add memory, or discard all history \
-                 with `metcd compact {}`",
-                self.quota.memory().limit_bytes >> 20,
+        self.reserve(body).ok_or_else(|| {
+            ProposeError::of_memory(&format!(
+                "the deletion, because deleted keys need memory until their compaction: delete fewer keys at once (`metcd del --prefix P \
+                 --batches`). If that also fails, add memory, or discard all history with `metcd compact {}`",
                 self.reader.revision()
-            ))
-        })
-    }
-
-    /// Reserves the memory for the keys that a list sorts.
-    pub(crate) fn reserve_for_list(&self, query: &RangeQuery) -> Result<Reservation<'_>, ProposeError> {
-        let bytes = || {
-            // A filter can select any part of the range, such as the one predecessor of a lock waiter.
-            if query.count_only || query.sort_by == SortBy::Key || query.filter.is_some() || query.limit <= SAMPLE_KEYS {
-                return 0;
-            }
-            let keys = self.keys_in(&query.span);
-            keys.count.min((query.limit as u64).saturating_mul(2)) * (SORTED_KEY_BYTES + keys.mean_length)
-        };
-        self.reserve(bytes).ok_or_else(|| {
-            ProposeError::PrefixQuota(format!(
-                "the sorted list does not fit into this member's {} MiB of memory: set a lower limit, or list the keys in their own order",
-                self.quota.memory().limit_bytes >> 20
             ))
         })
     }
@@ -75,17 +57,21 @@ impl NodeShared {
     pub(crate) fn can_retain(&self, bytes: u64) -> bool {
         let memory = self.quota.memory();
         let free_bytes = memory.limit_bytes / 100 * 100_u64.saturating_sub(memory.percent);
-        memory.limit_bytes == 0 || bytes <= free_bytes / 4
+        memory.limit_bytes == 0 || bytes <= MIN_RETAINED_BYTES.max(free_bytes / 4)
     }
 
-    fn reserve(&self, estimate: impl FnOnce() -> u64) -> Option<Reservation<'_>> {
-        let total = &self.quota.reserved_bytes;
-        let Some(available) = self.quota.memory().for_requests else {
+    fn reserve(&self, body: &Body) -> Option<Reservation<'_>> {
+        let (total, memory) = (&self.quota.reserved_bytes, self.quota.memory());
+        let Some(available) = memory.for_requests else {
             return Some(Reservation { total, bytes: 0 });
         };
-        let reservation = Reservation { total, bytes: estimate() };
-        let bytes = reservation.bytes;
-        (bytes == 0 || total.fetch_add(bytes, Ordering::Relaxed) + bytes <= available).then_some(reservation)
+        let bytes = self.bytes_to_apply(body);
+        if bytes == 0 || (bytes <= SMALL_BYTES && !memory.is_critical) {
+            return Some(Reservation { total, bytes: 0 });
+        }
+        let add = |reserved: u64| Some(reserved + bytes).filter(|sum| *sum <= available);
+        total.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
+        Some(Reservation { total, bytes })
     }
 
     fn bytes_to_apply(&self, body: &Body) -> u64 {

@@ -116,7 +116,9 @@ pub(crate) struct MemoryUse {
     pub(crate) percent: u64,
     pub(crate) limit_bytes: u64,
     pub(crate) rejects_writes: bool,
-    /// The memory that deletions and the keys of lists can take. `None` if this member rejects none of them.
+    /// So little memory is free that even small deletions must fit into `for_requests`.
+    pub(crate) is_critical: bool,
+    /// The memory that deletions can take. `None` if this member rejects none of them.
     pub(crate) for_requests: Option<u64>,
 }
 

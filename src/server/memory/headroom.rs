@@ -41,6 +41,10 @@ impl Usage {
         self.used.min(BASE_BYTES + self.store + self.store / 2)
     }
 
+    pub(super) fn is_critical(self) -> bool {
+        self.used_for_store() + self.reserve() / 8 > self.limit
+    }
+
     /// Returns the memory for deletions and the keys of lists. `growth` is that of a full store since its last compaction.
     pub(super) fn for_requests(self, growth: Option<u64>) -> u64 {
         let free = self.limit.saturating_sub(self.used_for_store());
@@ -161,6 +165,7 @@ mod tests {
         assert_eq!(usage(200).for_requests(None), 56 << 20);
         assert_eq!(usage(210).for_requests(Some(9 << 20)), 14 << 20);
         assert_eq!(usage(230).for_requests(Some(9 << 20)), 0);
+        assert!(!usage(230).is_critical() && usage(250).is_critical());
         assert_eq!(usage(250).for_requests(Some(0)), MIN_REQUEST_BYTES);
     }
 

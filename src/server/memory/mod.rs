@@ -102,6 +102,7 @@ pub(super) async fn watch(config: Arc<Config>, shared: Arc<NodeShared>) {
         let (Some(limit), Some(used)) = (limit, system::used(root)) else {
             // An old verdict must not outlast its measurement.
             shared.quota.set_memory(MemoryUse::default());
+            shared.reader.set_max_list_bytes(u64::MAX);
             tokio::time::sleep(READ_LIMIT_AFTER).await;
             continue;
         };
@@ -120,7 +121,11 @@ pub(super) async fn watch(config: Arc<Config>, shared: Arc<NodeShared>) {
             (full_bytes, compacted_revision) = (usage.store, shared.reader.compacted_revision());
         }
         let growth = is_full.then(|| usage.store.saturating_sub(full_bytes));
+        if can_reject {
+            shared.reader.set_max_list_bytes(usage.for_requests(None));
+        }
         shared.quota.set_memory(MemoryUse {
+            is_critical: usage.is_critical(),
             for_requests: can_reject.then(|| usage.for_requests(growth)),
             percent,
             limit_bytes: limit.with_swap,

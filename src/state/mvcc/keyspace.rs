@@ -16,10 +16,12 @@ use crate::state::error::StateError;
 use crate::state::log::command::{KeySpan, RevisionFilter, SortBy};
 use crate::state::log::outcome::KeyValue;
 use crate::state::work;
-use crate::storage::store::KvStore;
+use crate::storage::store::{KvStore, StoreError};
 
 /// Keys per step of a full scan.
 const STEP: usize = 1000;
+/// The memory of a selected key without its bytes, including the copies in the sort and in the listing.
+const CHOSEN_KEY_BYTES: u64 = 350;
 
 /// The newest version of a key that a batch has written.
 pub(in crate::state) struct Pending {
@@ -58,6 +60,8 @@ pub(in crate::state) struct Keyspace<'a> {
     pub(in crate::state) decompressed: &'a Decompressed,
     /// Reports progress during a long scan.
     pub(in crate::state) pulse: &'a dyn Fn(),
+    /// The memory for sorting and filtering. Apply has no limit, because its results must not depend on the member.
+    pub(in crate::state) max_bytes: u64,
 }
 
 /// Filter, order and limit of a range read.
@@ -66,6 +70,16 @@ pub(in crate::state) struct Choice {
     pub(in crate::state) descending: bool,
     pub(in crate::state) filter: Option<RevisionFilter>,
     pub(in crate::state) limit: usize,
+}
+
+impl Choice {
+    fn memory_of(&self, keys: &[(Bytes, Current)]) -> u64 {
+        // A sort by value has the row and a copy of the value.
+        let copies = if self.sort_by == SortBy::Value { 2 } else { 0 };
+        keys.iter()
+            .map(|(key, current)| CHOSEN_KEY_BYTES + key.len() as u64 + copies * current.version.value_len)
+            .sum()
+    }
 }
 
 /// The selected keys.
@@ -184,6 +198,7 @@ impl<'a> Keyspace<'a> {
     fn choose_among_all(&self, span: &KeySpan, choice: &Choice) -> Result<Chosen, StateError> {
         let (mut keys, mut count, mut more) = (Vec::new(), 0, false);
         let mut rest = span.clone();
+        let mut bytes = 0;
         loop {
             let step = self.list(&rest, false, STEP)?;
             let is_last = step.len() < STEP;
@@ -192,11 +207,20 @@ impl<'a> Keyspace<'a> {
             }
             count += step.len() as u64;
             let wanted = |(_, current): &(Bytes, Current)| choice.filter.is_none_or(|filter| filter.passes(&current.version));
+            let known = keys.len();
             keys.extend(step.into_iter().filter(wanted));
+            bytes += choice.memory_of(&keys[known..]);
+            if bytes > self.max_bytes {
+                return Err(StateError::Store(StoreError::Io {
+                    what: "selecting keys".into(),
+                    source: std::io::ErrorKind::OutOfMemory.into(),
+                }));
+            }
             if is_last || keys.len() / 2 > choice.limit.max(STEP) {
                 self.sort(&mut keys, choice)?;
                 more |= keys.len() > choice.limit;
                 keys.truncate(choice.limit);
+                bytes = choice.memory_of(&keys);
             }
             if is_last {
                 return Ok(Chosen { keys, count, more });

@@ -174,7 +174,7 @@ pub trait KvStore: Send + Sync + 'static {
     /// steps (1,000 records or 256 KiB) to bound the writer's wait. Concurrent writes may or may not be visible.
     fn scan(&self, table: Table, range: KeyRange<'_>, order: Order, visit: Visitor<'_>) -> Result<(), StoreError>;
 
-    /// Applies the batch atomically; visible to all readers on return, durable after the next [`sync`](Self::sync).
+    /// Applies the batch in order, and atomically across a crash; visible to all readers on return, durable after the next [`sync`](Self::sync).
     fn write(&self, batch: WriteBatch) -> Result<(), StoreError>;
 
     /// Makes all earlier writes durable with fdatasync. Does nothing in the memory engine (see [`keeps_records`](Self::keeps_records)).

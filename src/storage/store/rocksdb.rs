@@ -19,7 +19,8 @@ use std::{ops::Bound, path::Path, sync::Arc};
 
 use parking_lot::{Mutex, RwLock};
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, FlushOptions, LruCacheOptions, Options, ReadOptions, WriteOptions,
+    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, FlushOptions, LruCacheOptions, Options, ReadOptions,
+    SliceTransform, WriteOptions,
 };
 
 use self::range_cache::{Change, RangeCache};
@@ -33,6 +34,7 @@ const BLOCK_CACHE_BYTES: usize = 64 << 20;
 const CACHE_SHARD_BITS: i32 = 2;
 const MEMTABLE_BYTES: usize = 16 << 20;
 const MAX_MEMTABLES: i32 = 3;
+const INDEX_TAG: u8 = Table::Index as u8;
 const BATCH_KEY: &[u8] = &[0];
 
 /// The RocksDB [`KvStore`].
@@ -142,6 +144,13 @@ fn options() -> Options {
     let mut options = Options::default();
     options.create_if_missing(true);
     options.set_block_based_table_factory(&blocks);
+    // The filters then also serve the scan for the newest version of a key. RocksDB ignores this for a file of an earlier release.
+    options.set_prefix_extractor(SliceTransform::create(
+        "metcd.user-key",
+        |key| user_part(key).unwrap_or(key),
+        Some(|key| user_part(key).is_some()),
+    ));
+    options.set_memtable_prefix_bloom_ratio(0.02);
     options.set_write_buffer_size(MEMTABLE_BYTES);
     options.set_max_write_buffer_number(MAX_MEMTABLES);
     options.set_target_file_size_base(16 << 20);
@@ -158,6 +167,26 @@ fn options() -> Options {
     // History is deleted in write order. Compacting files that are mostly tombstones reclaims their space automatically.
     options.add_compact_on_deletion_collector_factory(4096, 1024, 0.5);
     options
+}
+
+/// Returns the part of an engine key that all versions of a user key share. It ends with the first `00 01` (`state::mvcc::key`).
+fn user_part(key: &[u8]) -> Option<&[u8]> {
+    let [INDEX_TAG, user @ ..] = key else { return None };
+    let mut rest = user;
+    loop {
+        match rest {
+            [0, 1, revision @ ..] => return Some(&key[..key.len() - revision.len()]),
+            [_, others @ ..] => rest = others,
+            [] => return None,
+        }
+    }
+}
+
+/// Returns the options of an iterator that passes several user keys, for which the filters would skip needed files.
+fn unfiltered() -> ReadOptions {
+    let mut read = ReadOptions::default();
+    read.set_total_order_seek(true);
+    read
 }
 
 fn newest_batch(db: &DB) -> Result<u64, StoreError> {
@@ -189,7 +218,11 @@ impl KvStore for RocksDbStore {
         if delayed_writes.is_some() && (self.cache.scan(&mut rest, order, visit).is_break() || rest.is_empty()) {
             return Ok(());
         }
-        let mut read = ReadOptions::default();
+        let mut read = unfiltered();
+        if order == Order::Asc && user_part(&rest.start).is_some_and(|user| rest.end.starts_with(user)) {
+            read.set_total_order_seek(false);
+            read.set_prefix_same_as_start(true);
+        }
         read.set_iterate_range(rest.clone());
         let db = self.db.read();
         let passed_before = passed_tombstones();
@@ -197,7 +230,7 @@ impl KvStore for RocksDbStore {
         let mut records = db.raw_iterator_opt(read);
         drop(delayed_writes);
         match order {
-            Order::Asc => records.seek_to_first(),
+            Order::Asc => records.seek(&rest.start),
             Order::Desc => records.seek_to_last(),
         }
         while let Some((key, value)) = records.item() {
@@ -225,7 +258,9 @@ impl KvStore for RocksDbStore {
 
     fn write(&self, batch: WriteBatch) -> Result<(), StoreError> {
         check_keys(&batch)?;
-        let changes = Vec::from_iter(batch.ops.iter().map(change_of));
+        let mut changes = Vec::from_iter(batch.ops.iter().map(change_of));
+        // The memtable starts each search at the previous key. The sort is stable, so the last change of a key still wins.
+        changes.sort_by(|a, b| a.key.cmp(&b.key));
         let mut encoded = rocksdb::WriteBatch::default();
         for Change { key, value } in &changes {
             match value {
@@ -448,7 +483,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let store = RocksDbStore::open(dir.path()).unwrap();
         put_and_delete(&store, 0..10_000);
-        becomes_cheap(|| store.db.read().raw_iterator().seek_to_first());
+        becomes_cheap(|| store.db.read().raw_iterator_opt(unfiltered()).seek_to_first());
     }
 
     #[test]

@@ -302,10 +302,11 @@ impl Lock {
 }
 
 fn is_transient(failed: &FailedRequest) -> bool {
-    matches!(
-        failed.rejection,
-        RequestError::Unavailable(Unavailable::NoLeader | Unavailable::Timeout(_) | Unavailable::NotReady(_)) | RequestError::QueueFull
-    )
+    !failed.is_failed_read()
+        && matches!(
+            failed.rejection,
+            RequestError::Unavailable(Unavailable::NoLeader | Unavailable::Timeout(_) | Unavailable::NotReady(_)) | RequestError::QueueFull
+        )
 }
 
 fn is_entry(kv: &KeyValue) -> bool {

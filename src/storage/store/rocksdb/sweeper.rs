@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
-use rocksdb::{BottommostLevelCompaction, CompactOptions, DB, ReadOptions};
+use rocksdb::{BottommostLevelCompaction, CompactOptions, DB};
 
 use super::range_cache::{Change, MAX_BYTES, RangeCache, Span};
 use crate::storage::disk;
@@ -170,7 +170,7 @@ impl Work {
 
     /// Returns `None` if the records exceed the cache, or after an error, which the next scan reports.
     fn read(&self, span: &Span) -> Option<Vec<Change>> {
-        let mut read = ReadOptions::default();
+        let mut read = super::unfiltered();
         read.set_iterate_range(span.clone());
         let db = self.db.read();
         let mut records = db.raw_iterator_opt(read);
@@ -207,7 +207,7 @@ impl Work {
 
     fn gap_around(&self, key: &[u8]) -> Span {
         let [low, high] = [[Table::Index as u8], [Table::Index as u8 + 1]];
-        let mut read = ReadOptions::default();
+        let mut read = super::unfiltered();
         read.set_iterate_range(low..high);
         let db = self.db.read();
         let mut records = db.raw_iterator_opt(read);

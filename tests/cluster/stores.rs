@@ -111,6 +111,31 @@ async fn default_setting_does_not_change_the_store() {
     assert_eq!(store_files(&mut cluster), files);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "upgrade: needs METCD_OLD"]
+async fn previous_release_opens_a_changed_store() {
+    let old = std::env::var_os("METCD_OLD").expect("METCD_OLD");
+    let setup = Setup::of(1).engines("sled", "memory").set("raft.snapshot_entries=20");
+    let mut cluster = Cluster::prepare(setup.set("raft.keep_entries=5")).await;
+    cluster.node(1).run_as(old.clone());
+    cluster.node(1).start();
+    cluster.ready(1).await;
+    fill(&cluster, 0..25, "first").await;
+    for store in built(&["rocksdb", "rocksdb", "sled", "memory"]) {
+        for program in [crate::harness::binary(), old.clone()] {
+            let expected = content(&cluster).await;
+            let (_, value) = cluster.get(1, "k/0007").await;
+            stop(&mut cluster, 1).await;
+            cluster.node(1).run_as(program);
+            start_with(&mut cluster, 1, store);
+            cluster.ready(1).await;
+            assert_eq!(content(&cluster).await, expected, "{store}");
+            assert_eq!(cluster.get(1, "k/0007").await, (200, value.clone()), "{store}");
+            fill(&cluster, 0..25, &format!("{value}+")).await;
+        }
+    }
+}
+
 /// strace kills the member before the nth call that changes a directory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn change_of_the_store_survives_a_kill_at_each_rename() {

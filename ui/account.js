@@ -7,7 +7,9 @@ import { readOnly } from './kv.js';
 /** Keys that are listed for a permission with `start` and `end`. */
 const RANGE_KEYS = 200;
 
-const unrestricted = () => ({ user: null, roles: ['root'], permissions: [], prefixes: [''], keys: [], isAnonymous: false, problem: undefined });
+const unrestricted = () => ({
+  user: null, roles: ['root'], permissions: [], prefixes: [''], keys: [], hasMoreKeys: false, isAnonymous: false, problem: undefined,
+});
 
 /** `GET /v1/auth/me`, with the readable `prefixes` and single `keys` as paths. `user` is null while authentication is disabled. */
 export const me = unrestricted();
@@ -41,11 +43,18 @@ async function readableOf(permissions) {
   const prefixes = all.filter(prefix => !all.some(other => other !== prefix && prefix.startsWith(other)));
   const ranges = await Promise.all(granted.filter(permission => pathIn(permission, 'start') !== undefined).map(async range => {
     const end = pathIn(range, 'end');
-    return (await get(`v1/kv?start=${pathIn(range, 'start')}${end ? `&end=${end}` : ''}&keys_only=true&limit=${RANGE_KEYS}`)).kvs;
+    return get(`v1/kv?start=${pathIn(range, 'start')}${end ? `&end=${end}` : ''}&keys_only=true&limit=${RANGE_KEYS}`);
   }));
-  const keys = paths([...granted, ...ranges.flat()], 'key').filter(key => !prefixes.some(prefix => key.startsWith(prefix)));
-  return { prefixes, keys };
+  const keys = paths([...granted, ...ranges.flatMap(page => page.kvs)], 'key').filter(key => !prefixes.some(prefix => key.startsWith(prefix)));
+  return { prefixes, keys, hasMoreKeys: ranges.some(page => page.more) };
 }
+
+/** Returns a note if `me.keys` omits readable keys. */
+export const rangeNote = () => me.hasMoreKeys &&
+  `Only the first ${RANGE_KEYS} keys of each permitted range are listed. To open another key, end the URL with #/value/KEY.`;
+/** Returns a note if `prefixesIn` can omit readable keys. */
+export const scopeNote = prefix => !mayList(prefix) && (me.isAnonymous || me.keys.length > 0) &&
+  'These results can be incomplete. They omit keys outside the prefixes in your key tree.';
 
 /** Whether the user has a built-in role. `root` includes the others. */
 export const hasRole = role => me.roles.includes('root') || me.roles.includes(role);

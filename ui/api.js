@@ -178,7 +178,9 @@ export async function write(method, path, { headers, body, signal, waiting = slo
       return { revision, result: text ? JSON.parse(text) : undefined };
     } catch (problem) {
       const isRetryable = RETRYABLE.has(problem.code);
-      unknown ||= isRetryable && problem.outcome !== 'not_applied';
+      // A proxy can return its own error after the member has applied the write.
+      const isFromProxy = problem.status >= 500 && !problem.code;
+      unknown ||= isFromProxy || (isRetryable && problem.outcome !== 'not_applied');
       // A failed precondition is the result of the write. Other errors leave the outcome of earlier attempts unknown.
       Object.assign(problem, { unknown: unknown && problem.status !== 412, id });
       if (!isRetryable) throw problem;

@@ -89,6 +89,7 @@ export function hexdump(bytes, most = 4096) {
   return lines.join('\n');
 }
 
+export const shortened = (text, most) => (text.length > most ? `${text.slice(0, most)}…` : text);
 export const number = n => n.toLocaleString('en');
 export const plural = (n, word) => `${number(n)} ${word}${n === 1 ? '' : 's'}`;
 

@@ -106,7 +106,8 @@ async function compact() {
   // The cached revision can precede the deletion whose space the user wants to reclaim.
   const { revision } = await status().catch(() => now.status);
   const body = h('p', {}, `The history before revision ${number(revision)} will be deleted permanently. Current values are kept. Compaction frees space, even if the store is full.`);
-  if (!await ask({ title: 'Compact history?', body, yes: 'Compact', danger: true })) return;
+  const warning = h('p', {}, 'Undo and Restore read this history. If you may need deleted keys or old values, download a snapshot first.');
+  if (!await ask({ title: 'Compact history?', body: [body, warning], yes: 'Compact', danger: true })) return;
   await write('POST', 'v1/compact', { body: JSON.stringify({ revision }) })
     .then(() => notify(`History compacted to revision ${number(revision)}.`), problem => notify(`Compaction failed: ${problem.message}`));
 }

@@ -63,14 +63,32 @@ const notifications = h('div', { class: 'notifications' });
 const spoken = h('div', { class: 'hidden', 'aria-live': 'polite' });
 document.body.append(notifications, spoken);
 
-/** Shows a notification with optional actions. */
-export function notify(text, ...actions) {
+/** The notification that the next one replaces. */
+let temporary;
+
+/** Shows a notification. Each action closes it. */
+function showNote(props, content, actions) {
   const close = () => note.remove();
-  const note = h('div', {}, h('span', {}, text), ...actions, button('×', close, { 'aria-label': 'Dismiss', class: 'quiet' }));
+  const note = h('div', props, content, ...actions, button('×', close, { 'aria-label': 'Dismiss', class: 'quiet' }));
   for (const action of actions) action.addEventListener('click', close);
-  fill(notifications, note);
+  temporary?.remove();
+  notifications.prepend(note);
+  return note;
+}
+
+/** Shows a temporary notification with optional actions. */
+export function notify(text, ...actions) {
+  const note = showNote({}, h('span', {}, text), actions);
+  temporary = note;
   announce(text);
-  setTimeout(close, actions.length ? 60000 : 8000);
+  setTimeout(() => note.remove(), actions.length ? 60000 : 8000);
+}
+
+/** Shows an incomplete result until the user closes it. */
+export function report(title, details, ...actions) {
+  const content = h('div', { tabindex: '0' }, h('strong', {}, title), details);
+  showNote({ class: 'report', role: 'region', 'aria-label': title }, content, actions);
+  announce(title);
 }
 
 let waiting = '';

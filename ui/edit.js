@@ -1,239 +1,354 @@
-// Editor. Saves with compare-and-swap. A conflict shows both edits against their base and preserves the user's text.
+// Editor view. It forwards each input to `editor-state.js` and displays that state. It keeps no data of its own.
 
 import { get, unchanged, write } from './api.js';
-import { bytesOf, decode, hexdump, readable, sameBytes, size, typedPath, urlOf, valueOf } from './bytes.js';
-import { ask, button, copy, fill, h, link, notify } from './dom.js';
-import { merge, showDiff } from './diff.js';
-import { comparable, crumbs, pair, readKey } from './kv.js';
-import { isJson, formatJson, jsonError } from './syntax.js';
+import { decode, readable, sameBytes, size, urlOf, valueOf } from './bytes.js';
+import { showDiff } from './diff.js';
+import { ask, button, copy, download, fill, h, link, notify } from './dom.js';
+import { Editor, NEVER } from './editor-state.js';
+import { comparableBytes, crumbs, pair, readKey } from './kv.js';
+import { restoreError } from './space.js';
+
+/** @import { Expiry, Put, State, Value, Version } from './editor-state.js' */
+
+/** Milliseconds from a keystroke to the update of the diffs, which are slow for large values. */
+const DIFF_DELAY = 150;
 
 /**
- * Reads the lease of a key, if the key has a lease.
- * @param {{lease?: string}} [kv]
+ * `#/edit/KEY` edits a key, `#/edit/KEY?from=REVISION` restores a version, and `#/new/PREFIX` creates a key.
+ * @param {string} path
+ * @param {URLSearchParams} query
+ * @param {boolean} [isNew]
  */
-async function readLease(kv) {
-  try {
-    return kv?.lease && await get(`v1/leases/${kv.lease}`);
-  } catch (problem) {
-    // The server hides a lease if the user cannot read all attached keys. If the lease has expired instead, the save is rejected.
-    if (problem.status === 404) return { owned: false };
-    throw problem;
-  }
-}
-
-/** `#/edit/KEY` edits a key, `#/edit/KEY?from=REVISION` restores a version, and `#/new/PREFIX` creates a key. */
 export function edit(path, query, isNew) {
-  const from = query.get('from');
-  /** The version that the edit is based on, used for the precondition. */
-  let base;
-  /** Initial content of the editor. */
-  let begun;
-  /** Binary content that replaces the text area. */
-  let file;
-  let lineEnd = '\n';
-  let saving;
-  /** The last write with an unknown outcome: {what, bytes, id}. */
-  let unknown;
-  let isSaved = false;
-  let hasChosenLifetime = false;
-  let offeredLease;
-  /** Counts the checks for a conflict. A slow check must not replace the result of a later check. */
-  const checks = { begun: 0, finished: 0 };
+  const from = isNew ? null : query.get('from');
+  const sender = retryingSender();
+  const editor = new Editor(path, { read: readVersion, put: sender.put, confirmInvalidJson, changed: render });
 
-  const name = h('input', { value: decode(bytesOf(path)) ?? '', class: 'mono', autocomplete: 'off', spellcheck: 'false', required: true });
-  const area = h('textarea', { rows: '14', class: 'mono', spellcheck: 'false', 'aria-label': 'Value', oninput: compareSoon });
-  const upload = h('input', { type: 'file', class: 'hidden', tabindex: '-1', 'aria-label': 'File to upload', onchange: choose });
-  const lifetime = h('select', { 'aria-label': 'Expires', onchange: () => { seconds.hidden = lifetime.value !== 'ttl'; compare(); } });
-  const seconds = h('input', { type: 'number', min: '1', value: '60', 'aria-label': 'Seconds', hidden: true });
-  const notice = h('div');
+  const field = { class: 'mono', autocomplete: 'off', spellcheck: 'false' };
+  const name = h('input', { ...field, required: true, oninput: () => editor.rename(name.value) });
+  const area = h('textarea', { ...field, rows: '14', 'aria-label': 'Value', oninput: () => editor.type(area.value) });
+  const file = h('input', { type: 'file', class: 'hidden', tabindex: '-1', 'aria-label': 'File to upload', onchange: upload });
+  const save = h('button', { class: 'primary' }, 'Save');
+  const focusValue = () => (area.hidden ? save : area).focus();
+  const expiry = expiryField(editor);
+  const conflict = conflictSection(editor, focusValue);
+  const sourceNote = h('p', { class: 'notice', hidden: !from });
+  const failure = h('div');
+  const replaced = h('div');
   const difference = h('div');
   const warning = h('p', { class: 'error small' });
-  const state = h('p', { class: 'small', role: 'status' });
-  const save = h('button', { class: 'primary' }, 'Save');
-  // The form is inert until it has loaded. An earlier save would lack the value or the lease.
-  const form = h('form', { onsubmit: submit, inert: true },
+  const syntax = h('p', { class: 'error small' });
+  const status = h('span');
+  const form = h('form', { onsubmit: submit },
     isNew && h('label', {}, 'Key', name),
-    notice, from ? difference : area, warning,
-    h('div', { class: 'actions' }, save, link('Cancel', path && !isNew ? `#/value/${path}` : '#/keys', { class: 'button' }),
-      button('Format JSON', format),
-      button('Upload file…', () => upload.click()), upload,
-      h('label', { class: 'inline', oninput: () => (hasChosenLifetime = true) }, 'Expires ', lifetime, seconds)),
-    state, from ? area : difference);
+    failure, conflict.node, replaced, from ? difference : area, warning, syntax,
+    h('div', { class: 'actions' },
+      save,
+      link('Cancel', path && !isNew ? `#/value/${path}` : '#/keys', { class: 'button' }),
+      editButton('Format JSON', () => editor.format()),
+      editButton('Upload file…', () => file.click()),
+      file, expiry.node),
+    h('p', { class: 'small', role: 'status' }, status, ' ', sender.node),
+    from ? area : difference);
 
-  const text = () => (lineEnd === '\n' ? area.value : area.value.replaceAll('\n', lineEnd));
-  const content = () => (file ? hexdump(file, 65536) : text());
-  const key = () => (isNew ? typedPath(name.value) : path);
+  /** @type {Partial<State>} The previous state. Unchanged parts stay in place, which preserves selections and clicks. */
+  let rendered = {};
+  let diffTimer;
 
-  /** A textarea normalizes line endings. Text that it would alter is treated as a file. */
-  function setText(value) {
-    file = undefined;
-    area.hidden = false;
-    area.value = value;
-    lineEnd = value.includes('\r\n') ? '\r\n' : '\n';
-    if (text() !== value) setFile(new TextEncoder().encode(value), 'This value has mixed line endings, which the editor cannot preserve');
-  }
-
-  function setFile(bytes, why) {
-    file = bytes;
-    area.hidden = true;
-    state.textContent = `${why}: ${size(bytes.length)}. “Upload file…” replaces it.`;
-  }
-
-  /** @param {{text?: string, bytes?: Uint8Array}} value */
-  const setValue = ({ text, bytes }) => (text === undefined ? setFile(bytes, 'This value is binary') : setText(text));
-
-  async function begin() {
-    try {
-      base = isNew ? undefined : await readKey(path);
-      const old = from ? await readKey(path, from) : base;
-      if (from && !old) throw new Error(`The key did not exist at revision ${from}.`);
-      offerLifetimes(await readLease(base));
-      if (old) setValue(valueOf(old));
-      begun = bytes();
-      compare();
-      form.inert = false;
-      (isNew ? name : from ? save : area).focus();
-    } catch (problem) {
-      form.replaceWith(h('p', { class: 'error' }, problem.message));
+  function render() {
+    const { state } = editor;
+    if (state.phase === 'unavailable') {
+      form.replaceWith(h('p', { class: 'error' }, restoreError(state.failure)));
+      sourceNote.hidden = true;
+      return;
     }
+    // Only typing puts a new value into the text area before it reaches the state.
+    const isTyping = state.value !== rendered.value && state.value.text === area.value && state.phase === rendered.phase;
+    setField(name, editor.name);
+    setField(area, state.value.text ?? '');
+    area.hidden = state.value.text === undefined;
+    expiry.render();
+    setText(status, statusText(state));
+    setText(warning, state.warning ?? '');
+    if (from) setText(sourceNote, sourceText(state, from));
+    if (state.failure !== rendered.failure) fill(failure, state.failure && failureNote(state));
+    if (state.replaced !== rendered.replaced) fill(replaced, state.replaced.map(value => replacedEdit(editor, value, focusValue)));
+    renderAvailability();
+    if (state.phase === 'loading') return;
+
+    setText(save, state.base ? `Save over revision ${state.base.revision}` : 'Save as a new key');
+    if (state.base !== rendered.base || state.conflict !== rendered.conflict) {
+      renderDiffs();
+    } else if (isTyping) {
+      clearTimeout(diffTimer);
+      diffTimer = setTimeout(renderDiffs, DIFF_DELAY);
+    } else if (state.value !== rendered.value) {
+      renderDiffs();
+    }
+    rendered = state;
   }
 
-  /** Preselects the current lease or TTL, because a put without one detaches the key from its lease. */
-  function offerLifetimes(lease) {
-    const selected = lifetime.value;
-    offeredLease = base?.lease;
-    const shared = lease && !lease.owned;
-    fill(lifetime, shared && h('option', { value: 'lease' }, `with lease ${offeredLease}`),
-      h('option', { value: '' }, 'never'), h('option', { value: 'ttl', selected: Boolean(lease?.owned) }, 'in seconds:'));
-    // A conflict keeps the user's selection.
-    if (hasChosenLifetime && selected !== 'lease') lifetime.value = selected;
-    else if (lease?.owned) seconds.value = Math.ceil(lease.ttl);
-    seconds.hidden = lifetime.value !== 'ttl';
+  /** No control accepts input that the state would reject. Read-only fields keep the focus, and their text can be copied. */
+  function renderAvailability() {
+    const { phase } = editor.state;
+    form.inert = phase === 'loading';
+    for (const input of [name, area]) input.readOnly = !editor.acceptsInput;
+    // A dialog blocks all controls, and returns the focus only to an enabled control.
+    const isDisabled = !editor.acceptsInput && phase !== 'confirming';
+    for (const control of [save, file, ...form.querySelectorAll('[data-edits]')]) control.disabled = isDisabled;
   }
 
-  const bytes = () => file ?? new TextEncoder().encode(text());
-  const isChanged = () => !base || !sameBytes(bytes(), valueOf(base).bytes);
-
-  let timer;
-  function compareSoon() {
-    clearTimeout(timer);
-    timer = setTimeout(compare, 150);
+  function renderDiffs() {
+    const { base, value } = editor.state;
+    const error = editor.invalidJson();
+    setText(syntax, error ? `Invalid JSON: ${error}` : '');
+    const isUnchanged = base && sameBytes(value.bytes, base.bytes);
+    const note = h('p', { class: 'quiet' }, from ? 'This version equals the current value.' : 'No changes.');
+    fill(difference, h('h2', {}, 'Unsaved changes'), isUnchanged ? note : diff(base, value));
+    conflict.render();
   }
 
-  /** Returns the syntax error of an edit that replaces JSON. A bare number or word counts as plain text. */
-  function brokenJson() {
-    const stored = base?.value ?? '';
-    if (!/^\s*[{["]/.test(stored) || jsonError(stored)) return undefined;
-    const edited = decode(bytes());
-    return edited === undefined ? 'The value is binary' : jsonError(edited);
-  }
-
-  function format() {
-    if (!isJson(area.value)) return fill(warning, `Not formatted: ${jsonError(area.value) ?? 'the value is no JSON object or array'}`);
-    setText(formatJson(area.value));
-    compare();
-  }
-
-  function compare() {
-    const error = brokenJson();
-    fill(warning, error && `Invalid JSON: ${error}`);
-    save.textContent = base ? `Save over revision ${base.mod_revision}` : 'Save as a new key';
-    fill(difference, h('h2', {}, 'Unsaved changes'), isChanged()
-      ? showDiff(...pair(comparable(base), content()))
-      : h('p', { class: 'quiet' }, from ? 'This version equals the current value.' : 'No changes.'));
-  }
-
+  /** @param {SubmitEvent} event */
   async function submit(event) {
     event.preventDefault();
-    if (form.inert || saving || !key()) return;
-    const error = brokenJson();
-    const body = error && h('div', {}, h('p', {}, 'The current value is valid JSON. Programs that read this key may fail.'), h('p', { class: 'error' }, error));
-    if (error && !await ask({ title: 'Save invalid JSON?', body, yes: 'Save anyway', no: 'Keep editing', danger: true })) return;
-    saving = new AbortController();
-    save.disabled = true;
-    const ends = { ttl: `?ttl=${seconds.value}s`, lease: `?lease=${offeredLease}` }[lifetime.value] ?? '';
-    const giveUp = button('Stop retrying', () => saving.abort(), { class: 'quiet' });
-    const cause = h('span');
-    const waiting = problem => {
-      cause.textContent = `${problem.message} Retrying… `;
-      // Inserting the button again would cancel a click.
-      if (!giveUp.isConnected) fill(state, cause, giveUp);
-    };
-    try {
-      const headers = unchanged(base);
-      const what = JSON.stringify([key(), ends, headers]);
-      const id = unknown?.what === what && sameBytes(unknown.bytes, bytes()) ? unknown.id : undefined;
-      unknown = { what, bytes: bytes() };
-      const { revision } = await write('PUT', urlOf(key()) + ends, { headers, body: file ?? text(), signal: saving.signal, waiting, id });
-      isSaved = true;
-      if (save.isConnected) location.hash = `#/value/${key()}`;
-      notify(`Saved as revision ${revision}.`);
-    } catch (problem) {
-      unknown = problem.unknown && { ...unknown, id: problem.id };
-      state.textContent = problem.unknown ? 'The write may have been applied. Your edit is kept. Check the key before you save again.' : '';
-      if (problem.status === 412) await conflict().catch(showFailure);
-      else showFailure(problem);
-    }
-    saving = undefined;
-    save.disabled = false;
+    const revision = await editor.save();
+    if (revision === undefined) return;
+    if (form.isConnected) location.hash = `#/value/${editor.state.key}`;
+    notify(`Saved as revision ${revision}.`);
   }
 
-  function showFailure(problem) {
-    const isFull = problem.code === 'quota_exceeded' && link('Free up space', '#/cluster', { target: '_blank' });
-    fill(notice, h('p', { class: 'error', role: 'alert' }, `${problem.unknown ? 'Outcome unknown' : 'Not saved'}: ${problem.message} `, isFull));
-  }
-
-  /** Shows a concurrent change next to the user's edit and offers resolutions. */
-  async function conflict() {
-    const check = ++checks.begun;
-    const theirs = await readKey(key());
-    const lease = await readLease(theirs);
-    if (check < checks.finished) return;
-    checks.finished = check;
-    if (theirs?.mod_revision === base?.mod_revision) return;
-    const [was, mine, other] = [comparable(base) ?? '', content(), comparable(theirs)];
-    const isText = !file && [base, theirs].every(kv => !kv || kv.value !== undefined);
-    const both = isText && theirs && base ? merge(was, mine, other) : undefined;
-    const go = (value, kept) => () => resolveConflict(theirs, lease, value, kept);
-    const begun = base ? `Changes since revision ${base.mod_revision}:` : 'The key did not exist when you started editing.';
-    fill(notice, h('section', { class: 'conflict', role: 'alert' },
-      h('h2', {}, theirs ? `Conflict: the key was modified at revision ${theirs.mod_revision}` : 'Conflict: the key was deleted'),
-      h('p', {}, `Your edit is kept, but not saved yet. ${begun}`),
-      h('div', { class: 'columns' },
-        h('div', {}, h('h3', {}, 'Theirs'), showDiff(...pair(comparable(base), other))),
-        h('div', {}, h('h3', {}, 'Yours'), showDiff(...pair(comparable(base), mine)))),
-      h('div', { class: 'actions' },
-        both !== undefined && button('Merge', go(both, mine), { class: 'primary' }),
-        button('Keep mine', go()),
-        theirs && button('Keep theirs', go(other, mine)))));
-  }
-
-  function resolveConflict(theirs, lease, value, kept) {
-    base = theirs;
-    if (theirs) offerLifetimes(lease);
-    if (value !== undefined) setValue(theirs.value === undefined ? valueOf(theirs) : { text: value });
-    fill(notice, kept !== undefined && h('details', { class: 'notice' }, h('summary', {}, 'Your original edit'),
-      h('pre', { class: 'value' }, kept), button('Copy', () => copy(kept, 'your text')), button('Restore my edit', () => (setText(kept), compare()))));
-    compare();
-    area.focus();
-  }
-
-  async function choose() {
-    const [chosen] = upload.files;
+  async function upload() {
+    const [chosen] = file.files;
+    // The browser reports no change if the same file is selected twice.
+    file.value = '';
     if (!chosen) return;
-    const bytes = new Uint8Array(await chosen.arrayBuffer());
-    setValue({ text: decode(bytes), bytes });
-    compare();
+    await editor.upload(chosen);
+    focusValue();
   }
 
-  const loaded = begin();
+  async function start() {
+    render();
+    await (isNew ? editor.create() : editor.load(from));
+    if (isNew) name.focus();
+    else if (from) save.focus();
+    else area.focus();
+  }
+
+  const started = start();
   return {
     title: isNew ? 'New key' : `Edit ${readable(path)}`,
-    node: [isNew ? h('h1', { tabindex: '-1' }, 'New key') : crumbs(path), from && h('p', { class: 'notice' }, `Save to restore the value of revision ${from}.`), form],
+    node: [isNew ? h('h1', { tabindex: '-1' }, 'New key') : crumbs(path), sourceNote, form],
     path,
-    dirty: () => !isSaved && begun !== undefined && !sameBytes(bytes(), begun),
-    close: () => saving?.abort(),
-    changed: keys => !saving && !isSaved && (!keys || keys.has(path)) && loaded.then(() => save.isConnected && conflict()).catch(() => {}),
+    dirty: () => editor.isDirty,
+    close: sender.stop,
+    async changed(keys) {
+      await started;
+      if (form.isConnected && (!keys || keys.has(editor.state.key))) await editor.keyChanged();
+    },
     save: () => form.requestSubmit(),
   };
+}
+
+/** Creates a button that is disabled while the editor accepts no input. */
+const editButton = (text, onclick, props) => button(text, onclick, { ...props, 'data-edits': true });
+
+/** An unnecessary assignment would move the cursor and clear the browser's undo history. */
+function setField(input, value) {
+  if (input.value !== value) input.value = value;
+}
+
+function setText(node, text) {
+  if (node.textContent !== text) node.textContent = text;
+}
+
+/**
+ * @param {{bytes: Uint8Array}} [before]
+ * @param {{bytes: Uint8Array}} [after]
+ */
+function diff(before, after) {
+  const [older, newer] = pair(before && comparableBytes(before.bytes), after && comparableBytes(after.bytes));
+  return showDiff(older, newer);
+}
+
+/** @param {State} state */
+function statusText({ phase, value, unknownPut }) {
+  if (phase === 'uploading') return 'Reading the file…';
+  if (phase === 'saving') return 'Saving…';
+  const sentences = [];
+  if (unknownPut) sentences.push('The write may have been applied. Your edit is kept. Check the key before you save again.');
+  if (value.text === undefined) {
+    const reason = decode(value.bytes) === undefined ? 'is binary' : 'has mixed line endings, which the editor cannot preserve';
+    sentences.push(`This value ${reason}: ${size(value.bytes.length)}. “Upload file…” replaces it.`);
+  }
+  return sentences.join(' ');
+}
+
+/**
+ * @param {State} state
+ * @param {string} revision
+ */
+function sourceText({ source }, revision) {
+  const text = `Save to restore the value of revision ${revision}.`;
+  if (!source || source.expiry.kind === 'never') return text;
+  return `${text} That version had a lease or a TTL. If it is a lock or a registration, let its owner create it again. ` +
+    'Otherwise check “Expires”, because the lease may no longer exist.';
+}
+
+/** @param {State} state */
+function failureNote({ failure, source }) {
+  const note = h('p', { class: 'error', role: 'alert' }, failure.unknown ? 'Outcome unknown: ' : 'Not saved: ');
+  if (failure.code === 'lease_not_found') {
+    note.append(`${failure.message}. Select another option under “Expires”.`);
+  } else if (source) {
+    // A compaction would delete the version that is being restored.
+    note.append(restoreError(failure));
+  } else {
+    note.append(failure.message);
+    if (failure.code === 'quota_exceeded') note.append(' ', link('Free up space', '#/cluster', { target: '_blank' }));
+  }
+  return note;
+}
+
+/**
+ * @param {Editor} editor
+ * @param {Value} value
+ * @param {() => void} restored
+ */
+function replacedEdit(editor, value, restored) {
+  const text = decode(value.bytes);
+  return h('details', { class: 'notice' },
+    h('summary', {}, value === editor.state.replaced.at(-1) ? 'Your original edit' : 'Your later edit'),
+    h('pre', { class: 'value', tabindex: '0' }, comparableBytes(value.bytes)),
+    h('div', { class: 'actions' },
+      text === undefined ? button('Download', () => download(value.bytes, 'value')) : button('Copy', () => copy(text, 'your text')),
+      editButton('Restore my edit', () => {
+        editor.restoreEdit(value);
+        restored();
+      })));
+}
+
+/** @param {Editor} editor */
+function expiryField(editor) {
+  const choose = () => editor.chooseExpiry(kind.value || 'never', seconds.value);
+  const lease = h('option', { value: 'lease' });
+  const kind = h('select', { 'aria-label': 'Expires', 'data-edits': true, onchange: choose },
+    h('option', { value: '' }, 'never'), h('option', { value: 'ttl' }, 'in seconds:'));
+  const seconds = h('input', { type: 'number', min: '1', required: true, 'aria-label': 'Seconds', oninput: choose });
+
+  function render() {
+    const { expiry, offeredLease } = editor;
+    if (offeredLease) {
+      setText(lease, `with lease ${offeredLease}`);
+      if (!lease.parentNode) kind.prepend(lease);
+    } else {
+      lease.remove();
+    }
+    setField(kind, expiry.kind === 'never' ? '' : expiry.kind);
+    setField(seconds, expiry.seconds);
+    seconds.readOnly = !editor.acceptsInput;
+    seconds.hidden = expiry.kind !== 'ttl';
+    // An invalid number in a hidden field would block the form without a message.
+    seconds.disabled = seconds.hidden;
+  }
+  return { node: h('label', { class: 'inline' }, 'Expires ', kind, seconds), render };
+}
+
+/**
+ * Shows a concurrent change next to the user's edit, and offers resolutions.
+ * @param {Editor} editor
+ * @param {() => void} resolved
+ */
+function conflictSection(editor, resolved) {
+  const resolution = (text, transition, props) => editButton(text, () => {
+    transition();
+    resolved();
+  }, props);
+  const merge = resolution('Merge', () => editor.merge(), { class: 'primary' });
+  const keepMine = resolution('Keep mine', () => editor.keepMine());
+  const keepTheirs = resolution('Keep theirs', () => editor.keepTheirs());
+  const title = h('h2');
+  const explanation = h('p');
+  const columns = h('div', { class: 'columns' });
+  const actions = h('div', { class: 'actions' });
+  // The alert omits the diffs, which a screen reader would repeat after each keystroke.
+  const section = h('section', { class: 'conflict' }, h('div', { role: 'alert' }, title, explanation), columns, actions);
+  const node = h('div');
+
+  function render() {
+    const { base, value, conflict } = editor.state;
+    if (!conflict) {
+      section.remove();
+      return;
+    }
+    const { theirs } = conflict;
+    const since = base ? `Changes since revision ${base.revision}:` : 'The key did not exist when you started editing.';
+    setText(title, theirs ? `Conflict: the key was modified at revision ${theirs.revision}` : 'Conflict: the key was deleted');
+    setText(explanation, `Your edit is kept, but not saved yet. ${since}`);
+    fill(columns, h('div', {}, h('h3', {}, 'Theirs'), diff(base, theirs)), h('div', {}, h('h3', {}, 'Yours'), diff(base, value)));
+    const offered = [editor.mergedText() !== undefined && merge, keepMine, theirs && keepTheirs].filter(Boolean);
+    for (const control of offered) control.disabled = !editor.acceptsInput;
+    // Inserting a button again would cancel a click.
+    if (offered.length !== actions.childElementCount) fill(actions, offered);
+    if (!section.parentNode) node.append(section);
+  }
+  return { node, render };
+}
+
+/** Sends the writes of an editor. During retries, `node` has their cause and a button that stops them. */
+function retryingSender() {
+  let retries = new AbortController();
+  const stop = () => retries.abort();
+  const cause = h('span');
+  const node = h('span');
+
+  /** @param {Error} problem */
+  function waiting(problem) {
+    cause.textContent = `${problem.message} Retrying… `;
+    // Inserting the button again would cancel a click.
+    if (!node.firstChild) fill(node, cause, button('Stop retrying', stop, { class: 'quiet' }));
+  }
+
+  /** @param {Put} put */
+  async function put({ key, bytes, query, revision, id }) {
+    retries = new AbortController();
+    const headers = unchanged(revision && { mod_revision: revision });
+    try {
+      return (await write('PUT', urlOf(key) + query, { headers, body: bytes, signal: retries.signal, waiting, id })).revision;
+    } finally {
+      fill(node);
+    }
+  }
+  return { node, put, stop };
+}
+
+/** @param {string} error */
+function confirmInvalidJson(error) {
+  const body = [h('p', {}, 'The current value is valid JSON. Programs that read this key may fail.'), h('p', { class: 'error' }, error)];
+  return ask({ title: 'Save invalid JSON?', body, yes: 'Save anyway', no: 'Keep editing', danger: true });
+}
+
+/**
+ * @param {string} key
+ * @param {string} [revision]
+ * @returns {Promise<Version | undefined>}
+ */
+async function readVersion(key, revision) {
+  const kv = await readKey(key, revision);
+  return kv && { revision: kv.mod_revision, bytes: valueOf(kv).bytes, expiry: await readExpiry(kv.lease) };
+}
+
+/**
+ * @param {string} [lease]
+ * @returns {Promise<Expiry>}
+ */
+async function readExpiry(lease) {
+  if (!lease) return NEVER;
+  try {
+    const { owned, ttl } = await get(`v1/leases/${lease}`);
+    if (owned) return { kind: 'ttl', seconds: String(Math.ceil(ttl)) };
+  } catch (problem) {
+    // The server hides a lease if the user cannot read all attached keys. If the lease has expired instead, the save is rejected.
+    if (problem.status !== 404) throw problem;
+  }
+  return { ...NEVER, kind: 'lease', lease };
 }

@@ -1,8 +1,8 @@
 // Search view: a prefix query, and a substring scan of all readable keys and optionally their values.
 
-import { prefixesIn } from './account.js';
+import { prefixesIn, scopeNote } from './account.js';
 import { get, lines } from './api.js';
-import { bytesOf, decode, keyOf, number, readable, typedPath } from './bytes.js';
+import { bytesOf, decode, keyOf, number, plural, readable, typedPath } from './bytes.js';
 import { announce, button, fill, h, link } from './dom.js';
 import { preview } from './kv.js';
 
@@ -37,13 +37,20 @@ export function find(path) {
     const needle = text.toLowerCase();
     const inJson = JSON.stringify(needle).slice(1, -1);
     let [scanned, matches, last] = [0, 0, ''];
-    const report = (how, ...more) => fill(progress, `${how} ${number(scanned)} keys, ${number(matches)} found${last && `, up to “${last}”`}. `, ...more);
+    let binary = 0;
+    const omissions = () => [
+      matches > MAX_FOUND && `Only the first ${MAX_FOUND} matches are shown: enter a longer text. `,
+      binary > 0 && `Skipped the binary names or values of ${plural(binary, 'key')}. `,
+    ];
+    const report = (how, ...more) => fill(progress, `${how} ${number(scanned)} keys, ${number(matches)} found${last && `, up to “${last}”`}. `,
+      omissions(), ...more);
     fill(found);
     try {
       for await (const batch of readableKeys(values.checked, signal)) {
         for (const line of batch) {
           if (line.startsWith('{"end"')) last = '';
           else scanned++;
+          if (line.includes('_base64":')) binary++;
           if (!line.toLowerCase().includes(inJson)) continue;
           const kv = JSON.parse(line);
           if (kv.end || !isIn(kv, needle)) continue;
@@ -55,7 +62,7 @@ export function find(path) {
       }
       report('Searched all');
     } catch (problem) {
-      if (!signal.aborted) return fill(progress, h('span', { class: 'error' }, problem.message));
+      if (!signal.aborted) return fill(progress, h('span', { class: 'error' }, `The results are incomplete: ${problem.message}`));
       if (signal === scan.signal) report('Stopped after');
     }
     announce(progress.textContent);
@@ -66,13 +73,21 @@ export function find(path) {
   return {
     title: `Search ${text}`,
     node: [h('h1', { tabindex: '-1' }, 'Search ', h('span', { class: 'key' }, text)),
+      scopeNote('') && h('p', { class: 'notice' }, scopeNote('')),
       h('h2', {}, 'Prefix matches'), first, h('h2', {}, 'Substring matches'), h('label', { class: 'inline' }, values, ' Include values'), progress, found],
     close: () => scan?.abort(),
   };
 }
 
 async function* readableKeys(withValues, signal) {
-  for (const prefix of prefixesIn('')) yield* lines(`v1/kv?prefix=${prefix}&keys_only=${!withValues}`, { signal });
+  for (const prefix of prefixesIn('')) {
+    let last = '';
+    for await (const batch of lines(`v1/kv?prefix=${prefix}&keys_only=${!withValues}`, { signal })) {
+      last = batch.at(-1) ?? last;
+      yield batch;
+    }
+    if (!last.startsWith('{"end"')) throw new Error('the response was aborted. Reload the page to retry.');
+  }
 }
 
 const isIn = (kv, needle) => (kv.key ?? '').toLowerCase().includes(needle) || (kv.value ?? '').toLowerCase().includes(needle);

@@ -1,10 +1,11 @@
-// Folder view: contents, recent changes and recursive deletion.
+// Folder view: contents and recent changes.
 
-import { mayList, mayWriteAll, mayWriteIn, me, prefixesIn } from './account.js';
-import { get, write } from './api.js';
-import { bytesOf, field, keyOf, number, plural, readable, valueOf } from './bytes.js';
+import { mayList, mayWriteAll, mayWriteIn, me, prefixesIn, rangeNote } from './account.js';
+import { get } from './api.js';
+import { keyOf, number, plural, readable } from './bytes.js';
 import { contents } from './contents.js';
-import { ask, button, fill, h, link, notify } from './dom.js';
+import { deleteFolder } from './deletion.js';
+import { button, fill, h, link } from './dom.js';
 import { crumbs, compactionNote, when } from './kv.js';
 import { serialized } from './live.js';
 import { writeButton } from './writable.js';
@@ -19,7 +20,7 @@ export function restricted(path, view = 'folder') {
   return {
     title: path ? readable(path) : 'Keys',
     node: [path ? crumbs(path) : h('h1', { tabindex: '-1' }, 'Your keys'),
-      h('p', {}, items.length ? 'Your roles can read:' : none), h('ul', { class: 'plain' }, items)],
+      h('p', {}, items.length ? 'Your roles can read:' : none), h('ul', { class: 'plain' }, items), h('p', {}, rangeNote())],
   };
 }
 
@@ -54,7 +55,7 @@ export function folder(path) {
     title: path ? readable(path) : 'Keys',
     node: [path ? crumbs(path) : h('h1', { tabindex: '-1' }, 'All keys'), count,
       path && mayWriteIn(path) && h('div', { class: 'actions' }, link('New key here', `#/new/${path}`, { class: 'button' }),
-        mayWriteAll(path) && writeButton('Delete folder…', () => remove(path).then(loadAll), { class: 'danger' })),
+        mayWriteAll(path) && writeButton('Delete folder…', () => deleteFolder(path).then(loadAll), { class: 'danger' })),
       list.node, h('h2', {}, 'Recent changes'), updates, changes, more],
     path,
     changed: keys => {
@@ -79,61 +80,4 @@ function welcome() {
   const url = new URL('v1/kv/hello', document.baseURI).href;
   return h('div', { class: 'notice' }, h('p', {}, 'The store is empty. New keys appear here automatically:'),
     h('pre', {}, `curl -X PUT ${url} -d world`));
-}
-
-/** Limits per transaction: number of keys and bytes of values. */
-const BATCH = 100;
-const BATCH_BYTES = 2 << 20;
-
-/** Deletes the keys that were counted for the confirmation. Keys modified since then are kept. */
-async function remove(prefix) {
-  const { count, revision } = await get(`v1/kv?prefix=${prefix}&count_only=true`);
-  const body = h('p', {}, `${plural(count, 'key')} under `, h('strong', { class: 'key' }, readable(prefix)), '. Keys that are modified in the meantime are kept.');
-  if (!await ask({ title: `Delete ${plural(count, 'key')}?`, body, yes: 'Delete', typed: readable(prefix), danger: true })) return;
-  const deleted = await eachBatch(prefix, revision, false, kv => {
-    const key = field('key', bytesOf(keyOf(kv)));
-    return [{ ...key, target: 'mod_revision', op: '=', value: kv.mod_revision }, { delete: key }];
-  }, 'Deleted');
-  const undo = writeButton('Undo', () => restore(prefix, revision));
-  notify(`Deleted ${number(deleted)} of ${plural(count, 'key')}.`, undo);
-}
-
-/** Restores the keys of a revision without overwriting existing keys. */
-async function restore(prefix, revision) {
-  const restored = await eachBatch(prefix, revision, true, kv => {
-    const key = field('key', bytesOf(keyOf(kv)));
-    return [{ ...key, target: 'version', op: '=', value: 0 }, { put: { ...key, ...field('value', valueOf(kv).bytes) } }];
-  }, 'Restored');
-  notify(`Restored ${plural(restored, 'key')} without leases.`);
-}
-
-/** Runs `[compare, operation]` for each key of a revision, in batches. If a batch fails a comparison, its keys are retried individually. */
-async function eachBatch(prefix, revision, withValues, make, done) {
-  let [count, after] = [0, ''];
-  const run = async pairs => {
-    const body = JSON.stringify({ compare: pairs.map(([compare]) => compare), then: pairs.map(([, operation]) => operation) });
-    const { result } = await write('POST', 'v1/txn', { body });
-    if (result.succeeded) count += pairs.length;
-    else if (pairs.length > 1) for (const pair of pairs) await run([pair]);
-  };
-  try {
-    do {
-      const page = await get(`v1/kv?prefix=${prefix}&revision=${revision}&limit=${BATCH}&keys_only=${!withValues}${after}`);
-      let [pairs, bytes] = [[], 0];
-      for (const kv of page.kvs) {
-        bytes += (kv.value ?? kv.value_base64 ?? '').length;
-        pairs.push(make(kv));
-        if (bytes > BATCH_BYTES) {
-          await run(pairs);
-          [pairs, bytes] = [[], 0];
-        }
-      }
-      if (pairs.length) await run(pairs);
-      after = page.more ? `&after=${page.next}` : '';
-      notify(`${done} ${plural(count, 'key')}…`);
-    } while (after);
-  } catch (problem) {
-    notify(`${done} ${plural(count, 'key')}, then failed: ${problem.message}`);
-  }
-  return count;
 }

@@ -14,7 +14,6 @@ const PAGE = 25;
 export function history(path) {
   /** Newest first: {revision, time, user, event}. */
   let changes = [];
-  let next;
   /** Revisions that are compared. */
   let older;
   let newer;
@@ -30,19 +29,19 @@ export function history(path) {
       const page = await get(`v1/changes?key=${path}&limit=${PAGE}${before ? `&before=${before}` : ''}`);
       const found = page.changes.map(change => ({ ...change, event: change.events[0] }));
       changes = before ? [...changes, ...found] : found;
-      next = page.next;
       if (!before) [newer, older] = [changes[0]?.revision, changes[1]?.revision];
       isHeld = Boolean(before);
       fill(updates);
-      show();
+      show(page);
     } catch (problem) {
       fill(more, h('p', { class: 'error' }, problem.message));
     }
   }
 
-  function show() {
+  function show(page) {
     fill(list, changes.length > 1 && h('li', { class: 'who' }, h('span', {}, 'from'), h('span', {}, 'to'), 'versions to compare'), changes.map(row));
-    fill(more, next ? button('Older versions', () => read(next)) : changes.length ? compactionNote() : h('p', {}, 'This key has no history.'));
+    if (page.next) fill(more, button('Older versions', () => read(page.next)));
+    else fill(more, changes.length === 0 && h('p', {}, 'The history has no versions of this key.'), compactionNote());
     compare();
   }
 

@@ -1,10 +1,10 @@
 // Helpers that read and display keys, shared by the views.
 
 import { Problem, get } from './api.js';
-import { hexdump, moment, readable, urlOf, valueOf } from './bytes.js';
+import { decode, hexdump, moment, readable, shortened, urlOf, valueOf } from './bytes.js';
 import { h, link } from './dom.js';
-import { now } from './live.js';
-import { isJson, formatJson } from './syntax.js';
+import { isJson, formatJson } from './json.js';
+import { now, on } from './live.js';
 
 /** Set by `http.ui` to prevent accidental writes. Only the server enforces permissions. */
 export const readOnly = document.documentElement.dataset.mode === 'read-only';
@@ -36,8 +36,20 @@ export function crumbs(path) {
 /** Returns a value as text for a diff. Binary values become a hex dump. */
 export function comparable(kv) {
   if (!kv) return undefined;
-  const { text, bytes } = valueOf(kv);
-  return text ?? hexdump(bytes, 65536);
+  return kv.value ?? comparableBytes(valueOf(kv).bytes);
+}
+
+const MAX_DUMP_BYTES = 65536;
+
+/** @param {Uint8Array} bytes */
+export function comparableBytes(bytes) {
+  const text = decode(bytes);
+  if (text !== undefined) return text;
+  const dump = hexdump(bytes, MAX_DUMP_BYTES);
+  if (bytes.length <= MAX_DUMP_BYTES) return dump;
+  // Without a checksum (FNV-1a), values that differ only after the end of the dump would look equal.
+  const checksum = bytes.subarray(MAX_DUMP_BYTES).reduce((hash, byte) => Math.imul(hash ^ byte, 0x01000193) >>> 0, 0x811c9dc5);
+  return `${dump}, checksum ${checksum.toString(16)}`;
 }
 
 /** Prepares two texts for `showDiff`. JSON is formatted, unless formatting would hide the difference. */
@@ -55,12 +67,16 @@ export function when(change) {
 
 setInterval(() => document.querySelectorAll('time').forEach(node => (node.textContent = moment(node.dateTime))), 5000);
 
-/** Renders a note if the history was compacted. */
-export const compactionNote = () => now.status?.compacted_revision > 1 &&
-  h('p', { class: 'quiet small' }, 'Older versions were compacted. Increase ', h('code', {}, 'history.retain'), ' to retain versions longer.');
+const isCompacted = () => now.status?.compacted_revision > 1;
+
+/** Renders a note that is visible if the history was compacted. The status can arrive after the history. */
+export const compactionNote = () => h('p', { class: 'quiet small', 'data-compacted': true, hidden: !isCompacted() },
+  'Older versions were compacted. Increase ', h('code', {}, 'history.retain'), ' to retain versions longer.');
+
+on('state', () => document.querySelectorAll('[data-compacted]').forEach(note => note.toggleAttribute('hidden', !isCompacted())));
 
 /** Returns a one-line preview of a value. */
 export function preview(kv) {
   const { text, bytes } = valueOf(kv);
-  return (text ?? hexdump(bytes, 16).slice(10)).replace(/\s+/g, ' ').slice(0, 120);
+  return shortened((text ?? hexdump(bytes, 16).slice(10)).replace(/\s+/g, ' '), 120);
 }

@@ -29,7 +29,7 @@ export function leases(wanted) {
       const found = [];
       for (const { id } of all.slice(0, shown)) {
         if (closed.signal.aborted) return;
-        found.push(await get(`v1/leases/${id}`).catch(() => undefined));
+        found.push(await readLease(id));
       }
       fill(rows, found.filter(Boolean).map(row));
       if (wanted && !found[0]) fill(note, 'This lease has expired or was revoked. ', link('All leases', '#/leases'));
@@ -39,6 +39,9 @@ export function leases(wanted) {
   });
 
   function row(lease) {
+    if (lease.problem) {
+      return h('tr', {}, h('th', { scope: 'row' }, lease.id), h('td', { colspan: 4, class: 'error' }, `Not loaded: ${lease.problem.message}`));
+    }
     const ends = Date.now() + (lease.remaining ?? lease.ttl) * 1000;
     return h('tr', {}, h('th', { scope: 'row' }, link(lease.id, `#/leases/${lease.id}`)),
       h('td', { 'data-ends': ends }, lease.remaining === undefined ? 'unknown (no leader)' : duration(lease.remaining)),
@@ -48,10 +51,12 @@ export function leases(wanted) {
   }
 
   async function revoke({ id }) {
-    const lease = await get(`v1/leases/${id}`).catch(() => undefined);
+    const lease = await readLease(id);
     if (!lease) return load();
-    const body = lease.keys.length
-      ? h('div', {}, h('p', {}, `This deletes ${plural(lease.keys.length, 'key')}:`), keys(lease, MAX_KEYS))
+    if (lease.problem) return notify(`Not revoked: ${lease.problem.message}`);
+    const count = lease.keys.length + (lease.keys_base64?.length ?? 0);
+    const body = count > 0
+      ? h('div', {}, h('p', {}, `This deletes ${plural(count, 'key')}:`), keys(lease, MAX_KEYS))
       : h('p', {}, 'The lease has no attached keys.');
     if (!await ask({ title: `Revoke lease ${id}?`, body, yes: 'Revoke', danger: true })) return;
     try {
@@ -83,6 +88,9 @@ export function leases(wanted) {
     },
   };
 }
+
+/** Returns undefined if the lease does not exist, and `{id, problem}` after any other error. */
+const readLease = id => get(`v1/leases/${id}`).catch(problem => (problem.status === 404 ? undefined : { id, problem }));
 
 function keys(lease, most) {
   const names = [...lease.keys.map(typedPath), ...(lease.keys_base64 ?? []).map(key => pathOf(fromBase64(key)))];

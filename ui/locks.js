@@ -1,6 +1,6 @@
 // Locks and elections with their holders and queues. Both use the same keys, so one table shows them.
 
-import { mayWriteAll, prefixesIn } from './account.js';
+import { mayWriteAll, prefixesIn, scopeNote } from './account.js';
 import { get, pause, write } from './api.js';
 import { bytesOf, decode, keyOf, number, pathIn, plural, readable, typedPath, urlOf } from './bytes.js';
 import { ask, fill, h, link, notify, table } from './dom.js';
@@ -27,7 +27,8 @@ export function locks(path) {
       const pages = await Promise.all(prefixesIn(path).map(locksIn));
       const found = pages.flatMap(page => page.locks);
       const waiting = found.reduce((sum, lock) => sum + lock.waiting, 0);
-      fill(note, `${number(found.length)} held, ${plural(waiting, 'waiter')}.`, pages.some(page => page.more) && ' More locks exist: enter a longer prefix.');
+      fill(note, `${number(found.length)} held, ${plural(waiting, 'waiter')}.`, pages.some(page => page.more) && ' More locks exist: enter a longer prefix.',
+        scopeNote(path) && ` ${scopeNote(path)}`);
       list.show(found, lock => rows(lock, found.length === 1 ? Infinity : FIRST_WAITERS));
       list.node.hidden = !found.length;
       if (found.length) fill(empty);

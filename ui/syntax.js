@@ -1,41 +1,10 @@
-// Syntax highlighting for JSON and YAML, and JSON formatting. Works on tokens, so numbers and strings are preserved exactly.
+// Syntax highlighting for JSON and YAML.
 
 import { h } from './dom.js';
+import { isJson } from './json.js';
 
 const TOKEN = /("(?:[^"\\]|\\.)*")(\s*:)?|(-?\d[\d.eE+-]*)|(true|false|null)|([{}[\],:])|\s+|./gs;
 const MAX_COLOURED = 200000;
-
-/** Whether a text is a JSON object or array. */
-export const isJson = text => /^\s*[{[]/.test(text) && !jsonError(text);
-
-/** Returns the reason why a text is not JSON, or undefined if it is. */
-export function jsonError(text) {
-  try {
-    JSON.parse(text);
-    return undefined;
-  } catch (error) {
-    return error.message;
-  }
-}
-
-/** Formats JSON with one field per line. */
-export function formatJson(text) {
-  let out = '';
-  let depth = 0;
-  const line = () => '\n' + '  '.repeat(depth);
-  const tokens = text.match(/"(?:[^"\\]|\\.)*"|[{}[\],:]|[^\s"{}[\],:]+/g) ?? [];
-  tokens.forEach((token, at) => {
-    if (token === '}' || token === ']') {
-      depth--;
-      out += /[{[]/.test(tokens[at - 1]) ? token : line() + token;
-    } else if (token === '{' || token === '[') {
-      depth++;
-      out += /[}\]]/.test(tokens[at + 1]) ? token : token + line();
-    } else if (token === ',') out += token + line();
-    else out += token === ':' ? ': ' : token;
-  });
-  return out;
-}
 
 /** Detects the format of a value. */
 export function kindOf(text, path) {

@@ -1,6 +1,6 @@
 // Key tree. A folder is loaded when it is opened, in pages of 200 rows, and reloaded when keys are created or deleted in it.
 
-import { mayWriteIn } from './account.js';
+import { mayWriteIn, rangeNote } from './account.js';
 import { get } from './api.js';
 import { keyOf, nameIn, number, readable, typedPath } from './bytes.js';
 import { announce, button, fill, h, link } from './dom.js';
@@ -37,7 +37,7 @@ export async function reset({ prefixes, keys }) {
   roots = { prefixes, keys };
   open.clear();
   fill(list);
-  fill(hint);
+  fill(hint, rangeNote());
   create.hidden = !mayWriteIn('');
   create.href = `#/new/${prefixes[0] ?? ''}`;
   if (prefixes[0] === '') await openFolder('', list);

@@ -4,9 +4,10 @@ import { mayWrite } from './account.js';
 import { get, loggedIn, unchanged, write } from './api.js';
 import { hexdump, plural, readable, size, urlOf, valueOf } from './bytes.js';
 import { announce, ask, button, copy, download, fill, h, link, notify } from './dom.js';
+import { formatJson } from './json.js';
 import { crumbs, readKey, when } from './kv.js';
 import { serialized } from './live.js';
-import { coloured, kindOf, formatJson } from './syntax.js';
+import { coloured, kindOf } from './syntax.js';
 import { writeButton } from './writable.js';
 
 /** Longer values are truncated for display. */
@@ -95,7 +96,8 @@ export function value(path, query) {
       const { revision: at } = await write('DELETE', urlOf(path), { headers: unchanged(gone) });
       notify(`Deleted at revision ${at}.`, link('Undo', `#/edit/${path}?from=${gone.mod_revision}`, { class: 'button' }));
     } catch (problem) {
-      notify(problem.status === 412 ? 'Not deleted: the key was modified concurrently. Review the new value and retry.' : `Not deleted: ${problem.message}`);
+      if (problem.unknown) notify(`The key may have been deleted: ${problem.message}`);
+      else notify(problem.status === 412 ? 'Not deleted: the key was modified concurrently. Review the new value and retry.' : `Not deleted: ${problem.message}`);
     }
     load();
   }

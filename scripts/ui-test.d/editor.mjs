@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 
-import { area, arrives, button, logIn, open, PASSWORD, put, read, send, shows, startWithUsers } from './helpers.mjs';
+import { area, arrives, button, grant, load, logIn, open, PASSWORD, put, read, send, shows, startWithUsers } from './helpers.mjs';
 import { until } from './members.mjs';
 
 /** Delays the matching requests until `release` is called. */
@@ -22,9 +22,94 @@ async function hold(page, pattern) {
   return { release, requested: () => until(`a request for ${pattern}`, () => isRequested) };
 }
 
-const grant = async member => (await (await send(`${member.url}/v1/leases`, { method: 'POST', body: '{"ttl":900}' })).json()).id;
+const upload = (page, buffer) => page.getByLabel('File to upload').setInputFiles({ name: 'x', mimeType: '', buffer });
+
+async function startEditing(page, member, key, value) {
+  await put(member, key, value);
+  await open(page, member, `#/edit/${key}`);
+  await button(page, 'Save over').waitFor();
+}
+
+/** Saves, and returns the stored key. */
+async function save(page, member, key) {
+  await page.keyboard.press('Control+Enter');
+  await arrives(page, /#\/value\//);
+  return read(member, key);
+}
 
 export const editor = {
+  /** The conflict and the merge include the text that was typed after the conflict appeared. */
+  async typingAfterConflict({ page, cluster: { members: [member] } }) {
+    await startEditing(page, member, 'typing', 'a=1\nb=2\n');
+    await area(page).press('Control+End');
+    await page.keyboard.type('timeout=3');
+    await put(member, 'typing', 'a=9\nb=2\n');
+    await shows(page, 'Conflict: the key was modified');
+    await page.keyboard.type('000');
+    await shows(page.locator('.conflict'), 'timeout=3000');
+    await button(page, 'Merge').click();
+    assert.equal(await page.locator('details pre').textContent(), 'a=1\nb=2\ntimeout=3000');
+    assert.equal((await save(page, member, 'typing')).value, 'a=9\nb=2\ntimeout=3000');
+  },
+
+  /** An uploaded UTF-16 file survives "Format JSON" and two conflicts. */
+  async binaryEdit({ page, cluster: { members: [member] } }) {
+    const file = Buffer.from('\ufeff{}', 'utf16le');
+    await startEditing(page, member, 'utf-16', '{"a":1}');
+    await upload(page, file);
+    await shows(page, 'This value is binary');
+    await button(page, 'Format JSON').click();
+    await shows(page, 'Not formatted');
+    for (const resolution of ['Keep theirs', 'Keep mine']) {
+      await put(member, 'utf-16', resolution);
+      await button(page, resolution).click();
+    }
+    await page.getByText('Your original edit').click();
+    await button(page, 'Restore my edit').click();
+    assert.equal((await save(page, member, 'utf-16')).value_base64, file.toString('base64'));
+  },
+
+  /** "Keep mine" applies to one name, even if another key has the same revision. */
+  async renameAfterConflict({ page, cluster: { members: [member] } }) {
+    await load(member, 'imported/', 2, 'theirs');
+    await open(page, member, '#/new/imported/0');
+    await area(page).fill('mine');
+    await button(page, 'Save as a new key').click();
+    await button(page, 'Keep mine').click();
+    await page.getByLabel('Key', { exact: true }).fill('imported/1');
+    await page.keyboard.press('Control+Enter');
+    await shows(page, 'Conflict: the key was modified');
+    assert.equal((await read(member, 'imported/1')).value, 'theirs');
+  },
+
+  /** During a slow save, no control accepts input. */
+  async inputDuringSave({ page, cluster: { members: [member] } }) {
+    const request = await hold(page, `${member.url}/v1/kv/slow-save`);
+    await open(page, member, '#/new/slow-save');
+    await area(page).fill('shown');
+    await page.keyboard.press('Control+Enter');
+    await request.requested();
+    await page.keyboard.type(' later');
+    assert.equal(await area(page).inputValue(), 'shown');
+    assert.equal(await page.locator('main form :is(input, textarea, select, button):enabled:not([readonly])').count(), 0);
+    request.release();
+    await arrives(page, /#\/value\/slow-save/);
+    assert.equal((await read(member, 'slow-save')).value, 'shown');
+  },
+
+  /** A changed expiry is unsaved input. An invalid TTL blocks the save only while it is selected. */
+  async editedExpiry({ page, cluster: { members: [member] } }) {
+    await startEditing(page, member, 'edited-expiry', '{"a":1}\r\n');
+    const expires = page.getByRole('combobox', { name: 'Expires' });
+    await expires.selectOption('ttl');
+    await page.getByLabel('Seconds', { exact: true }).fill('0');
+    await page.getByRole('link', { name: 'Cancel' }).click();
+    await button(page.getByRole('dialog'), 'Stay').click();
+    await expires.selectOption('never');
+    await button(page, 'Format JSON').click();
+    assert.equal((await save(page, member, 'edited-expiry')).value, '{\r\n  "a": 1\r\n}');
+  },
+
   /** A save before the editor has loaded neither removes the TTL nor restores an empty value. */
   async earlySave({ page, cluster: { members: [member] } }) {
     await put(member, 'early/ttl', 'kept', '?ttl=1h');

@@ -1,6 +1,7 @@
 // Browser and API helpers for the tests.
 
 import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
 import { randomUUID } from 'node:crypto';
 
 import { until } from './members.mjs';
@@ -25,6 +26,20 @@ export async function read(member, key) {
   assert.ok(response.ok, `GET ${key}: ${response.status}`);
   return response.json();
 }
+
+export const grant = async member => (await (await send(`${member.url}/v1/leases`, { method: 'POST', body: '{"ttl":900}' })).json()).id;
+
+/** Writes the keys `PREFIX0`, `PREFIX1` and so on. */
+export async function load(member, prefix, count, value) {
+  const puts = Array.from({ length: count }, (_, at) => ({ put: { key: prefix + at, value } }));
+  while (puts.length > 0) {
+    const response = await send(`${member.url}/v1/txn`, { method: 'POST', body: JSON.stringify({ compare: [], then: puts.splice(0, 100) }) });
+    assert.ok(response.ok, `POST /v1/txn: ${response.status}`);
+  }
+}
+
+/** Runs a client command and returns its output. */
+export const metcd = (member, ...args) => execFileSync(process.env.METCD_BIN, ['--endpoints', member.url, ...args], { stdio: 'pipe', encoding: 'utf8' });
 
 /** Runs in the browser. The URL changes before the event `hashchange`, and the previous view stays until that event. */
 export function trackNavigation() {

@@ -8,10 +8,12 @@ import { folders } from './folders.mjs';
 import { area, arrives, button, knowsMembers, open, opensWith, put, read, send, shows, STABLE_LEADER, tree } from './helpers.mjs';
 import { looks } from './looks.mjs';
 import { freePairs, pause, until } from './members.mjs';
+import { omissions } from './omissions.mjs';
 import { operations } from './operations.mjs';
 import { origins } from './origins.mjs';
 import { sessions } from './sessions.mjs';
 import { states } from './states.mjs';
+import { undo } from './undo.mjs';
 
 export const journeys = {
   /** The tree works with mouse and keyboard. Stored HTML is displayed as text. */
@@ -278,7 +280,7 @@ export const journeys = {
     await shows(page, 'Deleted 130 of 130 keys.');
     assert.equal(await read(member, 'remove/all/9'), undefined);
     await button(page, 'Undo').click();
-    await shows(page, /Restored 130 keys without leases/);
+    await shows(page, 'Restored 130 of 130 keys.');
     assert.equal((await read(member, 'remove/all/129')).value, 'value 129');
   },
 
@@ -395,6 +397,8 @@ export const journeys = {
 
   ...editor,
   ...folders,
+  ...undo,
+  ...omissions,
   ...states,
   ...sessions,
   ...access,

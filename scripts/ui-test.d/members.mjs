@@ -44,7 +44,7 @@ process.on('exit', () => running.forEach(child => child.kill('SIGKILL')));
 /** A process of `metcd serve` in a directory. */
 function member(binary, directory, id, port, args, command = 'serve') {
   const url = `http://127.0.0.1:${port}`;
-  const one = { id, url, port, process: undefined };
+  const one = { id, url, port, args, process: undefined };
   one.log = () => readFileSync(join(directory, `${id}.log`), 'utf8');
   one.start = (program = binary) => {
     const log = openSync(join(directory, `${id}.log`), 'a');

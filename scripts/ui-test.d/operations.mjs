@@ -111,7 +111,7 @@ export const operations = {
     await undo(true).waitFor();
     second.start();
     await undo(false).click();
-    await shows(page, 'Restored 1 key without leases.');
+    await shows(page, 'Restored 1 of 1 key.');
     assert.equal((await read(member, 'shop/currency')).value, 'EUR');
   },
 

@@ -1,0 +1,236 @@
+// The deletion of a folder, and its Undo.
+//
+// Undo follows the rules of `metcd restore`: it skips keys that had a lease, overwrites no concurrent write, checks the space before its
+// first write, names the keys that it skips, and can be repeated after an error.
+
+import { get } from './api.js';
+import { pages, writeAll } from './batches.js';
+import { bytesOf, keyOf, number, plural, readable, sameBytes, valueOf } from './bytes.js';
+import { ask, button, download, h, link, notify, report } from './dom.js';
+import { readKey } from './kv.js';
+import { checkSpace, restoreError } from './space.js';
+import { writeButton } from './writable.js';
+
+/** Keys that a report names for each reason. */
+const MAX_NAMED = 10;
+
+/**
+ * @typedef {'deleted' | 'restored' | 'leased' | 'conflict' | 'too large'} KeyState
+ *
+ * @typedef {object} Deletion
+ * @property {string} prefix
+ * @property {number} revision A revision with the deleted values.
+ * @property {Map<string, KeyState>} keys The keys that were deleted, or may have been.
+ */
+
+/** @type {[KeyState, string][]} */
+const SKIP_REASONS = [
+  ['leased', 'had a lease or a TTL. The owner of a lock or registration must create it again. Restore other keys from their history'],
+  ['conflict', 'got a newer value from another client'],
+  ['too large', 'exceeded the size limit. Raise limits.max_value_bytes or the limit of your proxy, and retry'],
+];
+
+/**
+ * Deletes the keys that were counted for the confirmation. Keys that were modified since then are kept.
+ * @param {string} prefix
+ */
+export async function deleteFolder(prefix) {
+  let counted;
+  try {
+    counted = await get(`v1/kv?prefix=${prefix}&count_only=true`);
+  } catch (problem) {
+    notify(`Not deleted: ${problem.message}`);
+    return;
+  }
+  const { count, revision } = counted;
+  const body = [
+    h('p', {}, `${plural(count, 'key')} under `, h('strong', { class: 'key' }, readable(prefix)),
+      '. Keys that are modified in the meantime are kept.'),
+    h('p', {}, 'Undo does not restore keys with a lease or a TTL, such as locks and registrations.'),
+  ];
+  if (await ask({ title: `Delete ${plural(count, 'key')}?`, body, yes: 'Delete', typed: readable(prefix), danger: true })) {
+    await keepPageOpen(deleteKeys({ prefix, revision, keys: new Map() }, count));
+  }
+}
+
+/**
+ * Lets the browser ask before it closes the page, which would end the work without a report.
+ * @param {Promise<void>} work
+ */
+function keepPageOpen(work) {
+  const confirm = event => event.preventDefault();
+  addEventListener('beforeunload', confirm);
+  return work.finally(() => removeEventListener('beforeunload', confirm));
+}
+
+/**
+ * @param {Deletion} deletion
+ * @param {number} count
+ */
+async function deleteKeys(deletion, count) {
+  const { prefix, revision, keys } = deletion;
+  const modified = [];
+  let unconfirmed = new Set();
+  let failure;
+  try {
+    for await (const kvs of pages(`prefix=${prefix}&revision=${revision}&keys_only=true`)) {
+      notify(`Deleting: ${plural(count - keys.size, 'key')} remaining…`);
+      const changes = kvs.map(kv => ({ key: keyOf(kv), revision: kv.mod_revision }));
+      unconfirmed = new Set(changes.map(({ key }) => key));
+      await writeAll(changes, (key, result) => {
+        unconfirmed.delete(key);
+        if (result === 'written') keys.set(key, 'deleted');
+        else modified.push(key);
+      });
+    }
+  } catch (problem) {
+    failure = problem;
+  }
+  const progress = `${number(keys.size)} of ${plural(count, 'key')}`;
+  // Undo must also cover a deletion whose response was lost.
+  if (failure?.unknown) {
+    for (const key of unconfirmed) keys.set(key, 'deleted');
+  }
+  const actions = keys.size > 0 ? [writeButton('Undo', () => keepPageOpen(undo(deletion)))] : [];
+  if (!failure && modified.length === 0) {
+    notify(`Deleted ${progress}.`, ...actions);
+    return;
+  }
+  const title = failure ? `The deletion of ${readable(prefix)} failed after` : `Partly deleted ${readable(prefix)}:`;
+  report(`${title} ${progress}.`, [
+    failure && errorNote(failure, failure.message),
+    skippedKeys(modified, 'changed in the meantime'),
+  ], ...actions);
+}
+
+/** @param {Deletion} deletion */
+async function undo(deletion) {
+  let failure;
+  try {
+    notify('Preparing the restore…');
+    await checkSpace(await plan(deletion));
+    await restoreKeys(deletion);
+  } catch (problem) {
+    failure = problem;
+  }
+  const restored = keysIn(deletion, 'restored').length;
+  const progress = `${number(restored)} of ${plural(deletion.keys.size, 'key')}`;
+  if (restored === deletion.keys.size) {
+    notify(restored > 0 ? `Restored ${progress}.` : 'Nothing to restore: no key was deleted.');
+    return;
+  }
+  const folder = readable(deletion.prefix);
+  const title = failure ? `The restore of ${folder} failed after` : `${restored > 0 ? 'Partly' : 'Not'} restored ${folder}:`;
+  const canRetry = failure ? failure.code !== 'compacted' : keysIn(deletion, 'too large').length > 0;
+  const actions = canRetry ? [writeButton('Undo again', () => keepPageOpen(undo(deletion)))] : [];
+  report(`${title} ${progress}.`, [
+    failure && [errorNote(failure, restoreError(failure)), h('p', {}, `The keys existed at revision ${deletion.revision}.`)],
+    SKIP_REASONS.map(([state, reason]) => skippedKeys(keysIn(deletion, state), reason)),
+    canRetry && commandNote(deletion),
+  ], ...actions);
+}
+
+/**
+ * Updates the state of each key. Returns the lengths of the values that must be written.
+ * @param {Deletion} deletion
+ */
+async function plan({ prefix, revision, keys }) {
+  const currentRevisions = new Map();
+  for await (const kvs of pages(`prefix=${prefix}&keys_only=true`)) {
+    for (const kv of kvs) currentRevisions.set(keyOf(kv), kv.mod_revision);
+  }
+  const lengths = new Map();
+  for await (const kvs of pages(`prefix=${prefix}&revision=${revision}`)) {
+    notify('Preparing the restore…');
+    for (const old of kvs) {
+      const key = keyOf(old);
+      // A retry must not revert what other clients did to the keys of an earlier attempt.
+      if (keys.get(key) !== 'deleted' && keys.get(key) !== 'too large') continue;
+      if (currentRevisions.get(key) === old.mod_revision) {
+        // The deletion failed before this key.
+        keys.delete(key);
+      } else if (old.lease) {
+        // The owner may have exited or lost its lock. Without the lease, the key would never expire.
+        keys.set(key, 'leased');
+      } else if (currentRevisions.has(key)) {
+        keys.set(key, await isRestored(old) ? 'restored' : 'conflict');
+      } else {
+        keys.set(key, 'deleted');
+        lengths.set(key, valueOf(old).bytes.length);
+      }
+    }
+  }
+  return lengths;
+}
+
+/**
+ * Returns whether a key has its old value again, for example from a write whose response was lost.
+ * @param {object} old
+ */
+async function isRestored(old) {
+  const current = await readKey(keyOf(old));
+  return current !== undefined && !current.lease && sameBytes(valueOf(current).bytes, valueOf(old).bytes);
+}
+
+/** @param {Deletion} deletion */
+async function restoreKeys(deletion) {
+  const { prefix, revision, keys } = deletion;
+  let remaining = keysIn(deletion, 'deleted').length;
+  for await (const kvs of pages(`prefix=${prefix}&revision=${revision}`)) {
+    notify(`Restoring: ${plural(remaining, 'key')} remaining…`);
+    const missing = kvs.filter(kv => keys.get(keyOf(kv)) === 'deleted');
+    const changes = missing.map(kv => ({ key: keyOf(kv), revision: 0, value: valueOf(kv).bytes }));
+    await writeAll(changes, (key, result) => keys.set(key, result === 'written' ? 'restored' : result));
+    remaining -= changes.length;
+  }
+}
+
+/**
+ * @param {Deletion} deletion
+ * @param {KeyState} state
+ */
+function keysIn({ keys }, state) {
+  return [...keys.keys()].filter(key => keys.get(key) === state);
+}
+
+/**
+ * @param {{unknown?: boolean}} problem
+ * @param {string} message
+ */
+function errorNote(problem, message) {
+  return [h('p', { class: 'error' }, message), Boolean(problem.unknown) && h('p', {}, 'The last write may have been applied.')];
+}
+
+/**
+ * @param {string[]} keys
+ * @param {string} reason
+ */
+function skippedKeys(keys, reason) {
+  if (keys.length === 0) return undefined;
+  const items = keys.slice(0, MAX_NAMED).map(key => h('li', {}, link(readable(key), `#/history/${key}`, { class: 'key' })));
+  if (keys.length > MAX_NAMED) {
+    const save = () => download(keys.map(key => `${readable(key)}\n`).join(''), 'skipped-keys.txt');
+    items.push(h('li', {}, `and ${number(keys.length - MAX_NAMED)} more `, button('Download the list', save)));
+  }
+  return [h('p', {}, `Skipped ${plural(keys.length, 'key')} that ${reason}:`), h('ul', { class: 'plain' }, items)];
+}
+
+/** @param {Deletion} deletion */
+function commandNote({ prefix, revision }) {
+  const endpoint = shellWord(new TextEncoder().encode(new URL('.', document.baseURI).href.slice(0, -1)));
+  const command = `metcd --endpoints ${endpoint} restore --prefix=${shellWord(bytesOf(prefix))} --revision ${revision} --dry-run`;
+  return [
+    h('p', {}, 'A reload removes this Undo. This command previews a restore, which also reverts later changes of the keys:'),
+    h('pre', { class: 'value' }, command),
+  ];
+}
+
+/**
+ * Quotes bytes as one argument of a shell.
+ * @param {Uint8Array} bytes
+ */
+function shellWord(bytes) {
+  const text = String.fromCharCode(...bytes);
+  const escaped = text.replace(/[^\w./:@-]/g, char => `\\x${char.charCodeAt(0).toString(16).padStart(2, '0')}`);
+  return escaped === text ? text : `$'${escaped}'`;
+}

@@ -100,6 +100,8 @@ async function deleteKeys(deletion, count) {
   report(`${title} ${progress}.`, [
     failure && errorNote(failure, failure.message),
     skippedKeys(modified, 'changed in the meantime'),
+    // The error of a full member advises a compaction.
+    keys.size > 0 && h('p', {}, 'If you may need Undo, do not compact the history.'),
   ], ...actions);
 }
 

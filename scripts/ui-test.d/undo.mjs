@@ -187,7 +187,7 @@ export const undo = {
     await load(member, 'app/', 250, 'old');
     await loseSecondTransaction(page);
     await deleteFolder(page, member, 'app/');
-    await shows(report(page), /deletion of app\/ failed after 100 of 250 keys.*Bad Gateway.*may have been applied/);
+    await shows(report(page), /deletion of app\/ failed after 100 of 250 keys.*Bad Gateway.*may have been applied.*do not compact/);
     await loseSecondTransaction(page);
     await button(page, 'Undo').click();
     await shows(report(page), /restore of app\/ failed after 100 of 200 keys.*Bad Gateway/);

@@ -51,6 +51,12 @@ fn unknown_section(name: &str) -> String {
 /// Searches for a similar key in the same section, then for the same name in another section, then for any similar path.
 fn nearest_key(section: &str, name: &str) -> Option<&'static str> {
     let full = format!("{section}.{name}");
+    // Both sections select an engine, under different names.
+    match (section, name) {
+        ("store", "engine") => return Some("store.backend"),
+        ("wal", "backend") => return Some("wal.engine"),
+        _ => {}
+    }
     nearest(&full, paths().filter(|path| split(path).0 == section))
         .or_else(|| paths().find(|path| split(path).1 == name))
         .or_else(|| nearest(&full, paths()))
@@ -78,6 +84,8 @@ mod tests {
             ("raft.tik", "raft.tick"),
             ("raft.election_tick", "raft.election_ticks"),
             ("raft.data_dir", "node.data_dir"),
+            ("store.engine", "store.backend"),
+            ("wal.backend", "wal.engine"),
             ("lisen.client", "listen.client"),
             ("log.acces_log", "log.access_log"),
         ] {

@@ -133,7 +133,7 @@ fn old_revisions_are_read_until_they_are_compacted() {
     server.ok(&["put", "b", "x"]);
     server.ok(&["compact", "5"]);
     server.ok(&["put", "a", "4"]);
-    assert!(server.ok(&["log", "a"]).contains("\n4\t"));
+    assert!(server.metcd(&["log", "a"]).text().contains("\n4\t"));
     assert_eq!(server.json(&["diff", "a", "4"])["from"]["value"], "3");
     assert!(server.ok(&["diff", "a", "4"]).ends_with("@@ -1 +1 @@\n-3\n+4\n"));
     server.ok(&["restore", "a", "--revision", "4"]);
@@ -162,7 +162,7 @@ fn ls_paginates_counts_reverses_and_shows_values() {
     assert_eq!(server.ok(&["ls"]).lines().count(), 1_500, "more than one page");
     assert_eq!(server.ok(&["ls", "k/001"]).lines().count(), 10);
     assert_eq!(server.ok(&["ls", "--count"]), "1500\n");
-    assert_eq!(server.ok(&["ls", "--desc", "--limit", "2"]), "k/1499\nk/1498\n");
+    assert_eq!(server.metcd(&["ls", "--desc", "--limit", "2"]).text(), "k/1499\nk/1498\n");
     assert_eq!(server.ok(&["ls", "k/0007", "--values"]), "k/0007\tv7\n");
     assert_eq!(server.json(&["ls", "k/0007"])["kvs"][0].get("value"), None);
     assert_eq!(server.json(&["ls", "k/0007", "--values"])["kvs"][0]["value"], "v7");

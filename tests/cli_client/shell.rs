@@ -166,15 +166,3 @@ fn line_editing_keys_work() {
         assert_eq!(server.ok(&["get", key]), "1234", "{key}");
     }
 }
-
-#[test]
-fn truncated_list_hint_appears_only_at_a_terminal() {
-    let server = Server::start();
-    server.ok(&["put", "a", "1"]);
-    server.ok(&["put", "b", "1"]);
-    assert_eq!(server.ok(&["ls", "--limit", "1"]), "a\n", "and nothing on stderr");
-    let state = tempfile::tempdir().unwrap();
-    if let Some(terminal) = Terminal::open(&server, "ls --limit 1", state.path()) {
-        terminal.shows("1 of 2 keys");
-    }
-}

@@ -178,3 +178,24 @@ pub fn run(command: &mut Command, input: &[u8]) -> Done {
         stderr: String::from_utf8_lossy(&stderr).into_owned(),
     }
 }
+
+/// Returns the commands that a message advises.
+pub fn advised_commands(message: &str) -> Vec<&str> {
+    message.split('`').filter(|span| span.starts_with("metcd ")).collect()
+}
+
+/// Returns a shell that runs a printed command in a directory.
+pub fn as_printed(line: &str, dir: &std::path::Path) -> Command {
+    let script = format!("metcd() {{ \"$0\" {} \"$@\"; }}; {line}", TIMEOUT.join(" "));
+    let mut shell = program("/bin/sh");
+    shell.env_clear().args(["-c", &script, METCD]).current_dir(dir);
+    shell
+}
+
+/// Asserts that a command succeeds.
+#[track_caller]
+pub fn succeeds(command: &mut Command) -> Done {
+    let done = run(command, b"");
+    assert_eq!(done.code, 0, "{command:?}: {}", done.stderr);
+    done
+}

@@ -25,7 +25,7 @@ impl Terminal {
         Terminal::open_with(server, args, state, &[])
     }
 
-    fn open_with(server: &Server, args: &str, state: &Path, environment: &[(&str, &str)]) -> Option<Terminal> {
+    pub fn open_with(server: &Server, args: &str, state: &Path, environment: &[(&str, &str)]) -> Option<Terminal> {
         let line = format!("{} {} {args}", env!("CARGO_BIN_EXE_metcd"), TIMEOUT.join(" "));
         Terminal::run(server, &line, state, environment)
     }

@@ -1,5 +1,8 @@
 //! The online restore from the history, a snapshot file and the continuous backup, in a cluster that is in use.
 
+mod messages;
+mod space;
+
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::process::{Command, Stdio};
@@ -379,7 +382,7 @@ fn a_moment_must_be_in_the_source_and_a_corrupted_snapshot_changes_nothing() {
     let result = restore(&snapshot, &server.url, &["--at=2099-01-01T00:00:00Z"]);
     assert_result(&result, 1, &[("kept_newer", 1)], "before the requested time");
     let result = restore(&["restore"], &server.url, &["--at=2099-01-01T00:00:00Z"]);
-    assert_result(&result, 0, &[("written", 0)], "is the current state");
+    assert_result(&result, 0, &[("written", 0)], "nothing is restored");
 
     // All keys precede the last byte.
     let content = std::fs::read(&file).unwrap();
@@ -455,93 +458,39 @@ fn a_user_of_one_prefix_restores_it_within_its_quota() {
         server.json(&["log", "app/later"])["changes"][0]["time"] != good
     });
     server.ok(&["del", "app/a"]);
-    for line in [
-        "quota set app/ 3KiB",
-        "quota list",
-        "role add app",
-        "role grant app readwrite --prefix app/",
-        "user add alice --role app",
-    ] {
-        let done = server.metcd(&line.split(' ').collect::<Vec<_>>());
-        assert_eq!(done.code, 0, "{line}: {}", done.stderr);
-    }
-    let root = server.metcd(&["auth", "enable"]).text();
+    server.ok(&["quota", "set", "app/", "3KiB"]);
+    let Tokens { root, alice } = enable_auth(&server);
     let as_root = |args: &[&str]| run(server.command().env("METCD_TOKEN", &root).args(args), b"");
-    let alice = as_root(&["token", "new", "alice"]).text();
     let undo = || result_of(command(&["restore", "--at", &good], &server.url, &[]).env("METCD_TOKEN", &alice));
-    assert_result(&undo(), 1, &[], "stopped at the key app/a, with 0 keys written");
+    assert_result(&undo(), 1, &[], "Nothing was written");
     assert_eq!(as_root(&["quota", "remove", "app/"]).code, 0);
     assert_result(&undo(), 0, &[("written", 1)], "");
 }
 
-/// Returns the arguments of each command that a message advises.
-fn advised_commands(message: &str) -> Vec<&str> {
-    message.split('`').filter_map(|span| span.strip_prefix("metcd ")).collect()
-}
-
-#[test]
-fn the_advice_of_a_restore_without_space_returns_all_keys() {
-    for has_prefix_quota in [true, false] {
-        let server = Server::start_with(if has_prefix_quota {
-            &[]
-        } else {
-            &["--set=limits.max_store_bytes=1MiB"]
-        });
-        let keys = (0..700).map(|n| format!("{{\"key\":\"app/{n}\",\"value\":\"{}\"}}\n", "v".repeat(1000)));
-        imports(&server, &[], keys.collect::<String>(), 700);
-        let (expected, good) = (values(&server), revision_of(&server));
-        server.ok(&["del", "--prefix", "app/"]);
-        if has_prefix_quota {
-            server.ok(&["quota", "set", "app/", "1MiB"]);
-            server.ok(&["quota", "list"]);
-        }
-        let failed = run(&mut command(&["restore", "--revision", &good], &server.url, &[]), b"");
-        let error = failed.stderr;
-        assert_eq!(failed.code, 1, "{error}");
-        assert!(error.contains("Do not compact") && !error.contains("and compact"), "{error}");
-        let dir = tempfile::tempdir().unwrap();
-        let (_, alternative) = error.split_once("Alternatively").unwrap();
-        let lines = advised_commands(alternative);
-        let follow = |line: &str| run(metcd().arg("--timeout=60s").args(line.split(' ')).current_dir(&dir), b"");
-        for line in &lines {
-            let done = follow(line);
-            assert_eq!(done.code, 0, "{line}: {}", done.stderr);
-        }
-        assert_eq!(follow(lines[0]).code, 1, "a repetition would replace the only copy");
-        assert!(values(&server) == expected, "{error}");
+/// Runs commands whose arguments contain no spaces.
+fn prepare(server: &Server, lines: &[&str]) {
+    for line in lines {
+        let done = server.metcd(&Vec::from_iter(line.split(' ')));
+        assert_eq!(done.code, 0, "{line}: {}", done.stderr);
     }
 }
 
-#[test]
-fn the_advice_of_a_restore_without_space_keeps_a_single_value() {
-    let server = Server::start();
-    let value = "v".repeat(2000);
-    server.ok(&["put", "app/a", &value]);
-    let good = revision_of(&server);
-    server.ok(&["del", "app/a"]);
-    server.ok(&["quota", "set", "app/", "3KiB"]);
-    server.ok(&["quota", "list"]);
-    let error = server.fails(1, &["restore", "app/a", "--revision", &good]);
-    assert!(
-        error.contains("quota of 3KiB") && error.contains("Do not compact") && !error.contains("and compact"),
-        "{error}"
+struct Tokens {
+    root: String,
+    /// Has access only to `app/`.
+    alice: String,
+}
+
+fn enable_auth(server: &Server) -> Tokens {
+    prepare(
+        server,
+        &[
+            "role add app",
+            "role grant app readwrite --prefix app/",
+            "user add alice --role app",
+        ],
     );
-    assert_eq!(advised_commands(&error), ["quota set"]);
-    server.ok(&["quota", "set", "app/", "6KiB"]);
-    server.ok(&["restore", "app/a", "--revision", &good]);
-    assert_eq!(server.ok(&["get", "app/a"]).trim_end(), value);
-}
-
-#[test]
-fn a_log_that_ends_at_its_limit_says_so() {
-    let server = Server::start();
-    for value in ["1", "2", "3"] {
-        server.ok(&["put", "app/a", value]);
-    }
-    for keys in ["app/a", "--prefix=app/"] {
-        let cut = server.metcd(&["log", keys, "--limit=2"]);
-        assert!(cut.code == 0 && cut.stderr.contains("raise --limit"), "{}", cut.stderr);
-        assert_eq!(cut.text().lines().count(), 2);
-        assert_eq!(server.metcd(&["log", keys, "--limit=4"]).stderr, "");
-    }
+    let root = server.metcd(&["auth", "enable"]).text();
+    let alice = run(server.command().env("METCD_TOKEN", &root).args(["token", "new", "alice"]), b"").text();
+    Tokens { root, alice }
 }

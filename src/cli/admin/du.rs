@@ -12,7 +12,7 @@ use crate::cli::backup::offline::{SnapshotInput, unusable, unusable_etcd_file};
 use crate::cli::client::Session;
 use crate::cli::client::args::{PrefixFlag, bytes, warn_of_unmatched_wildcard};
 use crate::cli::io::output::{self, Format, Table, size, visible};
-use crate::client::Range;
+use crate::client::{ClientError, Range};
 use crate::snapshot::etcd::{EtcdFile, Import, is_etcd_file};
 use crate::snapshot::{SnapshotError, open_reader};
 use crate::state::usage::{UsageQuery, UsageTally};
@@ -76,10 +76,7 @@ pub(crate) async fn run(session: &Session, args: &DuArgs) -> Result<(), CliError
     let query = args.grouping.query(args.depth, args.limit)?;
     let usage = match &args.snapshot {
         Some(file) => of_file(file, query.clone())?,
-        None => {
-            let client = session.client.clone().with_timeout(session.timeout.unwrap_or(SCAN_TIMEOUT));
-            client.usage(&query).await?
-        }
+        None => of_cluster(session, &query).await?,
     };
     if args.snapshot.is_none() && usage.total.bytes() == 0 && Path::new(OsStr::from_bytes(&query.prefix)).is_file() {
         output::warn("warning: no key has this prefix. To read the file with this name, use --snapshot FILE");
@@ -107,9 +104,14 @@ pub(crate) async fn run(session: &Session, args: &DuArgs) -> Result<(), CliError
     row(&usage.total, "(total)".to_owned());
     table.print()?;
     if usage.omitted > 0 {
-        output::hint(&format!("smaller entries omitted: {}. Raise --limit to see more", usage.omitted));
+        output::warn(&format!("smaller entries omitted: {}. Raise --limit to see more", usage.omitted));
     }
     Ok(())
+}
+
+pub(in crate::cli) async fn of_cluster(session: &Session, query: &UsageQuery) -> Result<Usage, ClientError> {
+    let client = session.client.clone().with_timeout(session.timeout.unwrap_or(SCAN_TIMEOUT));
+    client.usage(query).await
 }
 
 fn of_file(file: &Path, query: UsageQuery) -> Result<Usage, CliError> {

@@ -215,8 +215,9 @@ fn change_failed(error: ClientError) -> CliError {
         return error;
     }
     CliError::Failed(format!(
-        "{error}. This change cannot be made without a quorum. If a majority is permanently lost, stop all members and run \
-         `metcd recover --force-new-cluster --data-dir DIR` on one of them"
+        "{error}. This change cannot be made without a quorum. If a majority is permanently lost, find the surviving data member with \
+         the highest applied index in `metcd status --serializable`, stop all members, and on that member, run \
+         `metcd recover --force-new-cluster --data-dir DIR`"
     ))
 }
 

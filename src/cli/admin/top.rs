@@ -54,7 +54,9 @@ enum Column {
 }
 
 pub(crate) async fn run(session: &Session, args: &TopArgs) -> Result<(), CliError> {
-    let query = args.grouping.query(args.depth, args.limit.max(PER_MEMBER))?;
+    let query = args
+        .grouping
+        .query(args.depth, (args.limit + 1).clamp(PER_MEMBER, UsageQuery::MAX_LIMIT))?;
     let members = ops::data_members(session).await?;
     let measure = async |(url, reached): &(String, Result<(), ClientError>)| {
         reached.clone()?;
@@ -79,14 +81,24 @@ pub(crate) async fn run(session: &Session, args: &TopArgs) -> Result<(), CliErro
             }
         }
     }
-    let top = merged(&tops, args);
+    let mut top = merged(&tops, args);
+    let mut is_shortened = false;
+    for entries in [&mut top.keys, &mut top.prefixes, &mut top.users, &mut top.addresses] {
+        is_shortened |= entries.len() as u64 > args.limit;
+        entries.truncate(args.limit as usize);
+    }
     if session.format == Format::Json {
         let mut json = serde_json::json!(top);
         json["members"] = tops.len().into();
         json["missing"] = serde_json::json!(missing);
+        json["more"] = is_shortened.into();
         return output::json(&json);
     }
-    print_tables(&top, tops.len())
+    print_tables(&top, tops.len())?;
+    if is_shortened {
+        output::warn("note: entries with less load are omitted: raise --limit to see them");
+    }
+    Ok(())
 }
 
 fn add(sum: &mut Load, load: &Load) {
@@ -107,7 +119,6 @@ fn merged(tops: &[Top], args: &TopArgs) -> Top {
             Column::Bytes => Reverse((load.written_bytes, load.writes)),
             Column::Reads => Reverse((load.reads, load.writes)),
         });
-        entries.truncate(args.limit as usize);
         entries
     };
     let mut total = Load::default();

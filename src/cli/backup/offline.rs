@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-use super::online::args::{OnlineArgs, excludes_directory, requires_into};
+use super::online::args::{OnlineArgs, excludes_directory, requires_prefix};
 use crate::cli::io::foreign::{self, Foreign};
 use crate::cli::io::output::warn;
 use crate::cli::serve::ConfigArgs;
@@ -32,11 +32,11 @@ const NEW_DESTINATION: &str =
                         metcd snapshot restore backup.snap --id 1 --data-dir d1 --listen-peer 127.0.0.1:3380 \\\n      \
                         --member 1=http://127.0.0.1:3380 --member 2=http://127.0.0.1:4380 \\\n      \
                         --member 3=http://127.0.0.1:5380\n\n\
-                        Without --into, run the command for each member with the same file and member list, then start the members. The result is a new \
+                        Without --prefix, run the command for each member with the same file and member list, then start the members. The result is a new \
     cluster: the revision jumps beyond all earlier revisions, and watches and paginated reads of the old cluster fail with 410. A file of \
     etcd keeps its revisions and its history. A continuous backup needs a new prefix in backup.url.")]
-#[command(mut_arg("prefix", requires_into), mut_arg("into", excludes_directory))]
-#[command(mut_arg("revision", requires_into), mut_arg("at", requires_into))]
+#[command(mut_arg("dry_run", requires_prefix), mut_arg("prefix", excludes_directory))]
+#[command(mut_arg("revision", requires_prefix), mut_arg("at", requires_prefix))]
 #[allow(clippy::duplicated_attributes, reason = "each `mut_arg` changes another argument")]
 pub struct RestoreArgs {
     /// A snapshot of metcd or etcd, the data directory of a stopped etcd, or - for standard input.
@@ -68,8 +68,15 @@ pub struct RecoverArgs {
     peer_url: Option<String>,
 }
 
-/// Creates a data directory from a snapshot. Returns its path and the new cluster.
-pub fn restore(args: &RestoreArgs) -> Result<(PathBuf, Restored), CliError> {
+/// The result of [`restore`].
+pub(super) struct NewDirectory {
+    pub(super) dir: PathBuf,
+    pub(super) restored: Restored,
+    pub(super) description: String,
+}
+
+/// Creates a data directory from a snapshot.
+pub(super) fn restore(args: &RestoreArgs) -> Result<NewDirectory, CliError> {
     let input = SnapshotInput::open(&args.file)?;
     let is_from_etcd = is_etcd_file(&input.path);
     if !is_from_etcd {
@@ -88,7 +95,16 @@ pub fn restore(args: &RestoreArgs) -> Result<(PathBuf, Restored), CliError> {
         CliError::failed(error)
     })?;
     report_effects(&restored, &config, !args.drop_tokens && !is_from_etcd, config.backup.url.is_some());
-    Ok((config.node.data_dir, restored))
+    let mut description = described(&restored);
+    // A file of etcd keeps its revision.
+    if is_from_etcd && !restored.is_single {
+        description += &format!(", at revision {}", restored.revision);
+    }
+    Ok(NewDirectory {
+        dir: config.node.data_dir,
+        restored,
+        description,
+    })
 }
 
 /// Prints the warnings and notes of a restore. `has_old_tokens` is set if the tokens of the backup were restored, and `has_backup` if
@@ -159,7 +175,7 @@ pub fn recover(args: &RecoverArgs) -> Result<(), CliError> {
     ))?;
     warn(
         "warning: writes that did not reach this member are lost. The other members of the old cluster must stay stopped. To \
-         reuse them, delete their data directories and start them with --join; their old IDs are allowed",
+         reuse them, move their data directories away and start them with --join; their old IDs are allowed",
     );
     warn(NEW_DESTINATION);
     Ok(())
@@ -170,9 +186,8 @@ pub fn described(restored: &Restored) -> String {
     let (id, revision) = (restored.cluster_id, restored.revision);
     match restored.is_single {
         true => format!("the new cluster {id:016x}, at revision {revision}"),
-        false => {
-            format!("the new cluster with the fingerprint {id:016x}, at revision {revision}")
-        }
+        // The members choose the ID and the revision at their start.
+        false => format!("the new cluster with the fingerprint {id:016x}"),
     }
 }
 

@@ -198,13 +198,17 @@ fn status_of_etcd_file(input: &SnapshotInput, format: Format) -> Result<(), CliE
 
 /// Restores a backup and prints the identity of the new member.
 pub(crate) fn restore(args: &offline::RestoreArgs, format: Format) -> Result<(), CliError> {
-    let (dir, restored) = offline::restore(args)?;
+    let offline::NewDirectory {
+        dir,
+        restored,
+        description,
+    } = offline::restore(args)?;
     let cluster = format!("{:016x}", restored.cluster_id);
     let absolute = std::path::absolute(&dir).map_err(CliError::failed)?;
     let (dir, id, revision) = (dir.display().to_string(), restored.id, restored.revision);
     format.show(
         &serde_json::json!({"data_dir": dir, "id": id, "cluster_id": cluster, "revision": revision}),
-        &format!("{} is member {id} of {}", absolute.display(), offline::described(&restored)),
+        &format!("{} is member {id} of {description}", absolute.display()),
         [
             ("DATA DIRECTORY", &dir),
             ("ID", &id),

@@ -129,6 +129,11 @@ impl ClientArgs {
         !self.endpoints.is_empty()
     }
 
+    /// Returns whether the command line has `--local`.
+    pub(crate) fn is_local(&self) -> bool {
+        self.local.is_some()
+    }
+
     /// Returns a copy with `--local` resolved to an endpoint, a certificate and a token.
     pub(crate) fn located(&self) -> Result<ClientArgs, CliError> {
         let mut args = self.clone();

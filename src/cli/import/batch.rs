@@ -63,6 +63,17 @@ impl<T> Write<T> {
         keys * self.key.len() + self.change.value().map_or(0, Bytes::len)
     }
 
+    /// Rejects a long key as the server does. A much longer key does not fit in a URL.
+    pub(super) fn check_key(&self) -> Result<(), String> {
+        let bytes = self.key.len();
+        if bytes > MAX_KEY_BYTES {
+            return Err(format!(
+                "the key has {bytes} bytes, at most {MAX_KEY_BYTES} are allowed (key_too_large)"
+            ));
+        }
+        Ok(())
+    }
+
     fn comparison(&self) -> Option<Value> {
         let mut comparison = json!({"target": "mod_revision", "op": "=", "value": self.expected_revision?});
         crate::v1::set_bytes(&mut comparison, "key", &self.key);
@@ -102,6 +113,10 @@ impl<T> Default for Batch<T> {
 }
 
 impl<T> Batch<T> {
+    pub(crate) fn writes(&self) -> &[Write<T>] {
+        &self.writes
+    }
+
     /// Adds a write. If the batch is full or contains the key, returns the earlier writes, which the caller must send first.
     #[must_use]
     pub(crate) fn push(&mut self, write: Write<T>) -> Option<Batch<T>> {
@@ -216,12 +231,8 @@ impl BatchWriter {
     }
 
     async fn write_one<T>(&self, write: &Write<T>) -> Result<KeyResult, ClientError> {
-        // A much longer key does not fit in a URL.
-        if write.key.len() > MAX_KEY_BYTES {
-            let bytes = write.key.len();
-            return Ok(KeyResult::TooLarge(format!(
-                "the key has {bytes} bytes, at most {MAX_KEY_BYTES} are allowed (key_too_large)"
-            )));
+        if let Err(why) = write.check_key() {
+            return Ok(KeyResult::TooLarge(why));
         }
         let condition = match write.expected_revision {
             None => Condition::Always,

@@ -15,6 +15,8 @@ mod flat;
 mod json;
 mod lists;
 mod live;
+pub(super) mod preview;
+pub(super) mod space;
 mod table;
 
 use std::fs::File;
@@ -30,6 +32,8 @@ use self::flat::{Flat, Syntax};
 use self::json::InputError;
 use self::lists::{Item, JsonMap, Lists};
 use self::live::LiveArgs;
+use self::preview::{Counts, Preview};
+use self::space::Shortage;
 use self::table::TableArgs;
 use super::CliError;
 use super::client::Session;
@@ -42,6 +46,8 @@ use crate::client::Client;
 use crate::config::units::format_duration;
 use crate::text::Utf8Reader;
 
+/// The flag of `consul kv import` adds its prefix.
+const ONLY_SELECTS: &str = "In this format, --prefix selects keys. Only the formats env and properties put it before each name";
 /// Number of oversized keys that are named.
 const NAMED: u64 = 10;
 /// Size of the read buffer.
@@ -54,7 +60,7 @@ const READ_BYTES: usize = 1 << 20;
   zcat then.jsonl.gz | metcd import
   etcdctl get --prefix \"\" -w json | metcd import
   consul kv export | metcd import
-  metcd import --format env settings.env --prefix app/
+  metcd import --format env settings.env --prefix app/ --dry-run
   metcd import --format csv settings.csv
   metcd import --from-etcd http://10.0.0.1:2379
 
@@ -69,6 +75,9 @@ pub struct ImportArgs {
     /// Input format [default: csv for *.csv and *.tsv, otherwise json].
     #[arg(long, value_enum, value_name = "FORMAT")]
     format: Option<FileFormat>,
+    /// Print the keys that would be created or overwritten, and write nothing.
+    #[arg(long, conflicts_with = "from_etcd")]
+    dry_run: bool,
     #[command(flatten)]
     table: TableArgs,
     #[command(flatten)]
@@ -180,6 +189,11 @@ pub(crate) async fn run(session: &Session, args: &ImportArgs) -> Result<(), CliE
     let mut source = source.map_err(|InputError { line, why }| CliError::Failed(format!("line {line}: {why}; no keys were imported")))?;
     let prefix = args.live.prefix.as_ref().map(bytes).unwrap_or_default();
     let mut import = Import::new(&session.client, format, prefix);
+    if args.dry_run {
+        // The bar would overwrite the lines.
+        bar.set_draw_target(indicatif::ProgressDrawTarget::hidden());
+        import.preview = Some(Preview::new(session).await);
+    }
     let result = import.read(&mut source).await;
     bar.finish_and_clear();
     if let Source::Flat(flat) = &source {
@@ -188,29 +202,57 @@ pub(crate) async fn run(session: &Session, args: &ImportArgs) -> Result<(), CliE
             warn(&format!("warning: {name} contains no keys: check the program that wrote it"));
         }
     }
-    result.map_err(|error| error.reworded(format!("{error}; {} keys were imported before", import.imported)))?;
+    if let Err(CliError::ReaderGone) = result {
+        return result;
+    }
+    result.map_err(|error| error.reworded(format!("{error}; {} before", import.so_far())))?;
     if let Some(lost) = import.lost.warning() {
         warn(&lost);
     }
     if import.outside > 0 {
         if import.outside == import.read {
-            return Err(CliError::Failed(format!("no key of {name} starts with the prefix: check --prefix")));
+            return Err(CliError::Failed(format!(
+                "no key of {name} starts with the prefix: check --prefix. {ONLY_SELECTS}"
+            )));
         }
-        warn(&format!("keys outside of --prefix are not imported: {}", import.outside));
+        warn(&format!(
+            "keys outside of --prefix are not imported: {}. {ONLY_SELECTS}",
+            import.outside
+        ));
     }
     // `consul kv import` also accepts objects without `flags`, which cannot be told from those of metcd.
     if format == FileFormat::Json && import.lost.looks_encoded == Some(true) && !source.needs_an_end(import.read) {
         warn("warning: all stored values look like Base64. If the file is for Consul, add \"flags\": 0 to each object and import it again");
     }
     // Fail, so that a script does not mistake a partial restore for a complete one.
-    let truncated = import.end.missing(source.needs_an_end(import.read), import.imported);
-    let faults: Vec<String> = import
+    let truncated = import.end.missing(source.needs_an_end(import.read), &import);
+    let mut faults: Vec<String> = import
         .too_large()
         .into_iter()
         .chain(truncated.map(|why| format!("{name} {why}")))
         .collect();
+    if let Some(preview) = &import.preview
+        && let Some(Shortage { cause, remedy, .. }) = preview.space.shortage(session).await
+    {
+        faults.push(format!("{cause}. Before the import, {remedy}"));
+    }
     if !faults.is_empty() {
         return Err(CliError::Failed(faults.join("; ")));
+    }
+    if let Some(preview) = &import.preview {
+        let Counts {
+            created,
+            overwritten,
+            unchanged,
+        } = &preview.counts;
+        let mut json = import.lost.with(json!(preview.counts));
+        json["dry_run"] = true.into();
+        let line = format!("dry run: {created} created, {overwritten} overwritten, {unchanged} unchanged");
+        return session.show(
+            &json,
+            &line,
+            [("CREATED", created), ("OVERWRITTEN", overwritten), ("UNCHANGED", unchanged)],
+        );
     }
     let json = import.lost.with(json!({"imported": import.imported}));
     let line = format!("imported {} keys", import.imported);
@@ -246,18 +288,19 @@ enum End {
 
 impl End {
     /// Returns an error message if the input is incomplete.
-    fn missing(self, needs_an_end: bool, imported: u64) -> Option<String> {
+    fn missing(self, needs_an_end: bool, import: &Import) -> Option<String> {
+        let so_far = import.so_far();
         match self {
             Self::Line | Self::List => None,
             Self::Open if !needs_an_end => None,
-            Self::Open if imported == 0 => Some("contains no keys and no end line: check the program that wrote it".to_owned()),
+            Self::Open if import.imported == 0 => Some("contains no keys and no end line: check the program that wrote it".to_owned()),
             // The export may be truncated at a line boundary.
             Self::Open => Some(format!(
-                "has no end line and may be a truncated export. Its {imported} keys were imported. If it is complete, append \
+                "has no end line and may be a truncated export. Its {so_far}. If it is complete, append \
                  {{\"end\":true}}"
             )),
             Self::Part(read, count) => Some(format!(
-                "is a list with {read} of {count} keys. Its {imported} keys were imported. To get all keys, use metcd export, or \
+                "is a list with {read} of {count} keys. Its {so_far}. To get all keys, use metcd export, or \
                  etcdctl get without --limit"
             )),
         }
@@ -324,6 +367,8 @@ impl Lost {
 /// Writes the items of a source.
 struct Import {
     writer: BatchWriter,
+    /// Set in a dry run.
+    preview: Option<Preview>,
     prefix: Vec<u8>,
     /// The input has names instead of keys, so `prefix` precedes each of them.
     adds_prefix: bool,
@@ -348,6 +393,7 @@ impl Import {
         Import {
             // A repeated put has the same effect, and a full idempotency table would stop the writes of other clients.
             writer: BatchWriter::new(client.clone().without_idempotency_keys()),
+            preview: None,
             prefix: prefix.to_vec(),
             adds_prefix: matches!(format, FileFormat::Env | FileFormat::Properties),
             outside: 0,
@@ -445,8 +491,16 @@ impl Import {
                 warn(&format!("not imported: {}: {why}", described(write)));
             }
         };
+        if let Some(preview) = &mut self.preview {
+            return preview.add(batch, count).await;
+        }
         self.writer.write(batch, count).await.map_err(|BatchError { first, last, error }| {
-            let error = CliError::from(error);
+            let error = match Shortage::of_error(&error) {
+                Some(Shortage { cause, remedy, .. }) => CliError::Failed(format!(
+                    "{cause}: {remedy}. If the input is an export of an earlier revision, do not compact the history before it is in a file"
+                )),
+                None => error.into(),
+            };
             error.reworded(match first.origin == last.origin {
                 true => format!("{}: {error}", described(first)),
                 false => format!("lines {} to {}: {error}", first.origin, last.origin),
@@ -454,12 +508,18 @@ impl Import {
         })
     }
 
+    fn so_far(&self) -> String {
+        let verb = if self.preview.is_some() { "would be" } else { "were" };
+        format!("{} keys {verb} imported", self.imported)
+    }
+
     /// Returns an error message if keys were skipped.
     fn too_large(&self) -> Option<String> {
-        let Import { oversized, imported, .. } = self;
-        (*oversized > 0).then(|| {
+        let oversized = self.oversized;
+        let so_far = self.so_far();
+        (oversized > 0).then(|| {
             format!(
-                "{oversized} keys are too large for this cluster, and {imported} keys were imported: for large values, raise \
+                "{oversized} keys are too large for this cluster, and {so_far}: for large values, raise \
                  limits.max_value_bytes and repeat the import"
             )
         })

@@ -3,14 +3,19 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
-use clap::{Arg, ArgGroup, Args};
+use clap::{ArgGroup, Args};
 use similar::TextDiff;
 
 use super::kv::{shortened, similar_key_hint};
-use crate::cli::backup::online::args::OnlineArgs;
+use crate::backup::{Target, format_time};
+use crate::cli::backup::online::args::{OnlineArgs, requires_prefix};
+use crate::cli::backup::online::moment::revision_of_key_at;
 use crate::cli::backup::online::no_space;
+use crate::cli::backup::online::summary::Summary;
 use crate::cli::client::Session;
 use crate::cli::client::args::{Keys, PrefixFlag, bytes, key, prefix};
+use crate::cli::import::preview::Effect;
+use crate::cli::import::space::{Shortage, Space};
 use crate::cli::io::output::{self, Format, Table, visible};
 use crate::cli::{CliError, print};
 use crate::client::{Changes, Condition, GetOptions, HistoryOptions, KeyValue, PastChange, PutOptions};
@@ -54,6 +59,7 @@ pub struct DiffArgs {
   metcd restore --prefix app/ --revision 41 --dry-run
   metcd restore --prefix '' --at 2027-01-31T14:05:00Z --delete-new
   metcd restore config --revision 41
+  metcd restore config --at 10m --dry-run
 
 A restore never overwrites a concurrent write. With --prefix, it skips keys with a lease, is not atomic, can be repeated after an \
 interruption, and uses $TMPDIR. A single key is always written without a lease.
@@ -61,7 +67,6 @@ interruption, and uses $TMPDIR. A single key is always written without a lease.
 If the revision is compacted, `metcd snapshot restore` and `metcd backup restore` accept the same flags.",
     group(ArgGroup::new("moment").args(["revision", "at"]).required(true)),
     mut_arg("into", |flag| flag.help("The cluster whose history is read and whose keys are written [default: --endpoints]")),
-    mut_arg("at", requires_prefix),
     mut_arg("delete_new", requires_prefix),
     mut_arg("include_leased", requires_prefix)
 )]
@@ -71,10 +76,6 @@ pub struct RestoreArgs {
     key: Option<OsString>,
     #[command(flatten)]
     pub(in crate::cli) online: OnlineArgs,
-}
-
-fn requires_prefix(flag: Arg) -> Arg {
-    flag.requires("prefix")
 }
 
 pub(crate) async fn log(session: &Session, args: &LogArgs) -> Result<(), CliError> {
@@ -95,7 +96,14 @@ pub(crate) async fn log(session: &Session, args: &LogArgs) -> Result<(), CliErro
             if all.is_empty() && session.format != Format::Json {
                 return Err(no_history(session, &keys).await);
             }
-            return show(session, all, page.next);
+            show(session, all, page.next)?;
+            if page.next.is_none()
+                && session.format != Format::Json
+                && let Some(note) = compaction_note(session).await
+            {
+                output::warn(&format!("note: {note}"));
+            }
+            return Ok(());
         }
         // 1000 is the maximum page size of the server.
         (options.before, options.limit) = (page.next, Some(left.min(1000)));
@@ -107,7 +115,15 @@ async fn no_history(session: &Session, keys: &Keys<'_>) -> CliError {
         Keys::One(typed) => session.key_as_typed(bytes(typed)) + &similar_key_hint(session, bytes(typed)).await,
         Keys::Prefix(typed) => format!("the prefix {}", session.key_as_typed(bytes(typed))),
     };
-    CliError::NotMet(format!("no history for {what}"))
+    let note = compaction_note(session).await.map(|note| format!(": {note}"));
+    CliError::NotMet(format!("no history for {what}{}", note.unwrap_or_default()))
+}
+
+/// An accident can have started before the oldest retained change.
+async fn compaction_note(session: &Session) -> Option<String> {
+    let oldest = session.client.member_status().await.ok()?.compacted_revision;
+    // The first change has revision 2.
+    (oldest > 2).then(|| format!("the history before revision {oldest} is compacted, so earlier changes are only in backups"))
 }
 
 fn show(session: &Session, changes: Vec<PastChange>, next: Option<u64>) -> Result<(), CliError> {
@@ -208,29 +224,66 @@ async fn at(session: &Session, key: &[u8], revision: Option<u64>) -> Result<Opti
 
 /// Restores a single key.
 pub(crate) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(), CliError> {
-    let (Some(typed), Some(revision)) = (&args.key, args.online.revision) else {
+    let Some(typed) = &args.key else {
         return Err(CliError::usage(
             "specify a key, --prefix PREFIX, or --prefix '' for every key: see --help",
         ));
     };
     let key = key(typed)?;
+    let revision = match args.online.target() {
+        Target::Revision(revision) => revision,
+        Target::Time(time_ms) => revision_of_key_at(session, key, time_ms).await?.ok_or_else(|| {
+            CliError::Failed(format!(
+                "the history has no change of {} at or before {}: specify a --revision from `metcd log KEY`, or use a backup",
+                session.key_as_typed(key),
+                format_time(time_ms)
+            ))
+        })?,
+        Target::Latest => return Err(CliError::usage("specify --revision or --at")),
+    };
+    args.online.note_relative_time(revision);
     let Some(old) = at(session, key, Some(revision)).await? else {
         let (typed, hint) = (session.key_as_typed(key), similar_key_hint(session, key).await);
         return Err(CliError::NotMet(format!("{typed} did not exist at revision {revision}{hint}")));
     };
     let now = at(session, key, None).await?;
+    let typed = session.key_as_typed(key);
+    let mut space = Space::read(session).await;
+    space.add(key, Some(&old.value));
+    if let Some(shortage) = space.shortage(session).await {
+        return Err(no_space::for_key(&shortage));
+    }
+    let is_unchanged = now.as_ref().is_some_and(|now| now.value == old.value && now.lease.is_none());
+    if is_unchanged {
+        output::warn(&format!(
+            "warning: {typed} already has the value of revision {revision}, so nothing is restored: to undo a change, use the revision before it"
+        ));
+    }
     let had_lease = old.lease.is_some() || now.as_ref().is_some_and(|now| now.lease.is_some());
+    if args.online.dry_run {
+        if had_lease {
+            output::warn(&format!("warning: {typed} had a lease, and would not expire after the restore"));
+        }
+        let mut summary = Summary::new(revision, true);
+        if is_unchanged {
+            summary.unchanged += 1;
+        } else {
+            let effect = if now.is_some() { Effect::Overwrite } else { Effect::Create };
+            effect.print(session, key)?;
+            summary.count(effect);
+        }
+        return summary.show(session);
+    }
     let options = PutOptions {
         condition: now.map_or(Condition::Absent, |now| Condition::Revision(now.mod_revision)),
         ..PutOptions::default()
     };
     let put = session.client.put_with(key, old.value, &options).await;
-    let put = put.map_err(|error| match no_space::reached_limit(&error) {
-        Some(limit) => CliError::Failed(format!("{limit}. {}", no_space::KEEP_HISTORY)),
+    let put = put.map_err(|error| match Shortage::of_error(&error) {
+        Some(shortage) => no_space::for_key(&shortage),
         None => error.into(),
     })?;
     if had_lease {
-        let typed = session.key_as_typed(key);
         output::warn(&format!(
             "warning: {typed} had a lease, and now does not expire: if it is a lock or a registration, delete it"
         ));

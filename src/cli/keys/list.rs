@@ -98,8 +98,11 @@ pub(crate) async fn list(session: &Session, range: &Range, mut options: ListOpti
             if session.format != Format::Plain {
                 print_all(session, values, page.revision, page.count, &all)?;
             }
-            if let Some(hint) = not_all(limit, page.count) {
-                output::hint(&hint);
+            // JSON has the count.
+            if session.format != Format::Json
+                && let Some(hint) = not_all(limit, page.count)
+            {
+                output::warn(&hint);
             }
             return Ok(page.count);
         }

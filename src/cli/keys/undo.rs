@@ -1,4 +1,4 @@
-//! Confirmation prompt and undo hint for bulk deletions.
+//! Confirmation prompt and undo hint for bulk deletions and restores.
 
 use std::io::{self, IsTerminal as _};
 
@@ -20,11 +20,8 @@ pub(crate) async fn confirm(session: &Session, range: &Range) -> Result<(), CliE
     if !io::stdin().is_terminal() {
         return Ok(());
     }
-    let everything = Range::Prefix(Vec::new());
     let count = session.client.count(range, None).await?.count;
-    // A non-empty prefix that matches a single key needs no confirmation.
-    let is_all = range == &everything || count > 1 && count == session.client.count(&everything, None).await?.count;
-    if count == 0 || !is_all {
+    if count == 0 || !has_all_keys(session, range, count).await? {
         return Ok(());
     }
     let keys = if count == 1 { "key" } else { "keys" };
@@ -34,8 +31,26 @@ pub(crate) async fn confirm(session: &Session, range: &Range) -> Result<(), CliE
     }
 }
 
+/// Returns whether a range with `count` keys is the entire store.
+pub(in crate::cli) async fn has_all_keys(session: &Session, range: &Range, count: u64) -> Result<bool, CliError> {
+    let everything = Range::Prefix(Vec::new());
+    if range == &everything {
+        return Ok(true);
+    }
+    // A non-empty prefix that matches a single key needs no confirmation.
+    if count < 2 {
+        return Ok(false);
+    }
+    match session.client.count(&everything, None).await {
+        Ok(all) => Ok(all.count == count),
+        // The user of one prefix cannot count the other keys.
+        Err(error) if error.code() == Some("permission_denied") => Ok(false),
+        Err(error) => Err(error.into()),
+    }
+}
+
 /// Prompts for yes or no. Uses the line editor, so that Ctrl-C declines, including in `metcd shell`.
-fn yes(question: &str) -> Result<bool, CliError> {
+pub(in crate::cli) fn yes(question: &str) -> Result<bool, CliError> {
     let failed =
         |error: ReadlineError| CliError::Failed(format!("the terminal cannot be read: {error}: use --yes to skip the confirmation"));
     let config = Config::builder().behavior(Behavior::PreferTerm).build();
@@ -49,9 +64,16 @@ fn yes(question: &str) -> Result<bool, CliError> {
 
 /// Prints the command that undoes the deletion at `revision`. For a non-empty prefix, prints it only on a terminal.
 pub(crate) fn print_hint(session: &Session, prefix: &[u8], revision: u64) {
-    let (before, flags) = (revision.saturating_sub(1), &session.flags);
+    print_restore_hint(session, prefix, &format!("--revision {}", revision.saturating_sub(1)));
+}
+
+/// Like [`print_hint`], with the options of the restore.
+pub(in crate::cli) fn print_restore_hint(session: &Session, prefix: &[u8], options: &str) {
     let keys = prefix_flag(prefix);
-    let text = format!("to undo this before the next compaction: metcd restore --revision {before} {keys}{flags}");
+    let text = format!(
+        "to undo this before the next compaction: metcd restore {options} {keys}{}",
+        session.flags
+    );
     match prefix.is_empty() {
         true => warn(&text),
         false => hint(&text),

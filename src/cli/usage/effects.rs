@@ -49,6 +49,10 @@ fn is_given(matches: &ArgMatches, id: &str) -> bool {
 fn why_wrong(path: &[&str], matches: &ArgMatches, words: &[OsString]) -> Option<&'static str> {
     let has = |id| is_given(matches, id);
     if !has("local") {
+        // These commands otherwise create a data directory. They must not change a cluster that the user has not named.
+        if matches!(path, ["snapshot" | "backup", "restore"]) && has("prefix") && !has("into") {
+            return Some("--prefix writes to a running cluster: select it with --into URL, or on a member, with --local");
+        }
         return None;
     }
     // clap does not compare the flags before the name of a command with those after it. `--local` always takes precedence, which is
@@ -57,7 +61,7 @@ fn why_wrong(path: &[&str], matches: &ArgMatches, words: &[OsString]) -> Option<
     if has("endpoints") && position("--endpoints") > position("--local") {
         return Some("--local cannot be used with --endpoints");
     }
-    let creates_directory = !has("into") && (path == ["snapshot", "restore"] || (path == ["backup", "restore"] && !has("file")));
+    let creates_directory = !has("prefix") && (path == ["snapshot", "restore"] || (path == ["backup", "restore"] && !has("file")));
     if creates_directory && !has("data_dir") && !has("config") && !has("sets") && misses_local_member(matches) {
         return Some("--local does not select the directory of a restore: use --config with the file of the member");
     }
@@ -82,7 +86,7 @@ fn why_ignored(path: &[&str], flag: &str, matches: &ArgMatches) -> Option<&'stat
         (_, "endpoints" | "cacert") if has("local") && !has("into") => "with --local",
         ([.., "restore"], "endpoints") if has("into") => "with --into, which names the cluster",
         // The user can mistake this for a restore into the cluster. Commands that only read a file accept the flags silently.
-        (["snapshot" | "backup", "restore"], "endpoints" | "local") if !has("into") => "here: this restore changes no running cluster",
+        (["snapshot" | "backup", "restore"], "endpoints" | "local") if !has("prefix") => "here: this restore changes no running cluster",
         (
             ["snapshot" | "backup", "restore"],
             "id"
@@ -95,9 +99,9 @@ fn why_ignored(path: &[&str], flag: &str, matches: &ArgMatches) -> Option<&'stat
             | "join"
             | "store"
             | "wal",
-        ) if has("into") || (path[0] == "backup" && has("file")) => "here: this restore creates no data directory",
-        (["snapshot", "restore"], "config" | "set") if has("into") => "here: this restore creates no data directory",
-        (["snapshot" | "backup", "restore"], "delete-new" | "include-leased") if !has("into") => "without --into",
+        ) if has("prefix") || (path[0] == "backup" && has("file")) => "here: this restore creates no data directory",
+        (["snapshot", "restore"], "config" | "set") if has("prefix") => "here: this restore creates no data directory",
+        (["snapshot" | "backup", "restore"], "delete-new" | "include-leased") if !has("prefix") => "without --prefix",
         (["bench", _], "theta") if !is("distribution", "zipf") => "without --distribution zipf",
         (["cert", "new"], "san") if has("clients") && !has("members") && !has("renew") => "without --member or --renew",
         (["cert", "new"], "data-dir" | "backup-url") if !has("members") => "without --member",
@@ -244,7 +248,9 @@ mod tests {
             "snapshot restore f --revision 1",
             "snapshot restore f --into a",
             "snapshot restore f --into a --prefix p --data-dir d",
-            "restore k --revision 1 --dry-run",
+            "--local snapshot restore f --prefix p --data-dir d",
+            "--local snapshot restore f --revision 1 --data-dir d",
+            "--local backup restore d --prefix p --file f",
             "restore k --revision 1 --into a",
             "restore k --revision 1 --prefix p",
             "restore --prefix p",

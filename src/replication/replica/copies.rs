@@ -31,7 +31,7 @@ pub(super) enum Objection {
     Behind(u64),
     #[error(
         "member {lacking} is not caught up with the log, and a witness stores no data, so member {removed} is still needed. Retry when \
-         member {lacking} has caught up, or override a removal with `?force=true` or --force"
+         member {lacking} has caught up, or override a removal with `?force=true` or --force, which can lose the only copy of recent writes"
     )]
     StillNeeded { removed: u64, lacking: u64 },
 }

@@ -44,7 +44,7 @@ pub use self::import::{Import, KeyRecords, Summary};
 pub use self::log::{Position, files as log_files};
 pub use self::members::EtcdMember;
 pub use self::open::is_etcd_file;
-pub(crate) use self::sort::{Sorted, Sorter};
+pub(crate) use self::sort::Sorter;
 pub use self::survey::Survey;
 
 /// The storage version of exported files. etcd 3.6 rejects a newer version, and older releases ignore it.

@@ -10,10 +10,11 @@ use super::{Interrupt, SourceArgs, in_temporary_files, temporary_directory};
 use crate::backup::{self, BackupError, Catalog, Destination, Rebuilt, Target, format_time};
 use crate::cli::CliError;
 use crate::cli::backup::offline::{described, report_effects};
-use crate::cli::backup::online::args::{OnlineArgs, excludes_directory, requires_into};
+use crate::cli::backup::online::args::{OnlineArgs, excludes_directory, requires_prefix};
 use crate::cli::backup::online::cluster::Cluster;
 use crate::cli::backup::online::copy::{CopyWriter, KeyCopy};
-use crate::cli::backup::online::write::{self, Coverage, OldKeys};
+use crate::cli::backup::online::plan::{Coverage, OldKeys};
+use crate::cli::backup::online::write;
 use crate::cli::client::{ClientArgs, runtime};
 use crate::cli::io::atomic_file::AtomicFile;
 use crate::cli::io::output::{Format, warn};
@@ -39,9 +40,9 @@ const PAGE_BYTES: usize = 4 << 20;
                         metcd backup restore /mnt/backup --revision 4711 --file backup.snap\n  \
                         # Old values of one prefix, written to the running cluster\n  \
                         metcd backup restore /mnt/backup --revision 4711 --prefix app/ --into 10.0.0.1:3379\n\n\
-                        Without --at and --revision, the command restores the end of the backup. --file and --into use $TMPDIR.",
-    mut_arg("prefix", requires_into),
-    mut_arg("into", excludes_directory)
+                        Without --at and --revision, the command restores the end of the backup. --file and --prefix use $TMPDIR.",
+    mut_arg("dry_run", requires_prefix),
+    mut_arg("prefix", excludes_directory)
 )]
 pub struct RestoreArgs {
     #[command(flatten)]
@@ -49,7 +50,7 @@ pub struct RestoreArgs {
     #[command(flatten)]
     online: OnlineArgs,
     /// Write a snapshot file instead of a data directory.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["into", "drop_tokens", "data_dir"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["prefix", "drop_tokens", "data_dir"])]
     file: Option<PathBuf>,
     /// Omit all tokens, which may have been revoked since the restored moment.
     #[arg(long)]
@@ -92,6 +93,11 @@ impl Source<'_> {
 }
 
 pub(super) fn run(client: &ClientArgs, args: &RestoreArgs, interrupt: &Interrupt) -> Result<(), CliError> {
+    if args.online.has_relative_time() && args.file.is_none() && !args.online.has_prefix() {
+        return Err(CliError::usage(
+            "each member must restore the same moment: use --at with a date, a time and a time zone, or --revision",
+        ));
+    }
     let config = args.config.load()?.config;
     let destination = args.source.open(&config.backup)?;
     let target = args.online.target();
@@ -126,7 +132,7 @@ fn old_keys(source: &mut Source<'_>, cluster: &Cluster<'_>) -> Result<OldKeys, C
         keys: copy_keys(&reader, cluster.prefix, source.interrupt)?,
         revision: rebuilt.point.revision,
         coverage: Coverage {
-            last_revision: cluster.has_id(reader.cluster_id())?.then_some(end.revision),
+            last_revision: cluster.check_origin(Some(reader.cluster_id()))?.then_some(end.revision),
             is_moment_chosen: match source.target {
                 Target::Revision(_) => true,
                 Target::Time(time_ms) => time_ms <= end.time_ms,

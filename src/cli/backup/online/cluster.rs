@@ -24,6 +24,8 @@ pub(in crate::cli::backup) struct Cluster<'a> {
     pub(in crate::cli::backup) prefix: &'a [u8],
     /// The revision at the start of the command. Each later write is concurrent.
     pub(super) start_revision: u64,
+    /// The flags of the session are those of `--local`.
+    pub(super) is_local: bool,
 }
 
 impl<'a> Cluster<'a> {
@@ -46,7 +48,25 @@ impl<'a> Cluster<'a> {
         session.client = session.client.with_serializable_reads(false);
         let runtime = runtime()?;
         let counted = runtime.block_on(session.client.count(&Range::prefix(prefix), None));
-        let start_revision = counted.map_err(|error| client.explain_missing_token(error.into()))?.revision;
+        let is_redirected = client.is_local() && args.into.is_some();
+        let start_revision = match counted.map_err(|error| client.explain_missing_token(error.into())) {
+            Ok(page) => page.revision,
+            Err(error) if is_redirected => {
+                let remedy =
+                    "The credentials of --local work only at the address that --local selects: for this member's cluster, omit --into";
+                return Err(error.map_message(|message| format!("{message}. {remedy}")));
+            }
+            Err(error) => return Err(error),
+        };
+        let mut is_local = client.is_local();
+        if is_redirected {
+            let local = client.session()?;
+            // Advised commands need the credentials of `--local`, but must not compact or restore another cluster.
+            is_local = runtime.block_on(is_same_cluster(&local, &session));
+            if is_local {
+                session.flags = local.flags;
+            }
+        }
         Ok(Cluster {
             args,
             interrupt,
@@ -54,11 +74,25 @@ impl<'a> Cluster<'a> {
             runtime,
             prefix,
             start_revision,
+            is_local,
         })
     }
 
-    pub(in crate::cli::backup) fn has_id(&self, cluster_id: u64) -> Result<bool, CliError> {
-        Ok(self.runtime.block_on(self.session.client.status())?["cluster_id"] == format!("{cluster_id:016x}"))
+    /// Returns whether a source is from this cluster, and otherwise warns. A restored cluster needs the backups of its predecessor.
+    pub(in crate::cli::backup) fn check_origin(&self, cluster_id: Option<u64>) -> Result<bool, CliError> {
+        let Some(cluster_id) = cluster_id else {
+            warn("warning: the source has the format of etcd, and can be from another cluster: check that it is the intended file");
+            return Ok(false);
+        };
+        let source = format!("{cluster_id:016x}");
+        let own = self.runtime.block_on(id_of(&self.session))?;
+        if source != own {
+            warn(&format!(
+                "warning: the source is from another cluster, {source}, and this cluster is {own}: unless this cluster was restored or \
+                 recovered from that one, check the source and the address"
+            ));
+        }
+        Ok(source == own)
     }
 
     /// Copies the keys of the start revision, with the [`digest`] of each value.
@@ -123,6 +157,14 @@ impl<'a> Cluster<'a> {
     fn list(&self, range: &Range, options: &ListOptions) -> Result<Page, ClientError> {
         self.runtime.block_on(self.session.client.list(range, options))
     }
+}
+
+async fn id_of(session: &Session) -> Result<String, ClientError> {
+    Ok(session.client.status().await?["cluster_id"].as_str().unwrap_or_default().to_owned())
+}
+
+async fn is_same_cluster(one: &Session, other: &Session) -> bool {
+    matches!((id_of(one).await, id_of(other).await), (Ok(one), Ok(other)) if one == other)
 }
 
 /// The keys of the prefix after the previous page.

@@ -2,14 +2,14 @@
 //!
 //! The versions are appended to one file. Only their keys and locations are sorted, so large values do not add to the memory of the merge.
 
-use std::io::{self, BufWriter, Read as _, Seek as _, SeekFrom, Write as _};
+use std::io::{self, BufReader, BufWriter, Read as _, Seek as _, SeekFrom, Write as _};
 
 use bytes::Bytes;
 use prost::Message as _;
 use tempfile::SpooledTempFile;
 
 use crate::cli::CliError;
-use crate::snapshot::etcd::{Sorted, Sorter};
+use crate::snapshot::etcd::Sorter;
 use crate::state::outcome::KeyValue;
 
 /// Memory for the versions, and for their keys, before a file is used.
@@ -22,7 +22,6 @@ pub(in crate::cli::backup) struct CopyWriter {
     locations: Sorter,
     versions: BufWriter<SpooledTempFile>,
     bytes: u64,
-    count: u64,
 }
 
 impl CopyWriter {
@@ -31,7 +30,6 @@ impl CopyWriter {
             locations: Sorter::new(&std::env::temp_dir(), MEMORY_BYTES),
             versions: BufWriter::new(SpooledTempFile::new(MEMORY_BYTES)),
             bytes: 0,
-            count: 0,
         }
     }
 
@@ -44,31 +42,55 @@ impl CopyWriter {
         self.locations.push(&record).map_err(unusable)?;
         self.versions.write_all(&encoded).map_err(unusable)?;
         self.bytes += encoded.len() as u64;
-        self.count += 1;
         Ok(())
     }
 
     pub(in crate::cli::backup) fn finish(self) -> Result<KeyCopy, CliError> {
+        self.select_newest().map_err(unusable)
+    }
+
+    fn select_newest(self) -> io::Result<KeyCopy> {
+        let mut sorted = self.locations.finish()?;
+        let mut locations = BufWriter::new(SpooledTempFile::new(MEMORY_BYTES));
+        let mut count = 0;
+        while let Some(record) = sorted.pop()? {
+            let (key, location) = record.split_last_chunk::<LOCATION_BYTES>().ok_or(io::ErrorKind::InvalidData)?;
+            locations.write_all(location)?;
+            count += 1;
+            while sorted.peek().is_some_and(|older| older.starts_with(key)) {
+                sorted.pop()?;
+            }
+        }
+        locations.rewind()?;
         Ok(KeyCopy {
-            locations: self.locations.finish().map_err(unusable)?,
-            versions: self.versions.into_inner().map_err(|error| unusable(error.into_error()))?,
-            unread: self.count,
+            locations: BufReader::new(locations.into_inner()?),
+            versions: self.versions.into_inner()?,
+            count,
+            unread: count,
         })
     }
 }
 
 /// The existing keys of a copy.
 pub(in crate::cli::backup) struct KeyCopy {
-    locations: Sorted,
+    /// The newest version of each key, in key order.
+    locations: BufReader<SpooledTempFile>,
     versions: SpooledTempFile,
-    /// Number of versions, for progress reports.
+    /// Number of keys, including deleted keys.
+    pub(super) count: u64,
     pub(super) unread: u64,
 }
 
 impl KeyCopy {
+    pub(super) fn rewind(&mut self) -> Result<(), CliError> {
+        self.unread = self.count;
+        self.locations.rewind().map_err(unusable)
+    }
+
     pub(super) fn next_key(&mut self) -> Result<Option<KeyValue>, CliError> {
-        while let Some(record) = self.locations.pop().map_err(unusable)? {
-            let newest = self.read_newest(&record).map_err(unusable)?;
+        while self.unread > 0 {
+            self.unread -= 1;
+            let newest = self.read_next().map_err(unusable)?;
             if newest.version != 0 {
                 return Ok(Some(newest));
             }
@@ -76,15 +98,10 @@ impl KeyCopy {
         Ok(None)
     }
 
-    /// Reads the version of a sorted record, and skips the older versions of its key.
-    fn read_newest(&mut self, record: &[u8]) -> io::Result<KeyValue> {
-        let (key, location) = record.split_last_chunk::<LOCATION_BYTES>().ok_or(io::ErrorKind::InvalidData)?;
-        self.unread -= 1;
-        while self.locations.peek().is_some_and(|older| older.starts_with(key)) {
-            self.locations.pop()?;
-            self.unread -= 1;
-        }
-        let location = u128::from_be_bytes(*location);
+    fn read_next(&mut self) -> io::Result<KeyValue> {
+        let mut location = [0; LOCATION_BYTES];
+        self.locations.read_exact(&mut location)?;
+        let location = u128::from_be_bytes(location);
         let mut encoded = vec![0; location as u64 as usize];
         self.versions.seek(SeekFrom::Start(!((location >> 64) as u64)))?;
         self.versions.read_exact(&mut encoded)?;

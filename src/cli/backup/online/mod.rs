@@ -8,6 +8,7 @@
 //!
 //! *Invariants*
 //! - Both copies are complete before the first write. A corrupted source changes nothing, and a later compaction has no effect.
+//! - A first comparison writes nothing. It checks the space, and counts the changes for the confirmation.
 //! - Each write compares the revision that its key had at the start of the command, so it never overwrites a concurrent write.
 //! - A key with a lease on either side is not changed, unless the user asks for it.
 //! - The command stores no state. A repeated command finds the restored keys unchanged, and writes the rest.
@@ -16,7 +17,9 @@ pub(in crate::cli) mod args;
 pub(super) mod cluster;
 pub(super) mod copy;
 pub(in crate::cli) mod history;
+pub(in crate::cli) mod moment;
 pub(in crate::cli) mod no_space;
+pub(super) mod plan;
 pub(in crate::cli) mod snapshot;
-mod summary;
+pub(in crate::cli) mod summary;
 pub(super) mod write;

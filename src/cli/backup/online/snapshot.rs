@@ -7,7 +7,8 @@ use std::path::Path;
 use super::args::OnlineArgs;
 use super::cluster::Cluster;
 use super::copy::CopyWriter;
-use super::write::{self, Coverage, OldKeys};
+use super::plan::{Coverage, OldKeys};
+use super::write;
 use crate::backup::Target;
 use crate::cli::CliError;
 use crate::cli::backup::interrupt::Interrupt;
@@ -132,10 +133,7 @@ fn old_keys(cluster: &Cluster<'_>, input: &SnapshotInput, mut content: Content) 
             "warning: the snapshot ends at revision {revision}, before the requested time. Any later changes are missing"
         ));
     }
-    let is_own = match content.cluster_id {
-        Some(cluster_id) => cluster.has_id(cluster_id)?,
-        None => false,
-    };
+    let is_own = cluster.check_origin(content.cluster_id)?;
     Ok(OldKeys {
         is_from_history: false,
         keys: keys.finish()?,

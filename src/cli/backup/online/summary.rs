@@ -2,9 +2,11 @@
 
 use serde::{Serialize, Serializer};
 
+use super::plan::Planned;
 use crate::cli::CliError;
 use crate::cli::client::Session;
-use crate::cli::import::batch::{Change, KeyResult, Write};
+use crate::cli::import::batch::{KeyResult, Write};
+use crate::cli::import::preview::Effect;
 use crate::cli::io::output::{argument, warn};
 
 /// Number of keys that a message names.
@@ -42,11 +44,11 @@ impl Serialize for Keys {
 
 /// Numbers of keys.
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Summary {
+pub(in crate::cli) struct Summary {
     pub(super) restored_revision: u64,
     pub(super) written: u64,
     pub(super) deleted: u64,
-    pub(super) unchanged: u64,
+    pub(in crate::cli) unchanged: u64,
     /// Keys that did not exist at the restored moment, without `--delete-new`.
     pub(super) new: u64,
     /// New keys that `--delete-new` keeps because of their lease.
@@ -62,40 +64,82 @@ pub(super) struct Summary {
     /// Keys that another client changed after the start of the command.
     pub(super) kept_busy: Keys,
     pub(super) too_large: Keys,
-    pub(super) dry_run: bool,
+    dry_run: bool,
+    /// The two parts of `written`.
+    pub(super) created: u64,
+    pub(super) overwritten: u64,
+    /// The part of `skipped_leased` that is now deleted, changed or without a lease.
+    pub(super) lost_leased: Keys,
 }
 
 impl Summary {
-    pub(super) fn add(&mut self, write: &Write<bool>, result: KeyResult) {
+    pub(in crate::cli) fn new(restored_revision: u64, dry_run: bool) -> Summary {
+        Summary {
+            restored_revision,
+            dry_run,
+            ..Summary::default()
+        }
+    }
+
+    pub(super) fn add(&mut self, write: &Write<Planned>, result: KeyResult) {
         match result {
             KeyResult::Conflict => return self.kept_busy.add(&write.key),
             KeyResult::TooLarge(_) => return self.too_large.add(&write.key),
-            KeyResult::Written if write.change == Change::Delete => self.deleted += 1,
-            KeyResult::Written => self.written += 1,
+            KeyResult::Written => self.count(write.origin.effect),
         }
-        if write.origin {
+        if write.origin.is_newer {
             self.reverted_newer.add(&write.key);
         }
     }
 
-    /// Describes the writes of an incomplete restore.
-    pub(super) fn so_far(&self) -> String {
-        match self.dry_run {
-            true => "no keys written".to_owned(),
-            false => format!("{} keys written and {} deleted", self.written, self.deleted),
+    pub(in crate::cli) fn count(&mut self, effect: Effect) {
+        match effect {
+            Effect::Create => self.created += 1,
+            Effect::Overwrite => self.overwritten += 1,
+            Effect::Delete => self.deleted += 1,
+            Effect::Skip => {}
         }
+        self.written = self.created + self.overwritten;
     }
 
-    pub(super) fn print_notes(&self) {
-        let (revision, new, leased) = (self.restored_revision, self.new, self.skipped_leased);
+    pub(super) fn has_changes(&self) -> bool {
+        self.written + self.deleted > 0
+    }
+
+    /// Returns the number of keys that do not get the requested state.
+    pub(super) fn skipped(&self) -> u64 {
+        self.missing() + self.lost_leased.count + self.new_leased.count
+    }
+
+    /// Returns the number of skipped keys that fail the command. Locks and registrations change in a healthy cluster, so they do not count.
+    fn missing(&self) -> u64 {
+        self.kept_newer.count + self.kept_leased.count + self.kept_busy.count + self.too_large.count
+    }
+
+    /// Describes the writes of an incomplete restore.
+    pub(super) fn so_far(&self) -> String {
+        format!("{} keys written and {} deleted", self.written, self.deleted)
+    }
+
+    pub(super) fn print_notes(&self, session: &Session, is_from_history: bool) {
+        let Summary {
+            restored_revision: revision,
+            new,
+            ..
+        } = *self;
+        let flags = &session.flags;
         if new > 0 {
             warn(&format!(
                 "note: {new} keys did not exist at revision {revision} and are kept: --delete-new deletes them"
             ));
         }
-        if leased > 0 {
-            warn(&format!("note: {leased} keys had a lease and are not restored"));
+        let mut lost = "had a lease, so their owners must write them again. --dry-run lists all of them".to_owned();
+        if is_from_history {
+            lost += &format!(", and `metcd{flags} get KEY --revision {revision}` prints a value");
         }
+        let reverted = format!(
+            "can be newer than the backup and are reverted: `metcd{flags} log KEY` shows their values until the history is compacted"
+        );
         let newer = format!("can be newer than the backup and are kept: to revert them, use --revision {revision}");
         for (keys, level, text) in [
             (
@@ -103,11 +147,8 @@ impl Summary {
                 "note",
                 "are attached to a live lease and are kept: --include-leased deletes them",
             ),
-            (
-                &self.reverted_newer,
-                "warning",
-                "can be newer than the backup and are reverted: `metcd log KEY` shows their values until the history is compacted",
-            ),
+            (&self.reverted_newer, "warning", &reverted),
+            (&self.lost_leased, "not restored", &lost),
             (&self.kept_newer, "not restored", &newer),
             (
                 &self.kept_leased,
@@ -130,7 +171,7 @@ impl Summary {
     }
 
     /// Prints the result. Fails if keys are not restored.
-    pub(super) fn show(&self, session: &Session) -> Result<(), CliError> {
+    pub(in crate::cli) fn show(&self, session: &Session) -> Result<(), CliError> {
         let Summary {
             restored_revision,
             written,
@@ -138,20 +179,25 @@ impl Summary {
             unchanged,
             ..
         } = self;
-        let missing = self.kept_newer.count + self.kept_leased.count + self.kept_busy.count + self.too_large.count;
-        let action = match (self.dry_run, missing) {
+        let missing = self.missing();
+        let rest = match self.skipped() {
+            0 => String::new(),
+            skipped => format!(", {skipped} skipped"),
+        };
+        let action = match (self.dry_run, self.skipped()) {
             (true, _) => "dry run for",
             (false, 0) => "restored",
             (false, _) => "partly restored",
         };
         session.show(
             self,
-            &format!("{action} revision {restored_revision}: {written} written, {deleted} deleted, {unchanged} unchanged"),
+            &format!("{action} revision {restored_revision}: {written} written, {deleted} deleted, {unchanged} unchanged{rest}"),
             [
                 ("REVISION", restored_revision),
                 ("WRITTEN", written),
                 ("DELETED", deleted),
                 ("UNCHANGED", unchanged),
+                ("SKIPPED", &self.skipped()),
             ],
         )?;
         match missing {

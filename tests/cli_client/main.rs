@@ -25,6 +25,7 @@ mod noise;
 mod ports;
 #[path = "../common/program.rs"]
 mod program;
+mod remedies;
 mod secure;
 mod shell;
 mod sockets;

@@ -14,6 +14,7 @@
 //! | `not run: REASON` | Reports the next block as not tested |
 //! | `tested by: PATH` | Leaves the next block to another test |
 
+mod advice;
 mod commands;
 mod links;
 mod page;

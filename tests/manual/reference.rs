@@ -22,7 +22,7 @@ fn openapi() -> Value {
 }
 
 /// Returns the Rust sources below `directory` without unit tests and comment lines. Continued string literals are joined.
-fn source(directory: &str) -> String {
+pub fn source(directory: &str) -> String {
     let mut source = String::new();
     for path in files(directory, "rs")
         .iter()

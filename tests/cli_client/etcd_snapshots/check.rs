@@ -13,7 +13,7 @@ use serde_json::json;
 
 use super::etcd::{Etcd, has_etcd, ok};
 use super::{path, post};
-use crate::support::{Done, metcd, nowhere, run};
+use crate::support::{Done, Server, free_port, metcd, nowhere, run, succeeds};
 
 fn check(data_dir: &str, flags: &[&str]) -> Done {
     run(metcd().args(["etcd", "check", "--data-dir", data_dir]).args(flags), b"")
@@ -237,4 +237,41 @@ fn voters_come_from_the_source_that_the_release_of_etcd_uses() {
             );
         }
     }
+}
+
+#[test]
+fn the_advised_deletion_and_compaction_make_the_data_convertible() {
+    if !has_etcd("the remedies of metcd etcd check") {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let data_dir = path(dir.path(), "etcd");
+    let etcd = Etcd::start_with(data_dir.as_ref(), None, &["--backend-batch-limit=1"]);
+    let report = || check(&data_dir, &["--quota-backend-bytes=2000000"]);
+    let large = json!({"key": BASE64_STANDARD.encode("kept"), "value": BASE64_STANDARD.encode(vec![7; 700_000])});
+    for _ in 0..3 {
+        post(&etcd.url, "kv/put", "", large.clone());
+    }
+    assert!(report().text().contains("compact the history, or raise"));
+    ok(&etcd.url, "compact 4 --physical");
+    assert!(!report().text().contains("fills the quota"));
+
+    let long = "k".repeat(5000);
+    ok(&etcd.url, &format!("put {long} 1"));
+    assert!(
+        report()
+            .text()
+            .contains("delete the key in etcd, write another key, compact the history")
+    );
+    for line in [&format!("del {long}"), "put another 1", "compact 7 --physical"] {
+        ok(&etcd.url, line);
+    }
+    assert_eq!(report().code, 0);
+    etcd.stop();
+    let restored = path(dir.path(), "restored");
+    succeeds(metcd().args(["snapshot", "restore", &data_dir, "--data-dir", &restored]));
+    let server = Server::with(free_port(), free_port(), &["--data-dir", &restored]);
+    server.ready();
+    server.ok(&["put", "new", "1"]);
+    assert_eq!(server.ok(&["ls"]), "another\nkept\nnew\n");
 }

@@ -1,0 +1,333 @@
+//! Follows advice that removes members or their data, and checks the keys and the service. `tests/advice.md` lists all such advice.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use serde_json::{Value, json};
+
+use crate::program::{request, serve_args};
+use crate::support::{Done, Running, TIMEOUT, advised_commands, as_printed, free_port, metcd, nowhere, run, succeeds, until};
+
+/// A host whose addresses and paths outlast its members.
+struct Machine {
+    dir: tempfile::TempDir,
+    client: u16,
+    peer: u16,
+    flags: Vec<String>,
+    process: Option<Running>,
+}
+
+impl Machine {
+    fn new() -> Machine {
+        Machine {
+            dir: tempfile::tempdir().unwrap(),
+            client: free_port(),
+            peer: free_port(),
+            flags: Vec::new(),
+            process: None,
+        }
+    }
+
+    /// Starts the members 1 to `N`, and writes the key `kept`.
+    fn cluster<const N: usize>(flags: &[&str]) -> [Machine; N] {
+        let mut machines: [Machine; N] = std::array::from_fn(|_| Machine::new());
+        let members = Vec::from_iter(
+            (1..)
+                .zip(&machines)
+                .map(|(id, machine)| format!("--member={id}={}", machine.peer_url())),
+        );
+        for (id, machine) in (1..).zip(&mut machines) {
+            machine.flags = vec![format!("--id={id}")];
+            machine
+                .flags
+                .extend(members.iter().cloned().chain(flags.iter().map(ToString::to_string)));
+            machine.start();
+        }
+        machines.iter_mut().for_each(Machine::ready);
+        machines[0].ok("put kept 1");
+        machines.iter_mut().for_each(Machine::serves);
+        until("each member has registered its directory", || {
+            machines[0]
+                .members()
+                .iter()
+                .all(|member| member["name"].as_str().is_some_and(|name| !name.is_empty()))
+        });
+        machines
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    fn url(&self) -> String {
+        format!("http://127.0.0.1:{}", self.client)
+    }
+
+    fn peer_url(&self) -> String {
+        format!("http://127.0.0.1:{}", self.peer)
+    }
+
+    fn start(&mut self) {
+        let mut serve = metcd();
+        serve
+            .args(serve_args(self.client, self.peer))
+            .arg("--data-dir=data")
+            .args(&self.flags);
+        serve
+            .current_dir(&self.dir)
+            .stdout(Stdio::null())
+            .stderr(File::create(self.path("log")).unwrap());
+        self.process = Some(Running(serve.spawn().unwrap()));
+    }
+
+    fn stop(&mut self) {
+        let mut process = self.process.take().unwrap();
+        process.signal("TERM");
+        process.end();
+    }
+
+    fn log(&self) -> String {
+        fs::read_to_string(self.path("log")).unwrap()
+    }
+
+    fn ready(&mut self) {
+        let ready = self.process.as_mut().unwrap().ready(self.client, "/readyz");
+        assert!(ready.is_ok(), "{}", self.log());
+    }
+
+    #[track_caller]
+    fn fails_to_start(&mut self, advice: &str) {
+        self.start();
+        let status = self.process.take().unwrap().end();
+        assert!(!status.success() && self.log().contains(advice), "{advice}: {}", self.log());
+    }
+
+    fn metcd(&self, line: &str) -> Done {
+        let mut command = metcd();
+        command.env("METCD_ENDPOINTS", self.url()).current_dir(&self.dir);
+        run(command.args(TIMEOUT).args(line.split(' ')), b"")
+    }
+
+    #[track_caller]
+    fn ok(&self, line: &str) -> String {
+        let done = self.metcd(line);
+        assert_eq!(done.code, 0, "{line}: {}", done.stderr);
+        done.text()
+    }
+
+    fn members(&self) -> Vec<Value> {
+        let list: Value = serde_json::from_str(&self.ok("member list --output=json")).unwrap();
+        list["members"].as_array().unwrap().clone()
+    }
+
+    /// Checks the data and the service.
+    fn serves(&mut self) {
+        self.ready();
+        assert_eq!(self.ok("get kept"), "1");
+        self.ok("put new 1");
+    }
+
+    /// An election can reject the request, or lose its response.
+    fn remove_member(&self, id: u64) {
+        until("the removal", || {
+            self.metcd(&format!("member remove {id}"));
+            self.members().iter().all(|member| member["id"] != id)
+        });
+    }
+
+    fn empty_directory(&mut self) {
+        self.process = None;
+        fs::remove_dir_all(self.path("data")).unwrap();
+    }
+
+    fn join(&mut self, cluster: &Machine, id: u64, flags: &[&str]) {
+        self.flags = vec![format!("--id={id}"), format!("--join={}", cluster.url())];
+        self.flags.extend(flags.iter().map(ToString::to_string));
+        self.start();
+        self.serves();
+        until("the promotion", || {
+            cluster
+                .members()
+                .iter()
+                .any(|member| member["id"] == id && member["role"] == "voter")
+        });
+    }
+
+    /// Waits until a request gets a response with this text.
+    fn responds(&self, line: &str, body: &Value, text: &str) {
+        until(text, || {
+            request(self.client, line, &body.to_string()).is_some_and(|response| response.contains(text))
+        });
+    }
+}
+
+fn shell(dir: &Path, script: &str) {
+    succeeds(Command::new("sh").args(["-ec", script]).current_dir(dir));
+}
+
+const ERASE_LOG: &str = "cd data/wal; rm -r sled; for n in 0 1; do head -c 4096 /dev/zero >journal-$n; done";
+
+#[test]
+fn a_member_with_unusable_data_is_removed_and_joins_again() {
+    let [mut first, _second, mut third] = Machine::cluster(&["--store=sled"]);
+    let faults = [
+        ("echo x >data/identity.toml", "add it under a new ID with an empty directory"),
+        ("rm -r data/wal", "add it under a new ID with an empty directory"),
+        (ERASE_LOG, "let it join under a new id"),
+        ("rm -r data/wal; mv older/wal data", "the log lost data. Remove this member"),
+        ("rm -r data; mv older data", "Remove the member (metcd member remove"),
+        ("rm -r data", "bound to another data directory"),
+    ];
+    for (id, (fault, advice)) in (3..).zip(faults) {
+        third.stop();
+        shell(third.dir.path(), "rm -rf older; cp -a data older");
+        third.start();
+        third.serves();
+        third.stop();
+        shell(third.dir.path(), fault);
+        third.fails_to_start(advice);
+        first.remove_member(id);
+        third.empty_directory();
+        third.join(&first, id + 1, &["--store=sled"]);
+        first.serves();
+    }
+}
+
+#[test]
+fn the_only_member_with_unusable_data_is_restored_from_a_snapshot() {
+    let [mut only] = Machine::cluster(&[]);
+    only.ok("snapshot save backup.snap");
+    only.stop();
+    shell(only.dir.path(), "rm -r data/wal");
+    only.fails_to_start("if it is the only member, restore a snapshot");
+    shell(only.dir.path(), "mv data unusable");
+    only.ok(&format!(
+        "snapshot restore backup.snap --data-dir=data --listen-peer=127.0.0.1:{}",
+        only.peer
+    ));
+    only.start();
+    only.serves();
+}
+
+#[test]
+fn the_last_voter_is_removed_after_a_member_with_another_engine_has_joined() {
+    let [mut old] = Machine::cluster(&[]);
+    old.stop();
+    old.flags.push("--store=sled".to_owned());
+    old.fails_to_start("add a new member with an empty directory and remove this member");
+    old.flags.pop();
+    old.start();
+    old.serves();
+    assert!(old.metcd("member remove 1").stderr.contains("add another voter first"));
+    let mut new = Machine::new();
+    new.join(&old, 2, &["--store=sled"]);
+    new.remove_member(1);
+    old.empty_directory();
+    new.serves();
+}
+
+#[test]
+fn the_advice_after_a_quorum_loss_keeps_the_newest_writes() {
+    let [mut stale, mut newest, mut lost] = Machine::cluster(&[]);
+    stale.stop();
+    newest.ok("put late 1");
+    lost.empty_directory();
+    let error = newest.metcd("member remove 3 --force --timeout=1s").stderr;
+    assert!(error.contains("highest applied index"), "{error}");
+    let [.., status, recover] = advised_commands(&error)[..] else {
+        panic!("{error}")
+    };
+    let table = run(as_printed(status, newest.dir.path()).env("METCD_ENDPOINTS", newest.url()), b"").text();
+    assert!(table.contains("APPLIED") && table.contains(&newest.url()), "{table}");
+    newest.stop();
+    let recovered = succeeds(&mut as_printed(&recover.replace("DIR", "data"), newest.dir.path()));
+    assert!(
+        recovered.stderr.contains("move their data directories away"),
+        "{}",
+        recovered.stderr
+    );
+    newest.start();
+    newest.serves();
+    shell(stale.dir.path(), "mv data before-recovery");
+    stale.join(&newest, 1, &[]);
+    assert_eq!(stale.ok("get late"), "1");
+}
+
+#[test]
+fn a_member_that_obstructs_a_replacement_is_removed() {
+    let [mut first, _second, mut third] = Machine::cluster(&["--set=cluster.replace_lost_members=true"]);
+    for add in [
+        json!({"id": 1, "peer_url": first.peer_url()}),
+        json!({"peer_url": first.peer_url()}),
+    ] {
+        first.responds(
+            "POST /members/replace",
+            &json!({"remove": 3, "add": add}),
+            "remove 3 with DELETE /members/3",
+        );
+    }
+    third.empty_directory();
+    let successor = |name: &str, url: &str, witness: bool| json!({"name": name, "peer_url": url, "incarnation": "77", "witness": witness});
+    let url = third.peer_url();
+    first.responds("POST /members", &successor("node3", &url, true), "can replace it: remove it");
+    first.responds("POST /members", &successor("node2", &url, false), "remove the lost member");
+    let absent = json!({"remove": 3, "add": {"id": 4, "peer_url": nowhere()}});
+    first.responds("POST /members/replace?timeout=1s", &absent, "202 Accepted");
+    first.responds(
+        "POST /members",
+        &successor("node3", &url, false),
+        "cancel with `metcd member remove 4`",
+    );
+    first.remove_member(4);
+    first.remove_member(3);
+
+    third.flags = vec!["--id=5".to_owned(), format!("--join={}", first.url())];
+    first.ok(&format!("member add {url} --id=5 --learner"));
+    third.start();
+    third.serves();
+    third.empty_directory();
+    first.responds("POST /members", &successor("node5", &url, false), "remove it, then add it again");
+    first.remove_member(5);
+    third.join(&first, 6, &[]);
+    first.serves();
+}
+
+#[test]
+fn a_quota_per_child_replaces_one_of_too_many_quotas() {
+    let [mut only] = Machine::cluster(&[]);
+    for n in 0..1000 {
+        only.responds(
+            &format!("PUT /v1/quotas?prefix=app/{n}/"),
+            &json!({"max_bytes": 1000}),
+            "204 No Content",
+        );
+    }
+    let set = "quota set app/ 1000 --per-child";
+    assert!(only.metcd(set).stderr.contains("quotas: remove one"));
+    only.ok("quota remove app/0/");
+    only.ok(set);
+    only.ok("quota list");
+    assert!(
+        only.metcd(&format!("put app/0/a {}", "v".repeat(1000)))
+            .stderr
+            .contains("quota_exceeded")
+    );
+    only.serves();
+}
+
+#[test]
+fn a_restored_lock_key_is_deleted() {
+    let [mut only] = Machine::cluster(&[]);
+    let revision = only.ok("lock job -- printenv METCD_FENCING_TOKEN");
+    let flag = format!("--revision={}", revision.trim());
+    let key = only.ok(&format!("ls lock/job/ {flag}"));
+    assert!(
+        only.metcd(&format!("restore {} {flag}", key.trim()))
+            .stderr
+            .contains("registration, delete it")
+    );
+    only.ok(&format!("del {}", key.trim()));
+    only.ok("lock job --wait=60s -- true");
+    only.serves();
+}

@@ -46,7 +46,8 @@ pub(super) const CASES: &[Case] = &[
                 (fields[0], &fields[3..]),
                 (&*stage.revision.to_string(), &["put", "stage/a", "3"][..])
             );
-            assert!(stage.ok(&["log", "--prefix", "stage/"]).starts_with(&newest));
+            let all = stage.server().metcd(&["log", "--prefix", "stage/"]);
+            assert!(all.code == 0 && all.text().starts_with(&newest), "{}", all.stderr);
         },
         |stage| stage.fails(3, &["log", "stage/a "], "no history for 'stage/a ' (did you mean stage/a?)"),
     ),

@@ -201,7 +201,7 @@ fn a_time_can_have_each_unambiguous_form() {
 }
 
 #[test]
-fn a_shortened_list_says_so_in_a_pipe() {
+fn a_shortened_list_is_reported_in_a_pipe() {
     let server = Server::start();
     prepare(&server, &["put a 1", "put a 2", "put b 1", "compact 3"]);
     for (words, note) in [

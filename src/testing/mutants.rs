@@ -174,6 +174,14 @@ mod switch {
         NeverCutOff,
         /// An election ends the watches.
         CutOffInElection,
+        /// Regression: the leader responds from a state that lacks acknowledged entries.
+        RespondBeforeApply,
+        /// Regression: an expiry follows an unapplied grant of the same ID.
+        ExpireReusedId,
+        /// Regression: a new voter is admitted only if it knows that its incarnation is committed.
+        RejectUnboundVoter,
+        /// Regression: a removal that has waited for another change is not checked again.
+        CheckRemovalOnce,
     }
 
     thread_local! {

@@ -58,7 +58,7 @@ pub(crate) use units::{LogIndex, Term, Tick};
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use raft::eraftpb::{ConfChangeV2, ConfState, Message, MessageType};
+use raft::eraftpb::{ConfChangeV2, ConfState, Entry, Message, MessageType};
 use raft::{Error, RawNode, SnapshotStatus, StateRole, Storage};
 
 use crate::state::LogPosition;
@@ -275,6 +275,26 @@ impl Consensus {
         let seq = self.proposals.add(proposal, self.tick.0);
         self.count_concurrent();
         seq
+    }
+
+    /// Appends a few small commands to the leader's log now, ahead of all queued commands. The caller thus knows each entry that precedes
+    /// them. Returns `false` if Raft drops the entry, which is not proposed again.
+    pub(crate) fn append_now(&mut self, proposals: Vec<Proposal>) -> bool {
+        let Some((data, seqs)) = self.proposals.pack_ahead(proposals, self.node.raft.term, self.tick) else {
+            return true;
+        };
+        if self.node.propose(self.context().to_vec(), data).is_ok() {
+            return true;
+        }
+        for seq in seqs {
+            self.proposals.remove(seq);
+        }
+        false
+    }
+
+    /// Returns the entries that were appended since the last [`drain`](Self::drain).
+    pub(crate) fn undrained_entries(&self) -> &[Entry] {
+        self.node.raft.raft_log.unstable_entries()
     }
 
     /// Proposes a configuration change on the leader. Fails if another change is pending, because Raft would silently drop the new one

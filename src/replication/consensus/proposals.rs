@@ -208,13 +208,26 @@ impl Proposals {
         seq
     }
 
+    /// Packs new commands into one entry payload, without the queued commands. See [`pack`](Self::pack).
+    pub(super) fn pack_ahead(&mut self, proposals: Vec<Proposal>, term: Term, tick: Tick) -> Option<(Vec<u8>, Vec<u64>)> {
+        let queue = std::mem::take(&mut self.queue);
+        let queued_bytes = std::mem::take(&mut self.queued_bytes);
+        for proposal in proposals {
+            self.add(proposal, tick.0);
+        }
+        let packed = self.pack(usize::MAX, term, tick.0);
+        self.queue = queue;
+        self.queued_bytes = queued_bytes;
+        packed
+    }
+
     /// Removes a proposal that was applied.
     pub fn settle(&mut self, seq: u64) {
         self.applied_seq = self.applied_seq.max(seq);
         self.remove(seq);
     }
 
-    fn remove(&mut self, seq: u64) {
+    pub(super) fn remove(&mut self, seq: u64) {
         self.dequeue(seq);
         self.pending.remove(&seq);
     }

@@ -46,7 +46,9 @@ impl Renewal {
         };
         let Some(ends_ms) = reader.lease_expiry(lease) else { return false };
         let left_ms = ends_ms.saturating_sub(reader.cluster_time_ms());
-        reader.lease(lease).is_some_and(|lease| left_ms < lease.ttl_ms / 2)
+        reader
+            .lease(lease)
+            .is_some_and(|lease| left_ms < lease.ttl_ms / 2 || replica::is_kept_record(ends_ms, lease.ttl_ms))
     }
 }
 

@@ -38,7 +38,7 @@ pub const REINCARNATED: &str = "member_reincarnated";
 /// Error code for a sender that the receiver does not know, or not yet.
 pub(crate) const UNKNOWN: &str = "unknown_member";
 /// Error code for a sender with another URL than that of `member add`. Unlike [`UNKNOWN`], it needs an operator and causes a warning.
-const PEER_URL_MISMATCH: &str = "peer_url_mismatch";
+pub(crate) const PEER_URL_MISMATCH: &str = "peer_url_mismatch";
 /// Error code for a removed sender whose vote can still be needed.
 pub(crate) const LEAVING: &str = "member_leaving";
 
@@ -287,6 +287,9 @@ impl Admissions {
             table.applied_index > reader.applied_index(),
             "the member list is not newer than the local state",
         )?;
+        if mutant!(RejectUnboundVoter) && table.incarnation_of(member) == Some(0) {
+            return Err("injected bug");
+        }
         holds(
             incarnation != 0 && table.accepts(member, incarnation),
             "the member list does not contain the sender with its data directory",

@@ -3,6 +3,7 @@
 //! If the leader fails during a request, the request is retried on the next leader. All requests are safe to retry, and a change that an
 //! earlier attempt completed counts as success.
 
+use super::deferred::Received;
 use super::request::{LeaderCall, map_retry_result};
 use super::{Job, LeaderError, LeaderReply, LeaderRequest, Replica};
 
@@ -28,6 +29,7 @@ impl<F> Replica<F> {
     }
 
     pub(super) fn advance_calls(&mut self) {
+        self.advance_deferred();
         let tickets: Vec<u64> = self.calls.keys().copied().collect();
         for ticket in tickets {
             self.advance_call(ticket);
@@ -83,6 +85,7 @@ impl<F> Replica<F> {
         };
         // Cancel any local task for this attempt.
         self.tasks.forget(ticket);
+        self.deferred.remove(&ticket);
         call.asked = None;
         let result = if call.has_begun {
             map_retry_result(&call.request, result)
@@ -104,12 +107,34 @@ impl<F> Replica<F> {
 
     fn complete_call(&mut self, ticket: u64, result: Result<LeaderReply, LeaderError>) {
         self.tasks.forget(ticket);
+        self.deferred.remove(&ticket);
         self.calls.remove(&ticket);
         self.jobs.push(Job::Answer { ticket, result });
     }
 
     /// Executes a request if this member is the leader.
     fn execute(&mut self, ticket: u64, request: LeaderRequest, deadline_ms: u64, relayed_by: Option<u64>) {
+        let received = Received {
+            request,
+            deadline_ms,
+            relayed_by,
+            term: self.core.leadership().0,
+            commit_index: self.core.commit_index(),
+        };
+        self.execute_received(ticket, received);
+    }
+
+    pub(super) fn execute_received(&mut self, ticket: u64, received: Received) {
+        if self.leads() && self.must_defer(&received) {
+            self.deferred.insert(ticket, received);
+            return;
+        }
+        let Received {
+            request,
+            deadline_ms,
+            relayed_by,
+            ..
+        } = received;
         // A quarantined leader can have a wrong lease table and is about to transfer leadership. Leave the request to its successor.
         let asks_state = matches!(request, LeaderRequest::KeepAlive { .. } | LeaderRequest::TimeToLive { .. });
         if !self.leads() || (asks_state && self.reader.divergence(self.options.id).is_some()) {

@@ -29,6 +29,12 @@ pub(super) struct PendingConfChange {
     index: Option<u64>,
 }
 
+impl PendingConfChange {
+    pub(super) fn is_proposed(&self) -> bool {
+        self.index.is_some()
+    }
+}
+
 impl<F> Replica<F> {
     pub(super) fn begin_change(&self, mut change: MembershipChange) -> Result<PendingConfChange, LeaderError> {
         let needed = level::admit(facts::level_of_change(&change), self.reader.feature_level())

@@ -17,6 +17,12 @@ use crate::state::reader::LeaseInfo;
 
 /// The part of the TTL after which a renewal is missed. A holder that sends it after half the TTL needs time to reach the leader.
 const MISSED_AFTER_PERCENT: u64 = 60;
+/// The total time for which renewals can wait for the withdrawal of kept records. A client that renews in turn falls behind by that much.
+const MAX_WAITED_MS: u64 = 1_000;
+/// The part of the time in which such waits do not count.
+const TOLERATED_WAIT_PERCENT: u64 = 10;
+/// Maximum number of kept records of one class that become extensible per tick.
+const RELEASED_PER_TICK: usize = 2_000;
 
 /// Result of a renewal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,6 +58,14 @@ pub struct Unrenewed {
     pub may_be_punctual: bool,
 }
 
+/// Similar leases. The leader cannot tell which leases one client holds, but they are usually of one class.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Class {
+    is_owned: bool,
+    /// The binary logarithm of the TTL.
+    magnitude: u32,
+}
+
 /// An expiry that the replicated state has, or that a proposal can still add.
 #[derive(Debug, Clone, Copy)]
 pub struct Record {
@@ -59,6 +73,8 @@ pub struct Record {
     covers_until_ms: u64,
     /// After a late renewal of any lease, an extended record replaces it.
     is_extensible: bool,
+    /// Set for a kept record, which only the renewals of that class can replace.
+    kept: Option<Class>,
     /// The sequence number of the proposal that withdraws it.
     withdrawal: Option<u64>,
 }
@@ -68,7 +84,20 @@ impl Record {
         Record {
             covers_until_ms,
             is_extensible,
+            kept: None,
             withdrawal: None,
+        }
+    }
+
+    /// Returns a record that stays until a renewal.
+    pub(super) fn kept(covers_until_ms: u64, lease: &LeaseInfo) -> Record {
+        let class = Class {
+            is_owned: lease.owned,
+            magnitude: lease.ttl_ms.max(1).ilog2(),
+        };
+        Record {
+            kept: Some(class),
+            ..Record::new(covers_until_ms, false)
         }
     }
 }
@@ -101,6 +130,10 @@ pub struct LeaseClock {
     unrecorded: BTreeSet<(u64, u64)>,
     /// (expiry time, ID) of the leases with an extensible record.
     extensible: BTreeSet<(u64, u64)>,
+    /// (class, ID) of the leases with a kept record.
+    kept: BTreeSet<(Class, u64)>,
+    /// The recent time for which renewals have waited for the withdrawal of kept records, up to [`MAX_WAITED_MS`].
+    waited_ms: u64,
     /// One TTL after the last late renewal. Its client can renew other leases late until then.
     late_holder_until_ms: u64,
     /// The leases whose record needs a withdrawal.
@@ -184,6 +217,9 @@ impl LeaseClock {
         if lease.record.is_some_and(|record| record.is_extensible) {
             self.extensible.insert((lease.ends_ms, id));
         }
+        if let Some(Record { kept: Some(class), .. }) = lease.record {
+            self.kept.insert((class, id));
+        }
         self.leases.insert(id, lease);
     }
 
@@ -195,6 +231,9 @@ impl LeaseClock {
             None => self.unrecorded.remove(&(lease.missed_ms, id)),
             Some(_) => self.extensible.remove(&(lease.ends_ms, id)),
         };
+        if let Some(Record { kept: Some(class), .. }) = lease.record {
+            self.kept.remove(&(class, id));
+        }
         Some(lease)
     }
 
@@ -259,13 +298,40 @@ impl LeaseClock {
         }
     }
 
-    /// Notes that a renewal waits for a withdrawal. It is late if its record is extensible. Otherwise the grant was slow.
+    /// Notes that a renewal waits for a withdrawal. It is late if its record is extensible. Otherwise the record is kept, or the
+    /// grant was slow.
     pub fn note_waiting_renewal(&mut self, id: u64, now_ms: u64) {
         if let Some(lease) = self.leases.get(&id)
             && lease.record.is_some_and(|record| record.is_extensible)
             && !mutant!(WithdrawEachRecord)
         {
             self.late_holder_until_ms = self.late_holder_until_ms.max(now_ms.saturating_add(lease.ttl_ms));
+        }
+    }
+
+    /// Counts a tick in which the renewals of the leases in `waiting` wait for withdrawals. If the waits for kept records add up, these
+    /// renewals count as late, and the kept records of their classes become extensible.
+    pub(super) fn limit_waits(&mut self, waiting: impl Iterator<Item = u64>, tick_ms: u64, now_ms: u64) {
+        let classes: BTreeSet<Class> = waiting.filter_map(|id| self.record_of(id)?.kept).collect();
+        if classes.is_empty() {
+            self.waited_ms = self.waited_ms.saturating_sub(tick_ms * TOLERATED_WAIT_PERCENT / 100);
+            return;
+        }
+        self.waited_ms = (self.waited_ms + tick_ms).min(MAX_WAITED_MS);
+        if self.waited_ms < MAX_WAITED_MS {
+            return;
+        }
+        for class in classes {
+            let similar = self.kept.range((class, 0)..=(class, u64::MAX)).take(RELEASED_PER_TICK);
+            for id in similar.map(|(_, id)| *id).collect::<Vec<u64>>() {
+                self.update(id, |lease| {
+                    if let Some(record) = &mut lease.record {
+                        record.kept = None;
+                        record.is_extensible = true;
+                    }
+                });
+                self.note_waiting_renewal(id, now_ms);
+            }
         }
     }
 
@@ -415,6 +481,11 @@ impl LeaseClock {
             due.push(id);
         }
         due
+    }
+
+    /// Makes [`take_expired`](Self::take_expired) return a lease again at `at_ms`, because its expiry was not proposed.
+    pub(super) fn retry_expiry(&mut self, id: u64, at_ms: u64) {
+        self.update(id, |lease| lease.ends_ms = at_ms);
     }
 
     /// Returns whether expiries waited for the deletion of earlier keys, and can continue now.

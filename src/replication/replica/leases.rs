@@ -18,16 +18,20 @@ mod appended;
 mod records;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use raft::eraftpb::Entry;
 
-use self::appended::Payload;
+use self::appended::{Payload, Unapplied};
+pub(crate) use self::records::is_kept_record;
 use super::apply_delay::ApplyDelay;
 use super::lease_clock::{LeaseClock, RenewOutcome};
 use super::{LeaderError, LeaderReply, Replica};
+use crate::replication::consensus::proposals::Proposal;
 use crate::replication::consensus::{Input, LogIndex, Term, View};
-use crate::state::command::{Body, LeaseExpire, Stamp};
+use crate::state::command::{Body, Command, LeaseExpire, Stamp};
 use crate::state::lease::{LeaseChange, STEP_KEYS};
+use crate::state::level;
 use crate::state::reader::LeaseInfo;
 
 /// Maximum number of expiries proposed per tick, so that a mass expiry does not flood the queue.
@@ -56,19 +60,16 @@ pub(super) struct Leases {
     pub(super) delay: ApplyDelay,
     /// Leases that are not loaded into the clock yet.
     unloaded: Vec<LeaseInfo>,
-    /// The last index of the log at the start of the clock. The next two fields describe the later entries.
-    inherited_index: LogIndex,
     /// An upper bound of the timestamps in the log.
     newest_stamp_ms: u64,
-    /// The IDs that unapplied entries revoke or grant, with the last index of such an entry.
-    changing: BTreeMap<u64, LogIndex>,
+    unapplied: Unapplied,
     last_token: u64,
     /// Renewals for the next round.
     waiting: Vec<Renewal>,
     /// Renewals of in-flight rounds, by token.
     asked: BTreeMap<u64, Vec<Renewal>>,
     /// Index up to which lease changes have reached the clock.
-    applied_index: LogIndex,
+    pub(super) applied_index: LogIndex,
     /// Confirmed renewals that wait for their read index to be applied.
     confirmed: BTreeMap<LogIndex, Vec<Renewal>>,
     /// Renewals that wait for the result of a proposed expiry.
@@ -109,14 +110,16 @@ impl Leases {
 
 impl<F> Replica<F> {
     pub(super) fn note_lease_changes(&mut self, changes: Vec<LeaseChange>) {
+        let mut postponed = Vec::new();
         for change in changes {
             self.leases.clock.handle(change, self.now_ms);
             if let LeaseChange::Granted { id, ttl_ms: ttl_ms @ 1.. } = change
                 && self.leases.clock.contains(id)
             {
-                self.note_grant_record(id, ttl_ms);
+                postponed.extend(self.note_grant_record(id, ttl_ms));
             }
         }
+        self.propose_expiries(postponed);
         for renewal in std::mem::take(&mut self.leases.ending) {
             self.renew(renewal);
         }
@@ -132,7 +135,7 @@ impl<F> Replica<F> {
         }
         for entry in entries {
             let payload = Payload::of(entry);
-            self.leases.changing.extend(payload.named_leases().map(|id| (id, entry.index)));
+            self.leases.unapplied.note(&payload, entry.index);
             self.note_appended_withdrawals(payload.proposals_of(self.options.id, self.options.boot));
             if let Some(Stamp(stamp_ms)) = Stamp::decode(&entry.context) {
                 self.leases.newest_stamp_ms = self.leases.newest_stamp_ms.max(stamp_ms);
@@ -155,9 +158,11 @@ impl<F> Replica<F> {
         if self.leases.clock.term() != Some(view.term) {
             self.leases.clock.lead(view.term);
             self.leases.unloaded = self.reader.leases();
-            self.leases.inherited_index = view.last_index;
             self.leases.newest_stamp_ms = self.core.stamp().0;
-            self.leases.changing.clear();
+            self.leases.unapplied = Unapplied::default();
+            for entry in self.core.unapplied_entries() {
+                self.leases.unapplied.note(&Payload::of(entry), entry.index);
+            }
         }
         self.load_leases();
         self.expire_leases();
@@ -173,14 +178,48 @@ impl<F> Replica<F> {
         }
         let retry_ms = 2 * self.election_timeout_ms();
         let keys_of = |id| self.reader.count_lease_keys(id, STEP_KEYS);
-        let term = self.core.leadership().0;
-        for id in self
+        let due = self
             .leases
             .clock
-            .take_expired((settled_ms, now_ms), MAX_EXPIRIES_PER_TICK, retry_ms, keys_of)
-        {
-            self.propose_duty(Body::LeaseExpire(LeaseExpire { id, term }));
+            .take_expired((settled_ms, now_ms), MAX_EXPIRIES_PER_TICK, retry_ms, keys_of);
+        if due.is_empty() {
+            return;
         }
+        for entry in self.core.undrained_entries() {
+            self.leases.unapplied.note(&Payload::of(entry), entry.index);
+        }
+        // An expiry names only the ID, so it would also delete a later lease with that ID.
+        let (mut postponed, expired): (Vec<u64>, Vec<u64>) = due.into_iter().partition(|id| self.may_be_granted_again(*id));
+        // In the queue of proposals, a grant could overtake the expiry after that check.
+        if !self.core.append_now(self.expiries_of(&expired)) {
+            postponed.extend(expired);
+        }
+        for id in postponed {
+            self.leases.clock.retry_expiry(id, now_ms + 1);
+        }
+    }
+
+    fn expiries_of(&self, ids: &[u64]) -> Vec<Proposal> {
+        let term = self.core.leadership().0;
+        let expiry = |&id: &u64| {
+            let command = Command {
+                body: Some(Body::LeaseExpire(LeaseExpire { id, term })),
+                ..Command::default()
+            };
+            // Each feature level has this command.
+            Proposal::new(&command, level::FIRST, Arc::default(), 2 * self.options.election_ticks).ok()
+        };
+        ids.iter().filter_map(expiry).collect()
+    }
+
+    /// Returns whether the log has a grant of this ID that can succeed. A grant fails while the lease exists, so a client that repeats its
+    /// grant does not postpone the expiry.
+    fn may_be_granted_again(&self, id: u64) -> bool {
+        if !self.leases.unapplied.has_grant(id) || mutant!(ExpireReusedId) {
+            return false;
+        }
+        // If the state is ahead of the clock, `may_be_removed` can have read the later lease.
+        self.may_be_removed(id) || self.reader.applied().index > self.leases.applied_index
     }
 
     fn load_leases(&mut self) {
@@ -193,10 +232,7 @@ impl<F> Replica<F> {
     fn load_lease(&mut self, id: u64) {
         // The lease can have been removed since the list was read.
         if let Some(info) = self.reader.lease(id) {
-            let inherited = self
-                .reader
-                .lease_expiry(id)
-                .map(|ends_ms| self.inherit_record(ends_ms, info.ttl_ms));
+            let inherited = self.reader.lease_expiry(id).map(|ends_ms| self.inherit_record(ends_ms, &info));
             self.leases.clock.load(&info, inherited, self.now_ms);
         }
     }
@@ -259,7 +295,7 @@ impl<F> Replica<F> {
     fn renew_confirmed(&mut self, renewals: Vec<Renewal>, index: LogIndex) {
         for renewal in renewals {
             // Apply can wait for the local disk or a slow command.
-            if index > self.leases.applied_index && self.may_change(renewal.lease) {
+            if index > self.leases.applied_index && (self.may_be_granted(renewal.lease) || self.may_be_removed(renewal.lease)) {
                 self.leases.confirmed.entry(index).or_default().push(renewal);
             } else {
                 self.renew(renewal);
@@ -267,22 +303,22 @@ impl<F> Replica<F> {
         }
     }
 
-    /// Returns whether an entry that has not reached the clock can grant or revoke the lease. A follower can have acknowledged it.
-    fn may_change(&self, id: u64) -> bool {
-        let leases = &self.leases;
-        let has_read_all_entries = self.runs_lease_clock() && leases.applied_index >= leases.inherited_index;
-        if !has_read_all_entries || !leases.clock.contains(id) || leases.changing.contains_key(&id) {
-            return true;
-        }
+    /// Returns whether an entry that has not reached the clock can grant the lease. A follower can have acknowledged it.
+    pub(super) fn may_be_granted(&self, id: u64) -> bool {
+        !self.runs_lease_clock() || !self.leases.clock.contains(id) || self.leases.unapplied.has_grant(id)
+    }
+
+    /// Returns whether such an entry can remove the lease.
+    fn may_be_removed(&self, id: u64) -> bool {
         // Any write can remove the lease that belongs to a key.
-        self.reader.lease(id).is_none_or(|lease| lease.owned)
+        self.leases.unapplied.has_removal(id) || self.reader.lease(id).is_none_or(|lease| lease.owned)
     }
 
     /// Executes the confirmed renewals up to `applied_index`. The clock must have all lease changes up to that index.
     pub(super) fn renew_applied(&mut self, applied_index: LogIndex) {
         if applied_index > self.leases.applied_index {
             self.leases.applied_index = applied_index;
-            self.leases.changing.retain(|_, index| *index > applied_index);
+            self.leases.unapplied.forget(applied_index);
         }
         while let Some(oldest) = self.leases.confirmed.first_entry()
             && *oldest.key() <= self.leases.applied_index

@@ -408,6 +408,13 @@ impl<F> Replica<F> {
             let rest = ready!(self.check_remaining_quorum(removal, deadline_ms))?;
             removal.how = Some(self.begin_step(id, &rest, removal.force)?);
         }
+        // The removal can wait for another change, after which the remaining voters are different.
+        if let Some(RemovalStep::Removed(change)) = &removal.how
+            && !change.is_proposed()
+            && !mutant!(CheckRemovalOnce)
+        {
+            ready!(self.check_remaining_quorum(removal, deadline_ms))?;
+        }
         match &mut removal.how {
             None => Poll::Pending,
             Some(RemovalStep::Transferring(transfer)) => {

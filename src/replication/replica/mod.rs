@@ -21,6 +21,7 @@ mod catch_up;
 mod change;
 mod checkpoint_schedule;
 mod copies;
+mod deferred;
 mod duties;
 mod job;
 mod lease_clock;
@@ -40,6 +41,7 @@ use raft::eraftpb::{ConfChangeV2, ConfState, Entry, HardState, Message};
 
 pub use auth_barrier::AuthBarrier;
 pub use job::{ApplyJob, CheckpointJob, Fatal, Job, LogJob, Verdict};
+pub(crate) use leases::is_kept_record;
 pub use request::{LeaderError, LeaderReply, LeaderRequest, NewMember};
 pub use steady::SteadyClock;
 
@@ -211,6 +213,7 @@ pub struct Replica<F> {
     duties: duties::Duties,
     retention: retention::Retention,
     calls: BTreeMap<u64, request::LeaderCall>,
+    deferred: BTreeMap<u64, deferred::Received>,
     tasks: membership::Tasks,
     witnesses: witness::Witnesses,
     jobs: Vec<Job<F>>,
@@ -241,6 +244,7 @@ impl<F> Replica<F> {
             duties: duties::Duties::default(),
             retention: retention::Retention::default(),
             calls: BTreeMap::new(),
+            deferred: BTreeMap::new(),
             tasks: membership::Tasks::default(),
             witnesses: witness::Witnesses::default(),
             jobs: Vec::new(),
@@ -491,6 +495,7 @@ impl<F> Replica<F> {
         self.take_arrived_snapshot();
         self.leases.delay.note_applied(index, self.now_ms);
         self.renew_applied(index);
+        self.advance_deferred();
         self.advance_tasks();
     }
 

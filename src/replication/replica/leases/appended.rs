@@ -1,9 +1,44 @@
 //! Reads the facts about leases from an entry that the leader has appended. The decoder skips all other fields.
 
+use std::collections::BTreeMap;
+
 use prost::Message as _;
 use raft::eraftpb::{Entry, EntryType};
 
-use crate::state::command::{LeaseGrant, LeaseRevoke};
+use crate::replication::consensus::LogIndex;
+use crate::state::command::{LeaseExpire, LeaseGrant, LeaseRevoke};
+
+/// The lease IDs that unapplied entries name, each with the last index of such an entry.
+#[derive(Debug, Default)]
+pub(super) struct Unapplied {
+    grants: BTreeMap<u64, LogIndex>,
+    /// Revocations and expiries.
+    removals: BTreeMap<u64, LogIndex>,
+}
+
+impl Unapplied {
+    pub(super) fn note(&mut self, payload: &Payload, index: LogIndex) {
+        let Some(commands) = &payload.commands else { return };
+        let chosen = commands.grants.iter().filter(|grant| grant.id != 0);
+        self.grants.extend(chosen.map(|grant| (grant.id, index)));
+        self.removals
+            .extend(commands.revocations.iter().map(|revocation| (revocation.id, index)));
+        self.removals.extend(commands.expiries.iter().map(|expiry| (expiry.id, index)));
+    }
+
+    pub(super) fn forget(&mut self, applied_index: LogIndex) {
+        self.grants.retain(|_, index| *index > applied_index);
+        self.removals.retain(|_, index| *index > applied_index);
+    }
+
+    pub(super) fn has_grant(&self, id: u64) -> bool {
+        self.grants.contains_key(&id)
+    }
+
+    pub(super) fn has_removal(&self, id: u64) -> bool {
+        self.removals.contains_key(&id)
+    }
+}
 
 /// A subset of the fields of `EntryPayload`.
 #[derive(prost::Message)]
@@ -25,6 +60,8 @@ struct MergedCommands {
     grants: Vec<LeaseGrant>,
     #[prost(message, repeated, tag = "15")]
     revocations: Vec<LeaseRevoke>,
+    #[prost(message, repeated, tag = "16")]
+    expiries: Vec<LeaseExpire>,
 }
 
 impl Payload {
@@ -43,14 +80,6 @@ impl Payload {
             Some(_) | None => &[],
         }
     }
-
-    /// Returns the IDs that the commands revoke or request.
-    pub(super) fn named_leases(&self) -> impl Iterator<Item = u64> {
-        self.commands.iter().flat_map(|commands| {
-            let requested = commands.grants.iter().map(|grant| grant.id).filter(|id| *id != 0);
-            requested.chain(commands.revocations.iter().map(|revocation| revocation.id))
-        })
-    }
 }
 
 #[cfg(test)]
@@ -65,6 +94,7 @@ mod tests {
             Body::Put(Put::default()),
             Body::LeaseGrant(LeaseGrant { ttl_ms: 1, id: 8 }),
             Body::LeaseGrant(LeaseGrant { ttl_ms: 1, id: 0 }),
+            Body::LeaseExpire(LeaseExpire { id: 9, term: 1 }),
         ];
         let command = |(seq, body)| Command {
             seq,
@@ -81,8 +111,11 @@ mod tests {
             data: payload.encode_to_vec().into(),
             ..Entry::default()
         });
-        assert_eq!(payload.proposals_of(2, 3), [11, 12, 13, 14]);
+        assert_eq!(payload.proposals_of(2, 3), [11, 12, 13, 14, 15]);
         assert!(payload.proposals_of(2, 4).is_empty());
-        assert_eq!(payload.named_leases().collect::<Vec<_>>(), [8, 7]);
+        let mut unapplied = Unapplied::default();
+        unapplied.note(&payload, 5);
+        assert_eq!(unapplied.grants, [(8, 5)].into());
+        assert_eq!(unapplied.removals, [(7, 5), (9, 5)].into());
     }
 }

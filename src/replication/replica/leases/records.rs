@@ -8,13 +8,15 @@
 //! | Provisional | A new leader, for a lease without a record. It is later than the expiry | For a renewal, which does not wait |
 //! | Extended | The leader, instead of both after a late renewal. It is one TTL later than the expiry | The same |
 //! | Premature | The apply of a grant, or 0.4.0 for a lease that is being renewed | Without a request |
+//! | Kept | The apply of a grant with a long TTL. A new leader also keeps the final record of such a lease | For a renewal, which waits for that commit |
 //!
 //! A record *covers* a renewal if each later leader still gives the lease its TTL from the arrival of that renewal. This holds up to
 //! one TTL before the recorded time. It holds permanently if the withdrawal is appended by then, even without a commit: a log that
 //! lacks the withdrawal also lacks all later timestamps of this leader, so its cluster time is still early enough.
 //!
 //! A client that renews many leases in turn would pay one commit for each, and fall further behind. One late renewal therefore replaces
-//! all records with extended ones. These are not replaced again, so an abandoned lease still expires.
+//! all records with extended ones. These are not replaced again, so an abandoned lease still expires. Kept records are replaced
+//! only if the waits of similar leases add up, because most of them belong to keys that are never renewed.
 //!
 //! This relies on the order of a leader's own proposals: within its term, they are applied in order or never.
 
@@ -22,9 +24,12 @@ use crate::replication::replica::Replica;
 use crate::replication::replica::lease_clock::{Inherited, Record};
 use crate::state::command::{Body, LeaseExpiries, LeaseExpiry};
 use crate::state::level;
+use crate::state::reader::LeaseInfo;
 
 /// Maximum number of expiries that are recorded per tick, and of records that are withdrawn for an extension.
 const RECORDED_PER_TICK: usize = 2_000;
+/// From this TTL, a punctual holder has time for one commit, and a restart of the TTL would be the greater harm.
+const LONG_TTL_MS: u64 = 60_000;
 /// Time for a holder to find a new leader and renew, in election timeouts.
 const GRACE_ELECTIONS: u64 = 5;
 /// The time that a new leader adds to each record. 0.4.0 adds half of its election timeout, which is the same by default.
@@ -72,6 +77,11 @@ impl Kind {
     }
 }
 
+/// Returns whether a record stays until the next renewal, which waits for its withdrawal.
+pub(crate) fn is_kept_record(ends_ms: u64, ttl_ms: u64) -> bool {
+    ttl_ms >= LONG_TTL_MS && Kind::of(ends_ms) == Kind::Final
+}
+
 impl<F> Replica<F> {
     /// Returns the time that a new leader gives a lease with a recorded expiry.
     pub(super) fn inherited_time(&self, ends_ms: u64, ttl_ms: u64) -> u64 {
@@ -94,8 +104,16 @@ impl<F> Replica<F> {
         ends_ms.saturating_add(margin_ms).saturating_sub(ttl_ms)
     }
 
-    pub(super) fn inherit_record(&self, ends_ms: u64, ttl_ms: u64) -> Inherited {
+    pub(super) fn inherit_record(&self, ends_ms: u64, lease: &LeaseInfo) -> Inherited {
+        let ttl_ms = lease.ttl_ms;
         let kind = Kind::of(ends_ms);
+        if is_kept_record(ends_ms, ttl_ms) {
+            return Inherited {
+                left_ms: self.inherited_time(ends_ms, ttl_ms),
+                record: Record::kept(self.covers_until(ends_ms, ttl_ms), lease),
+                is_premature: false,
+            };
+        }
         let is_premature = kind == Kind::Final && ends_ms.saturating_sub(self.core.stamp().0) > ttl_ms / 2;
         Inherited {
             left_ms: self.inherited_time(ends_ms, ttl_ms),
@@ -104,23 +122,43 @@ impl<F> Replica<F> {
         }
     }
 
-    /// Notes the record that a grant has written.
-    pub(super) fn note_grant_record(&mut self, id: u64, ttl_ms: u64) {
+    /// Notes the record that a grant has written. Returns a later record if the caller must propose one.
+    pub(super) fn note_grant_record(&mut self, id: u64, ttl_ms: u64) -> Option<LeaseExpiry> {
         if self.reader.feature_level() < level::RECORDED_LEASE_EXPIRY {
-            return;
+            return None;
         }
         // Without a record in the state, a proposal for an earlier lease with this ID can still add one.
         let ends_ms = self.reader.lease_expiry(id).unwrap_or(0);
-        self.leases.clock.note_premature_record(id, self.covers_until(ends_ms, ttl_ms));
+        let covers_until_ms = self.covers_until(ends_ms, ttl_ms);
+        let cluster_ms = self.core.stamp().0;
+        if ttl_ms >= LONG_TTL_MS
+            && ends_ms != 0
+            && self.runs_lease_clock()
+            // A withdrawal for an earlier lease with this ID would remove the record unnoticed.
+            && !self.leases.withdrawals.values().any(|ids| ids.contains(&id))
+            && let Some(lease) = self.reader.lease(id)
+        {
+            self.leases.clock.note_record(id, Record::kept(covers_until_ms, &lease));
+            if cluster_ms <= covers_until_ms && is_kept_record(ends_ms, ttl_ms) {
+                return None;
+            }
+            // The commit was slow, and its client counts the TTL from the response. Or the time looks like another kind by chance.
+            let ends_ms = Some(Kind::Final.recorded_time(cluster_ms.saturating_add(ttl_ms), ttl_ms));
+            return Some(LeaseExpiry { id, ends_ms });
+        }
+        self.leases.clock.note_premature_record(id, covers_until_ms);
         // The grants of one tick share a withdrawal, unless a slow commit has used up a part of the covered time.
         let granted_ms = ends_ms.saturating_sub(ttl_ms);
-        if self.core.stamp().0.saturating_sub(granted_ms) > self.options.tick_ms {
+        if cluster_ms.saturating_sub(granted_ms) > self.options.tick_ms {
             self.leases.clock.hurry_withdrawal();
         }
+        None
     }
 
     /// Withdraws the unwanted records and writes the missing ones. Called on every tick.
     pub(super) fn update_records(&mut self) {
+        let waiting = self.leases.recorded.iter().map(|renewal| renewal.lease);
+        self.leases.clock.limit_waits(waiting, self.options.tick_ms, self.now_ms);
         self.leases.clock.extend_records(RECORDED_PER_TICK, self.now_ms);
         self.withdraw_records();
         self.record_expiries();
@@ -158,7 +196,7 @@ impl<F> Replica<F> {
     }
 
     /// Returns the sequence number of the proposal, unless there are no changes.
-    fn propose_expiries(&mut self, leases: Vec<LeaseExpiry>) -> Option<u64> {
+    pub(super) fn propose_expiries(&mut self, leases: Vec<LeaseExpiry>) -> Option<u64> {
         if leases.is_empty() {
             return None;
         }

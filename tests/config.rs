@@ -72,7 +72,10 @@ fn defaults_configure_a_single_member() {
         (config.raft.tick, config.raft.heartbeat_ticks, config.raft.election_ticks),
         (Duration::from_millis(50), 2, 20)
     );
-    assert_eq!((config.raft.snapshot_entries, config.raft.keep_entries), (100_000, 10_000));
+    assert_eq!(
+        (config.raft.snapshot_entries, config.raft.keep_entries),
+        (1_000_000_000, 1_000_000_000)
+    );
     assert_eq!(
         (config.history.retain, config.history.retain_revisions),
         (Duration::from_secs(3600), 1_000_000)

@@ -195,10 +195,10 @@ configuration! {
         batch_delay: Duration, default "5ms", Duration(secs(0), ms(100));
         /// Maximum number of queued proposals on this member. If the queue is full, writes fail with 429.
         proposal_queue: usize, default 4096, Integer(1, 1_000_000);
-        /// Number of log entries that triggers a snapshot and log compaction.
-        snapshot_entries: u64, default 100000, Integer(1, BILLION);
-        /// Number of log entries retained before the snapshot, so that slow followers can catch up.
-        keep_entries: u64, default 10000, Integer(0, BILLION);
+        /// Number of log entries that triggers a snapshot and log compaction. By default, only the size of the log triggers them.
+        snapshot_entries: u64, default 1000000000, Integer(1, BILLION);
+        /// Number of log entries retained before the snapshot, so that slow followers can catch up. At most 64 MiB are retained.
+        keep_entries: u64, default 1000000000, Integer(0, BILLION);
     }
     wal: WalConfig in "wal" {
         /// Storage engine of the write-ahead log. Cannot be changed for an existing data directory.

@@ -6,8 +6,9 @@ use raft::eraftpb::Entry;
 
 use super::units::LogIndex;
 
-/// Estimated size of an entry without its data.
-const ENTRY_OVERHEAD: u64 = 64;
+/// The charge for an entry without its data: its header on the disk, and its place in the indexes in memory. With this charge, a limit in
+/// bytes also bounds the number of entries.
+const ENTRY_OVERHEAD: u64 = 128;
 
 /// Cumulative size of the log at each index.
 #[derive(Debug, Clone, Default)]
@@ -79,13 +80,13 @@ mod tests {
     #[test]
     fn retained_log_is_bounded_in_bytes() {
         let mut size = LogSize::default();
-        size.note(&(1..=10).map(|index| entry(index, 100)).collect::<Vec<_>>());
-        assert_eq!(size.bytes_after(7), 300);
-        assert_eq!(size.keep_after(8, 250), 6);
+        size.note(&(1..=10).map(|index| entry(index, 1000)).collect::<Vec<_>>());
+        assert_eq!(size.bytes_after(7), 3000);
+        assert_eq!(size.keep_after(8, 2500), 6);
         assert_eq!(size.keep_after(8, 10_000), 0);
         size.forget(4);
-        assert_eq!(size.bytes_after(0), 600);
-        assert_eq!((size.keep_after(10, 599), size.keep_after(10, 600)), (5, 0));
+        assert_eq!(size.bytes_after(0), 6000);
+        assert_eq!((size.keep_after(10, 5999), size.keep_after(10, 6000)), (5, 0));
         size.forget(10);
         assert_eq!((size.bytes_after(0), size.keep_after(10, 0)), (0, 0));
     }
@@ -93,8 +94,8 @@ mod tests {
     #[test]
     fn overwritten_entries_are_not_counted() {
         let mut size = LogSize::default();
-        size.note(&[entry(1, 100), entry(2, 100), entry(3, 100)]);
-        size.note(&[entry(2, 200)]);
-        assert_eq!(size.bytes_after(0), 300);
+        size.note(&[entry(1, 1000), entry(2, 1000), entry(3, 1000)]);
+        size.note(&[entry(2, 2000)]);
+        assert_eq!(size.bytes_after(0), 3000);
     }
 }

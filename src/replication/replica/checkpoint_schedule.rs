@@ -9,7 +9,9 @@ const MIN_BYTES_BETWEEN: u64 = 128 << 20;
 /// The same if the log holds little but large live values. A snapshot would free no space. It would only halve the restart time,
 /// which is a few seconds at this size.
 const LIVE_BYTES_BETWEEN: u64 = 1 << 30;
-/// The same for a witness. Its snapshot is tiny, and its disk is often small.
+/// The mean entry size that such a log needs. That many bytes of smaller entries are slow to replay.
+const MIN_LIVE_ENTRY_BYTES: u64 = 4 << 10;
+/// [`MIN_BYTES_BETWEEN`] for a witness. Its snapshot is tiny, and its disk is often small.
 const WITNESS_BYTES_BETWEEN: u64 = 32 << 20;
 /// Minimum interval between optional checkpoints, for example on a nearly full disk. Ten times the duration of the last checkpoint is used
 /// if it is longer.
@@ -145,7 +147,12 @@ impl CheckpointSchedule {
         // The state counts 64 bytes per version and the original size of a value, so small or compressed values outgrow their entries.
         let grown = since.state_bytes.saturating_sub(held);
         let is_live = grown >= since.log_bytes / 8 * 7 && grown <= since.log_bytes + since.log_bytes / 64;
-        let bytes_between = if is_live { self.live_bytes_between } else { self.min_bytes_between };
+        let has_large_entries = since.log_bytes / since.entries >= MIN_LIVE_ENTRY_BYTES;
+        let bytes_between = if is_live && has_large_entries {
+            self.live_bytes_between
+        } else {
+            self.min_bytes_between
+        };
         let is_much =
             self.has_reached(since.entries, self.snapshot_entries) || self.has_reached(since.log_bytes, bytes_between.max(self.last_bytes));
         let has_shrunk = held.min(self.last_bytes) >= MIN_SHRUNK_BYTES && since.state_bytes < held / 3 * 2;
@@ -367,6 +374,8 @@ mod tests {
         assert!(is_due(1024, 1025));
         assert!(is_due(128, 100), "a part of the log is compacted history");
         assert!(is_due(128, 150), "small values are slow to replay");
+        let small_entries = since(100_000, 128 * MIB, 128 * MIB);
+        assert!(CheckpointSchedule::new(u64::MAX, 0).is_due(small_entries, false, 0));
     }
 
     #[test]

@@ -67,7 +67,8 @@ impl PeerEvents for Intake {
         self.shared.send(Event::Replica(replica::Event::RemovalNotice));
     }
 
-    fn refused(&self, _peer: u64, code: &str, detail: String) {
+    fn refused(&self, peer: u64, code: &str, detail: String) {
+        self.shared.unreached.rejections.note(peer, self.shared.id, code);
         // The transport logs rejections. Only an incarnation mismatch is fatal.
         if code == REINCARNATED {
             self.shared.fail(Fatal::new(format!(
@@ -164,7 +165,8 @@ impl Intake {
             // Fast path without a lock.
             Admission::Member { incarnation } if incarnation != 0 && incarnation == sender.incarnation => Ok(()),
             Admission::Member { .. } | Admission::Uninitialized | Admission::Removed | Admission::Unknown => {
-                shared.admissions.lock().admit(&shared.reader, sender, || shared.view())
+                let admitted = shared.admissions.lock().admit(&shared.reader, sender, || shared.view());
+                admitted.inspect_err(|rejection| shared.unreached.rejections.note(shared.id, sender.member, rejection.code))
             }
         }
     }
@@ -220,6 +222,13 @@ impl PeerService for Service {
 
     fn foreign_request(&self, sender: &SenderIdentity<'_>, to: u64) {
         self.check.contacts.note(sender, to);
+    }
+
+    fn may_succeed(&self, member: u64) -> bool {
+        let shared = self.node.shared();
+        // A joining member has no member table until its first snapshot.
+        let Some(own) = shared.reader.member(shared.id) else { return true };
+        (own.replaces != 0 && own.replaces == member) || shared.reader.is_removed(member)
     }
 
     fn end_if_outdated(&self, known: u64) -> bool {

@@ -71,7 +71,7 @@ async fn initial_member_with_an_empty_directory_replaces_itself() {
     let setup = Setup {
         is_routine: true,
         // The loss of a data directory is a real problem.
-        permitted_warnings: vec!["the data directory is empty", "replacing a lost member", "wrong_receiver"],
+        permitted_warnings: vec!["the data directory is empty", "replacing a lost member"],
         ..healing(3)
     };
     let mut cluster = start(setup).await;

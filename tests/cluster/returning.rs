@@ -8,8 +8,8 @@ use crate::membership::{remove, voters_are};
 use crate::replacing::replace;
 
 /// Starts members 1, 2 and 3, then replaces 2 and 3 with 4 and 5 while 1 is down.
-async fn all_but_one_replaced() -> Cluster {
-    let mut cluster = Cluster::start(Setup::routine(3).set("raft.snapshot_entries=50").set("raft.keep_entries=5")).await;
+async fn all_but_one_replaced(setup: Setup) -> Cluster {
+    let mut cluster = Cluster::start(setup.set("raft.snapshot_entries=50").set("raft.keep_entries=5")).await;
     assert!(cluster.put(1, "before", "v").await.unwrap().is_success());
     cluster.node(1).kill();
     for (old, new, requested) in [(2, 4, 3), (3, 5, 4)] {
@@ -27,7 +27,7 @@ async fn all_but_one_replaced() -> Cluster {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_28_a_member_catches_up_although_every_peer_it_knew_was_replaced() {
-    let mut cluster = all_but_one_replaced().await;
+    let mut cluster = all_but_one_replaced(Setup::routine(3)).await;
     cluster.node(1).start();
     cluster.ready(1).await;
     assert_eq!(cluster.get(1, "while-away-99").await, (200, "v".to_owned()));
@@ -42,7 +42,7 @@ async fn rule_28_a_member_catches_up_although_every_peer_it_knew_was_replaced() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_28_the_vote_of_a_member_whose_peers_were_all_replaced_counts() {
-    let mut cluster = all_but_one_replaced().await;
+    let mut cluster = all_but_one_replaced(Setup::routine(3)).await;
     cluster.node(4).kill();
     cluster.node(5).kill();
     // Member 4 needs the vote of member 1, which does not know it.
@@ -107,4 +107,34 @@ async fn manually_added_id_is_bound_to_its_peer_url() {
         412,
         "the URL is not sufficient once the data directory is registered"
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "extended: a rejection must last for 5 s"]
+async fn rejected_voter_is_named_in_the_status_and_the_log() {
+    let mut cluster = all_but_one_replaced(Setup::routine(3).permitting("rejects the messages of member 4")).await;
+    cluster.node(4).kill();
+    cluster.node(5).kill();
+    // Member 1 cannot fetch the member table of member 4.
+    let peer_url = cluster.node(4).peer_url.clone();
+    let start_at = |cluster: &mut Cluster, url: &str| {
+        cluster.node(4).drop_args("--advertise-peer-url");
+        cluster.node(4).add_args(&["--advertise-peer-url", url]);
+        cluster.node(4).start();
+    };
+    start_at(&mut cluster, &nowhere());
+    cluster.node(1).start();
+    let reason = "member 1 rejects the messages of member 4 (unknown_member): check that the peer URL";
+    for id in [1, 4] {
+        eventually("the reason in the status and the log", SOON, async || {
+            let status = cluster.get_json(id, "/status").await?;
+            let is_logged = cluster.node(id).log_text().contains(reason);
+            (is_logged && status["not_ready_reason"].as_str()?.contains(reason)).then_some(())
+        })
+        .await;
+    }
+    cluster.node(4).kill();
+    start_at(&mut cluster, &peer_url);
+    cluster.ready(1).await;
+    assert_eq!(cluster.get(1, "while-away-99").await, (200, "v".to_owned()));
 }

@@ -1,4 +1,6 @@
-//! Tracks peers that report in their responses that they cannot reach this member.
+//! Tracks peers that report in their responses that they cannot reach this member, and rejected requests.
+
+mod rejections;
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -18,14 +20,18 @@ struct Report {
     told: Instant,
 }
 
-/// The reports by member.
+/// The reasons why messages between running members do not arrive.
 #[derive(Debug, Default)]
-pub(crate) struct Unreached(Mutex<HashMap<u64, Report>>);
+pub(crate) struct Unreached {
+    /// By member.
+    reports: Mutex<HashMap<u64, Report>>,
+    pub(crate) rejections: rejections::Rejections,
+}
 
 impl Unreached {
     /// Records that `member` has been unable to reach this member for `age`. `None` clears the report.
     pub(crate) fn note(&self, member: u64, age: Option<Duration>) {
-        let mut reports = self.0.lock();
+        let mut reports = self.reports.lock();
         let Some(age) = age else {
             reports.remove(&member);
             return;
@@ -40,7 +46,7 @@ impl Unreached {
     /// condition ignores a single stale report after a process pause. Peers repeat the report in every response, so a report expires after
     /// `timeout`.
     pub(crate) fn lasting(&self, timeout: Duration) -> Vec<u64> {
-        let mut reports = self.0.lock();
+        let mut reports = self.reports.lock();
         reports.retain(|_, report| report.told.elapsed() <= timeout);
         let is_lasting = |report: &Report| report.age >= 2 * timeout && report.told.duration_since(report.since) >= timeout;
         let lasting = reports.iter().filter(|(_, report)| is_lasting(report));

@@ -24,6 +24,7 @@ use serde_json::json;
 
 use super::{
     Busy, Identity, OUTDATED, PeerRejection, PeerService, SenderIdentity, Transport, TransportLimits,
+    addresses::RECEIVER_REPLACED,
     checksum::{self, Corrupted},
     duplex::{self, Frame, FrameError},
     ride,
@@ -344,6 +345,11 @@ impl Inner {
     fn check_receiver(&self, addressing: &Addressing) -> Result<(), PeerRejection> {
         if addressing.to == self.identity.member {
             return Ok(());
+        }
+        if self.service.may_succeed(addressing.to) {
+            let detail = format!("member {} now has the address of member {}", self.identity.member, addressing.to);
+            let code = RECEIVER_REPLACED;
+            return self.note(addressing, PeerRejection { code, detail });
         }
         let detail = format!(
             "this is member {}, not {}: a peer URL is wrong",

@@ -152,6 +152,10 @@ pub trait PeerService: Send + Sync + 'static {
     fn admit(&self, sender: &SenderIdentity<'_>) -> Result<(), PeerRejection>;
     /// Notes a rejected request from another cluster for its member `to`. A probe has the receiver 0.
     fn foreign_request(&self, _sender: &SenderIdentity<'_>, _to: u64) {}
+    /// Returns whether this member can have the address of `member` without a mistake, because that member is removed or being replaced.
+    fn may_succeed(&self, _member: u64) -> bool {
+        false
+    }
     /// Stops this member and returns `true` if its data directory predates `known`, a boot ID that a peer has seen.
     fn end_if_outdated(&self, known: u64) -> bool;
     /// Resolves when the member takes no more messages. This ends the duplex requests, which would delay the shutdown.

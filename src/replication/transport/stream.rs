@@ -19,7 +19,7 @@ use tokio::time::sleep_until;
 
 use super::{
     MEMBER_REMOVED, PeerEvents, TransportLimits,
-    addresses::WRONG_SERVER_CODES,
+    addresses::{RECEIVER_REPLACED, WRONG_SERVER_CODES},
     duplex::{Duplex, DuplexEvent},
     http::Client,
     link::{Destination, Link},
@@ -387,8 +387,8 @@ impl RejectionLog {
         // A removed member learns from these rejections when it can stop.
         if code == MEMBER_REMOVED || code == LEAVING {
             tracing::info!(peer, code, detail, "request of a removed member was rejected");
-        } else if code == UNKNOWN {
-            // A member that lags behind rejects a new member until it has learned of it.
+        } else if code == UNKNOWN || code == RECEIVER_REPLACED {
+            // Until a member has learned of a replacement, it rejects the new member and sends to the old one.
             tracing::info!(peer, code, detail, "request between peers was rejected");
         } else {
             tracing::warn!(peer, code, detail, "request between peers was rejected");

@@ -84,6 +84,8 @@ pub struct Checker {
     /// Join URLs that rejected the credentials. Further probes would only fill their audit log.
     denied_urls: BTreeSet<String>,
     has_served: bool,
+    /// The rejection that was last logged as the reason for a missing leader.
+    rejection: Option<String>,
     /// False during the check at startup, when this process cannot respond to its own probes.
     has_api: bool,
     started: Instant,
@@ -111,6 +113,7 @@ impl Checker {
             seen: Observations::default(),
             denied_urls: BTreeSet::new(),
             has_served: false,
+            rejection: None,
             has_api: false,
             started: Instant::now(),
         };
@@ -132,12 +135,24 @@ impl Checker {
         self.has_api = true;
         loop {
             self.check().await;
+            self.log_rejection();
             let is_calm = self.has_served && self.listing.is_none() && self.seen.contacts.is_empty();
             let interval = if is_calm { SERVING_INTERVAL } else { STARTING_INTERVAL };
             if timeout(interval, self.signals.contacts.arrived.notified()).await.is_ok() {
                 // Limits the probes that requests can cause.
                 sleep(CONTACT_DELAY).await;
             }
+        }
+    }
+
+    fn log_rejection(&mut self) {
+        if self.shared.leader().is_some() {
+            self.rejection = None;
+        } else if let Some(rejection) = self.shared.unreached.rejections.lasting()
+            && self.rejection.as_ref() != Some(&rejection)
+        {
+            tracing::warn!("no leader is known, and {rejection}");
+            self.rejection = Some(rejection);
         }
     }
 

@@ -10,7 +10,7 @@ use crate::world::{Event, World};
 /// Maximum number of machines in addition to the initial members.
 const MAX_EXTRA_MACHINES: u64 = 5;
 
-/// Whether the machine may never return. The administrator removes no other member until it is replaced.
+/// Whether the machine may never return.
 fn is_lost(machine: &Machine) -> bool {
     machine.is_gone || machine.is_corrupted
 }
@@ -65,12 +65,15 @@ impl World {
             return self.add_member(victim.filter(|_| is_replacement));
         }
         let Some(victim) = victim else { return };
-        // The removed member and the witness can commit further entries, which the last data member then needs from the witness. A real
-        // witness retains at least 100,000 entries.
-        let stays_with_data = |id: &&u64| **id != victim && !self.machines[**id as usize - 1].is_witness;
-        let leaves_one_copy = voters.iter().filter(stays_with_data).count() == 1;
-        if leaves_one_copy && gone.is_none() && self.has_witness() && !self.plan.witness_keeps_all {
-            return;
+        // The leader must reject a removal that leaves no quorum. It cannot know that a corrupted disk will fail at the next start.
+        let has_hidden_loss = self.machines.iter().any(|machine| machine.is_corrupted && !machine.is_gone);
+        if !has_hidden_loss && self.rng.chance(300) {
+            let other = self.rng.pick(&voters).copied().unwrap_or(victim);
+            self.oracle.removals.insert(other);
+            self.ask_for(LeaderRequest::Remove { id: other, force: false });
+            if self.rng.chance(500) {
+                return;
+            }
         }
         self.oracle.removals.insert(victim);
         self.ask_for(LeaderRequest::Remove { id: victim, force: false });

@@ -73,6 +73,12 @@ impl World {
         if majority.len() <= voters.len() / 2 || !self.has_all_data(&majority) {
             return;
         }
+        // A new voter takes part in elections only if a member of the majority knows that its promotion is committed.
+        let informed = majority.iter().filter(|&&slot| self.has_voters(slot, &voters)).count();
+        if informed == 0 {
+            return;
+        }
+        self.stats.outdated_majorities += u64::from(informed < majority.len());
         lost.iter().for_each(|&slot| self.hold(slot));
         let changes = self.oracle.raft.last_conf_index();
         self.stats.availability_checks += 1;
@@ -83,17 +89,33 @@ impl World {
         lost.iter().for_each(|&slot| self.release(slot));
     }
 
-    /// Returns the slots of the voters, unless they are changing or a running voter has an older configuration.
+    /// Returns the slots of the voters, unless they are changing.
     fn settled_voters(&self) -> Option<Vec<usize>> {
         let running = || self.machines.iter().filter_map(|machine| machine.process.as_ref());
         let newest = running().max_by_key(|process| process.reader.applied_index())?.reader.applied();
         let conf = &newest.conf_state;
         let is_settled = newest.index >= self.oracle.raft.last_conf_index() && conf.voters_outgoing.is_empty();
-        let mut voters = running().filter(|process| conf.voters.contains(&process.id));
-        let agree = voters.all(|process| process.reader.applied().conf_state == *conf);
         let mut slots: Vec<usize> = conf.voters.iter().map(|id| *id as usize - 1).collect();
         slots.sort_unstable();
-        (is_settled && agree).then_some(slots)
+        is_settled.then_some(slots)
+    }
+
+    /// Whether a removal has left one data member, which lacks entries that the witness has discarded. Only a recovery ends this outage.
+    pub fn is_last_copy_outrun(&self) -> bool {
+        let running = || self.machines.iter().filter_map(|machine| machine.process.as_ref());
+        let Some(newest) = running().max_by_key(|process| process.reader.applied_index()) else {
+            return false;
+        };
+        let voters = newest.reader.applied().conf_state.voters;
+        let (witnesses, data): (Vec<_>, Vec<_>) = running()
+            .filter(|process| voters.contains(&process.id))
+            .partition(|process| process.is_witness);
+        let ([witness], [copy]) = (&witnesses[..], &data[..]) else {
+            return false;
+        };
+        let start = witness.view.log_start;
+        let lacks_start = start.index > copy.view.commit_index && copy.replica.consensus().term_at(start.index) != Some(start.term);
+        !self.plan.witness_keeps_all && voters.len() == 2 && lacks_start
     }
 
     /// Whether a majority has all data. A witness that retains all entries must have every entry that the data members lack.

@@ -23,6 +23,8 @@ pub enum Request {
         min_revision: u64,
     },
     KeepAlive(u64),
+    /// A read barrier, and then a request to the leader if the lease exists.
+    TimeToLive(u64),
 }
 
 /// The response that a client receives.
@@ -33,9 +35,10 @@ pub enum Answer {
         revision: u64,
         kvs: Vec<KeyValue>,
     },
-    /// A lease was renewed.
-    Renewed {
+    /// A lease was renewed or found.
+    Lease {
         ttl_ms: u64,
+        remaining_ms: u64,
     },
     /// The lease does not exist.
     Gone,
@@ -141,7 +144,7 @@ impl World {
         let is_cancelled = match (&call.gate, &call.request) {
             (Some(gate), _) => gate.cancel(),
             (None, Request::Write(..)) => false,
-            (None, Request::Read { .. } | Request::KeepAlive(_)) => true,
+            (None, Request::Read { .. } | Request::KeepAlive(_) | Request::TimeToLive(_)) => true,
         };
         let response = if is_cancelled { Answer::NotApplied } else { Answer::Unknown };
         self.answer(id, response);
@@ -186,17 +189,8 @@ impl World {
         true
     }
 
-    pub fn answer_renewal(&mut self, id: u64, ttl_ms: Option<u64>, gone: bool) {
-        let response = match ttl_ms {
-            Some(ttl_ms) => Answer::Renewed { ttl_ms },
-            None if gone => Answer::Gone,
-            None => Answer::Unknown,
-        };
-        self.answer(id, response);
-    }
-
     /// Completes a request. While faults are enabled, 1% of the responses are lost.
-    fn answer(&mut self, id: u64, answer: Answer) {
+    pub fn answer(&mut self, id: u64, answer: Answer) {
         let Some(call) = self.calls.open.remove(&id) else { return };
         let is_probe = self.clients.get(call.client).is_some_and(|client| client.is_probe);
         let is_lost = self.faults_are_on() && self.rng.chance(10) && !is_probe;

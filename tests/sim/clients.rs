@@ -1,7 +1,9 @@
 //! Simulated clients. Each client sends one request at a time to a random member and reports the response to the oracles.
 
+mod chosen_ids;
 mod holders;
 mod judging;
+mod lagging_leader;
 mod round_trips;
 
 use std::collections::BTreeMap;
@@ -42,6 +44,7 @@ pub struct Client {
     /// A write has returned a result.
     pub has_written: bool,
     holder: Option<holders::Holder>,
+    chooser: Option<chosen_ids::Chooser>,
 }
 
 struct Pending {
@@ -97,6 +100,10 @@ enum Intent {
     KeepAlive {
         lease: u64,
     },
+    /// `lease` is its [identity](crate::oracle::lease::identity).
+    TimeToLive {
+        lease: u64,
+    },
     Revoke,
     Compact,
     /// Jumps to a revision.
@@ -142,6 +149,9 @@ impl World {
         }
         if self.clients[client].holder.is_some() {
             return self.hold_leases(client);
+        }
+        if self.clients[client].chooser.is_some() {
+            return self.reuse_lease_id(client);
         }
         let (intent, mut request) = self.choose(client);
         if let Request::Write(command, _) = &mut request
@@ -404,7 +414,12 @@ impl World {
             } else {
                 [500, 2_000, 10_000]
             };
-            let ttl_ms = all[self.rng.range(0, 3) as usize];
+            // The grant of a long lease keeps its recorded expiry.
+            let ttl_ms = if self.rng.chance(100) {
+                60_000
+            } else {
+                all[self.rng.range(0, 3) as usize]
+            };
             return (Intent::Grant, write(Body::LeaseGrant(LeaseGrant { ttl_ms, id: 0 })));
         };
         match self.rng.range(0, if self.plan.keeps_leases() { 40 } else { 10 }) {
@@ -424,6 +439,7 @@ impl World {
                 self.clients[client].leases.retain(|&other| other != lease);
                 (Intent::Revoke, write(Body::LeaseRevoke(LeaseRevoke { id: lease })))
             }
+            3..5 => (Intent::TimeToLive { lease }, Request::TimeToLive(lease)),
             _ => (Intent::KeepAlive { lease }, Request::KeepAlive(lease)),
         }
     }
@@ -462,7 +478,9 @@ impl World {
             _ => None,
         };
         self.clients[client].has_written |= matches!(response, Answer::Outcome(_));
-        let holder_acts_at = self.advance_holder(client, &response);
+        let acts_at = self
+            .advance_holder(client, &response)
+            .or_else(|| self.advance_chooser(client, &pending, &response));
         if let Err(fault) = self.judge(client, &pending, response) {
             self.violation(fault);
         }
@@ -485,7 +503,7 @@ impl World {
                 }
             }
         }
-        let at = holder_acts_at.unwrap_or_else(|| self.now + self.rng.skewed(MS, self.plan.think));
+        let at = acts_at.unwrap_or_else(|| self.now + self.rng.skewed(MS, self.plan.think));
         self.schedule(at, Event::Act { client });
     }
 }
@@ -504,6 +522,7 @@ impl Intent {
             | Intent::ReadBank
             | Intent::Grant
             | Intent::KeepAlive { .. }
+            | Intent::TimeToLive { .. }
             | Intent::Revoke
             | Intent::Compact
             | Intent::RevisionJump { .. }
@@ -525,6 +544,7 @@ impl Intent {
             Intent::Read { .. }
             | Intent::ReadBank
             | Intent::KeepAlive { .. }
+            | Intent::TimeToLive { .. }
             | Intent::Revoke
             | Intent::Compact
             | Intent::RevisionJump { .. }

@@ -27,6 +27,7 @@ pub enum Cure {
     },
     Clock(usize),
     Disk(usize),
+    Storage,
 }
 
 impl World {
@@ -116,6 +117,11 @@ impl World {
                 self.machines[slot].is_slow = true;
                 self.schedule(until, Event::Cure(Cure::Disk(slot)));
             }
+            FaultKind::StorageStall => {
+                self.stall_storage(true);
+                let end = self.now + self.rng.range(SECOND, 5 * SECOND);
+                self.schedule(end, Event::Cure(Cure::Storage));
+            }
             FaultKind::ChangeTrap => {
                 self.machines[slot].trap = Trap::Set;
                 return self.machines[slot].process.is_some();
@@ -130,6 +136,12 @@ impl World {
             FaultKind::Wipe => return self.wipe(slot),
         }
         true
+    }
+
+    pub fn stall_storage(&mut self, is_hung: bool) {
+        for machine in &mut self.machines {
+            machine.impaired.is_disk_hung = is_hung;
+        }
     }
 
     /// Makes a machine's clock jump forward. Its process replays 3 ticks.
@@ -227,8 +239,39 @@ impl World {
         true
     }
 
+    /// Decides whether this member's disk can be lost now.
+    fn can_lose(&mut self, slot: usize) -> bool {
+        if self.can_lose_when_settled(slot) {
+            return true;
+        }
+        let is_tolerated = self.can_lose_during_change(slot);
+        self.stats.losses_in_changes += u64::from(is_tolerated);
+        is_tolerated
+    }
+
+    /// Whether a majority remains with the worst outcome of the requested changes: each lost member votes, and each other removal succeeds.
+    fn can_lose_during_change(&self, slot: usize) -> bool {
+        let is_lost = |machine: &Machine| machine.member == slot as u64 + 1 || machine.is_gone || machine.is_corrupted;
+        let stays = |machine: &Machine| !is_lost(machine) && !self.oracle.removals.contains(&machine.member);
+        let staying = self.machines.iter().filter(|machine| stays(machine));
+        let running = staying.filter_map(|machine| machine.process.as_ref());
+        let voting = running.filter(|process| process.view.voters.contains(&process.id));
+        let Some(newest) = voting.max_by_key(|process| process.reader.applied_index()) else {
+            return false;
+        };
+        let conf = newest.reader.applied().conf_state;
+        let unremoved = self.machines.iter().filter(|machine| !newest.reader.is_removed(machine.member));
+        let lost = unremoved.filter(|machine| is_lost(machine)).count();
+        let has_majority = |voters: &[u64]| voters.iter().filter(|id| stays(&self.machines[**id as usize - 1])).count() > lost;
+        let mut intact = conf.voters.clone();
+        intact.retain(|id| stays(&self.machines[*id as usize - 1]));
+        has_majority(&conf.voters)
+            && (conf.voters_outgoing.is_empty() || has_majority(&conf.voters_outgoing))
+            && self.survives_with_witness(slot, &intact)
+    }
+
     /// Whether the cluster tolerates the permanent loss of this member's disk. Always `false` during a membership change.
-    fn can_lose(&self, slot: usize) -> bool {
+    fn can_lose_when_settled(&self, slot: usize) -> bool {
         let views = self.machines.iter().filter_map(|machine| machine.process.as_ref());
         let Some(newest) = views.max_by_key(|process| process.reader.applied_index()) else {
             return false;
@@ -314,6 +357,7 @@ impl World {
         match cure {
             Cure::Links => self.network.join_all(),
             Cure::Link(from, to) => self.network.join(from, to),
+            Cure::Storage => self.stall_storage(false),
             Cure::Resume(slot) => self.resume(slot),
             Cure::Wake { slot, boot, own_time } => {
                 let machine = &mut self.machines[slot];
@@ -354,6 +398,7 @@ impl World {
     pub fn heal(&mut self) {
         self.is_healed = true;
         self.network.heal();
+        self.stall_storage(false);
         for slot in 0..self.machines.len() {
             self.resume(slot);
             let machine = &mut self.machines[slot];

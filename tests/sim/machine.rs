@@ -19,6 +19,8 @@ pub struct Machine {
     pub member: u64,
     pub incarnation: u64,
     pub name: String,
+    /// The number in its peer URL. A successor can have that of its predecessor.
+    pub address: u64,
     pub is_witness: bool,
     /// An initial member that runs the newest release from its first start.
     pub starts_upgraded: bool,

@@ -60,10 +60,12 @@ pub enum FaultKind {
     BitFlip,
     /// A disk is lost, and the member is replaced with a new ID.
     Wipe,
+    /// No sync completes on any machine, as with shared storage.
+    StorageStall,
 }
 
 /// All fault kinds.
-pub const FAULT_KINDS: [FaultKind; 21] = [
+pub const FAULT_KINDS: [FaultKind; 22] = [
     FaultKind::Loss,
     FaultKind::Duplication,
     FaultKind::Delay,
@@ -85,6 +87,7 @@ pub const FAULT_KINDS: [FaultKind; 21] = [
     FaultKind::ChangeTrap,
     FaultKind::FullSnapshotDisk,
     FaultKind::ClockJump,
+    FaultKind::StorageStall,
 ];
 
 /// Inputs of a run.
@@ -217,6 +220,7 @@ impl Plan {
         let schedule = match settings.seed % 32 {
             2 => Some(Schedule::LaggingCopy),
             5 => Some(Schedule::OutrunMember),
+            7 => Some(Schedule::MissedReplacement),
             _ => None,
         };
         let mut plan = Plan {
@@ -259,6 +263,10 @@ impl Plan {
             idempotency_retain_ms: 600_000,
             faults,
         };
+        if schedule == Some(Schedule::MissedReplacement) {
+            // As with the default settings, the promotion then precedes the first proposal of the new member.
+            plan.heartbeat_ticks = 1;
+        }
         if matches!(class, 1 | 9) {
             let (fault, victim) = CASES[(settings.seed / 8) as usize % CASES.len()];
             plan.schedule = Some(Schedule::Impairment(fault, victim));

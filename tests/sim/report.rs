@@ -156,8 +156,8 @@ pub fn explore(from: u64, seeds: u64, asked: &RunOptions) -> Stats {
 pub fn find_mutants(seeds: u64) {
     use metcd::testing::mutants::{ALL, Mutant};
     let mut survivors = Vec::new();
-    // These bugs are too rare for the seed budget. Tests in `replica::snapshots` and `clients::round_trips` cover them.
-    let rare = [Mutant::InstallInFront, Mutant::RenewWithoutQuorum];
+    // These bugs are too rare for the seed budget. Tests in `replica::snapshots` and `clients` cover them.
+    let rare = [Mutant::InstallInFront, Mutant::RenewWithoutQuorum, Mutant::CheckRemovalOnce];
     for &mutant in ALL.iter().filter(|mutant| !rare.contains(mutant)) {
         let found = (0..seeds).find_map(|seed| {
             let settings = Settings {
@@ -182,6 +182,11 @@ fn tell(stats: &Stats, seeds: u64, wall: f64) {
         cpu_seconds().map_or(String::new(), |cpu| format!(", {:.0} times the CPU time", simulated / cpu)),
         stats.events,
         stats.messages
+    );
+    println!("  {} TTL queries, {} reused lease IDs", stats.ttl_queries, stats.reused_ids);
+    println!(
+        "  {} disks lost during changes, {} majorities with an older configuration, {} reused peer URLs, {} outages beside a witness",
+        stats.losses_in_changes, stats.outdated_majorities, stats.reused_addresses, stats.outrun_removals
     );
     println!(
         "transport: {} batches in duplex requests, {} in single requests, {} reported losses",

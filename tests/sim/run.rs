@@ -55,8 +55,15 @@ fn play(world: &mut World) {
     // All pending work must finish within the time limit.
     let mut open = Some("not checked yet".to_owned());
     while world.violation.is_none() && open.is_some() && world.now < end {
+        let committed = world.oracle.raft.committed_index();
+        let revision = world.oracle.floor();
         world.run_until(world.now + SECOND);
-        open = unfinished(world);
+        open = unfinished(world, committed, revision);
+    }
+    if open.is_some() && world.is_last_copy_outrun() {
+        world.stats.outrun_removals += 1;
+        world.abandon_requests();
+        return check_history(world);
     }
     if let Some(open) = open {
         world.violation(format!(
@@ -72,6 +79,10 @@ fn play(world: &mut World) {
     if world.violation.is_none() && !world.clients_are_idle() {
         world.violation("a final read got no response".into());
     }
+    check_history(world);
+}
+
+fn check_history(world: &mut World) {
     if world.violation.is_none() {
         match world.oracle.check_end() {
             Ok(checked) => (world.stats.checked, world.stats.given_up) = (checked.operations, checked.given_up),
@@ -80,8 +91,8 @@ fn play(world: &mut World) {
     }
 }
 
-/// Returns the reason why the cluster is not quiescent, if any.
-fn unfinished(world: &World) -> Option<String> {
+/// Returns the reason why the cluster is not quiescent, if any. Each member must have the index `committed`, and each watch `revision`.
+fn unfinished(world: &World, committed: u64, revision: u64) -> Option<String> {
     if !world.clients_are_idle() {
         return Some("a client waits".into());
     }
@@ -104,7 +115,6 @@ fn unfinished(world: &World) -> Option<String> {
     if let Some(id) = world.unreplaced() {
         return Some(format!("the lost member n{id} is not replaced yet"));
     }
-    let applied = process.reader.applied_index();
     for &id in view.voters.iter().chain(&view.learners) {
         let machine = &world.machines[id as usize - 1];
         if machine.is_gone {
@@ -120,14 +130,13 @@ fn unfinished(world: &World) -> Option<String> {
         if machine.snapshots.len() > 2 {
             return Some(format!("n{id} keeps the snapshots {:?}", machine.snapshots.keys()));
         }
-        // A small lag is normal, because the leader keeps proposing maintenance entries.
         // A witness on standby needs only the current members.
         let is_current = match follower.is_witness {
             true => follower.reader.applied().conf_state == process.reader.applied().conf_state,
-            false => follower.reader.applied_index() + 3 >= applied,
+            false => follower.reader.applied_index() >= committed,
         };
         if !is_current {
-            return Some(format!("n{id} has applied {} of {applied}", follower.reader.applied_index()));
+            return Some(format!("n{id} has applied {} of {committed}", follower.reader.applied_index()));
         }
     }
     let members = process.reader.members();
@@ -152,8 +161,7 @@ fn unfinished(world: &World) -> Option<String> {
             member.id, process.progress, view.voters
         ));
     }
-    let revision = process.reader.revision();
-    let is_behind = |position: Option<u64>| position.is_some_and(|position| position + 3 < revision);
+    let is_behind = |position: Option<u64>| position.is_some_and(|position| position < revision);
     if world.watches.iter().any(|watch| is_behind(watch.position)) {
         return Some("a watch is lagging".into());
     }

@@ -19,6 +19,8 @@ pub enum Schedule {
     LaggingCopy,
     /// A data member returns after the witness has discarded its entries. Its peer returns too, but cannot reach the witness.
     OutrunMember,
+    /// A voter is down during a replacement. After a power failure, only that voter and the new one start.
+    MissedReplacement,
     /// See [`crate::impairments`].
     Impairment(Fault, Victim),
 }
@@ -37,6 +39,7 @@ impl World {
         match schedule {
             Schedule::LaggingCopy => self.lose_leader_beside_lagging_copy(leader),
             Schedule::OutrunMember => self.reconnect_outrun_member(leader),
+            Schedule::MissedReplacement => self.miss_replacement(leader),
             Schedule::Impairment(fault, victim) => {
                 self.start_holders(fault);
                 self.run_until(self.now + 5 * SECOND);
@@ -58,7 +61,7 @@ impl World {
         is_done(self)
     }
 
-    fn wait_for(&mut self, what: &str, is_done: impl Fn(&World) -> bool) {
+    pub fn wait_for(&mut self, what: &str, is_done: impl Fn(&World) -> bool) {
         if !self.run_for(60 * SECOND, is_done) {
             self.violation(format!("the schedule waits for {what}"));
         }
@@ -71,7 +74,7 @@ impl World {
     }
 
     /// Whether the member in `slot` has applied a configuration with exactly these voters.
-    fn has_voters(&self, slot: usize, voters: &[usize]) -> bool {
+    pub fn has_voters(&self, slot: usize, voters: &[usize]) -> bool {
         self.machines[slot].process.as_ref().is_some_and(|process| {
             let conf = process.reader.applied().conf_state;
             let has_all = voters.iter().all(|slot| conf.voters.contains(&(*slot as u64 + 1)));
@@ -138,6 +141,33 @@ impl World {
         self.expect_available(&[lagging, witness], "a membership change and the loss of the leader");
         self.release(leader);
         self.release(removed);
+    }
+
+    fn miss_replacement(&mut self, leader: usize) {
+        let [old, absent] = [1, 2].map(|offset| (leader + offset) % 3);
+        self.hold(absent);
+        let new = self.add_machine();
+        let id = new as u64 + 1;
+        let add = NewMember {
+            id: Some(id),
+            peer_url: peer_url(id),
+            ..NewMember::default()
+        };
+        let remove = old as u64 + 1;
+        self.oracle.removals.insert(remove);
+        self.ask_for(LeaderRequest::Replace { remove, add });
+        self.schedule(self.now, Event::Start { slot: new });
+        self.wait_for("the replacement", |world| world.has_voters(new, &[leader, absent, new]));
+        self.run_until(self.now + self.settings.seed / 32 % 4 * SECOND / 4);
+        self.hold(leader);
+        self.hold(old);
+        self.kill(new, 0);
+        self.release(new);
+        self.release(absent);
+        self.stats.outdated_majorities += 1;
+        self.expect_available(&[absent, new], "a missed replacement and a power failure");
+        self.release(leader);
+        self.release(old);
     }
 
     fn reconnect_outrun_member(&mut self, leader: usize) {

@@ -57,6 +57,18 @@ pub struct Stats {
     pub replaced: u64,
     /// Replaced members that were running when their successor was added.
     pub replaced_alive: u64,
+    /// TTL queries that found their lease.
+    pub ttl_queries: u64,
+    /// Grants of a lease ID that was used before.
+    pub reused_ids: u64,
+    /// Disks lost during a membership change, or by a learner.
+    pub losses_in_changes: u64,
+    /// Availability checks with a voter that has an older configuration.
+    pub outdated_majorities: u64,
+    /// Successors at the peer URL of their predecessor.
+    pub reused_addresses: u64,
+    /// Runs that ended without a leader after a removal beside a witness.
+    pub outrun_removals: u64,
     pub faults: BTreeMap<FaultKind, u64>,
 }
 
@@ -99,6 +111,12 @@ impl Stats {
         self.replaced_alive += other.replaced_alive;
         self.witness_snapshots += other.witness_snapshots;
         self.witness_appends += other.witness_appends;
+        self.ttl_queries += other.ttl_queries;
+        self.reused_ids += other.reused_ids;
+        self.losses_in_changes += other.losses_in_changes;
+        self.outdated_majorities += other.outdated_majorities;
+        self.reused_addresses += other.reused_addresses;
+        self.outrun_removals += other.outrun_removals;
         for (&kind, count) in &other.replays {
             *self.replays.entry(kind).or_default() += count;
         }

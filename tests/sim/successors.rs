@@ -41,6 +41,11 @@ impl World {
         let (name, is_witness) = (self.machines[old].name.clone(), self.machines[old].is_witness);
         let machine = &mut self.machines[slot];
         (machine.name, machine.is_witness, machine.succeeds) = (name, is_witness, Some(old));
+        // A StatefulSet gives the new pod the name and the address of the old one.
+        if lost.is_some() && self.rng.chance(700) {
+            self.machines[slot].address = self.machines[old].address;
+            self.stats.reused_addresses += 1;
+        }
         // The leader removes the successor if it cancels the replacement.
         self.oracle.removals.extend([old as u64 + 1, slot as u64 + 1]);
         self.trace(|| format!("n{} starts as the successor of n{}", slot + 1, old + 1));
@@ -60,7 +65,7 @@ impl World {
             self.machines[slot].succeeds = None;
             self.stats.replaced += 1;
             self.stats.replaced_alive += u64::from(self.machines[old].was_alive_when_succeeded);
-        } else if reader.is_removed(id) {
+        } else if reader.is_removed(id) || self.machines[slot].is_gone {
             self.machines[slot].succeeds = None;
         } else if reader.members().iter().any(|member| member.id == id) {
             if self.machines[slot].boot == 0 {
@@ -70,7 +75,7 @@ impl World {
         } else {
             self.ask_for(LeaderRequest::ReplaceLost(NewMember {
                 id: Some(id),
-                peer_url: peer_url(id),
+                peer_url: peer_url(self.machines[slot].address),
                 client_url: None,
                 name: Some(self.machines[slot].name.clone()),
                 voter: true,

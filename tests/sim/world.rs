@@ -178,6 +178,7 @@ impl World {
             self.schedule(self.now + 5 * SECOND, Event::Users);
         }
         self.schedule(self.now + 3 * SECOND, Event::Fault);
+        self.start_chooser();
     }
 
     /// Adds a stopped machine with an empty disk.
@@ -185,6 +186,7 @@ impl World {
         let slot = self.machines.len();
         self.machines.push(Machine {
             member: slot as u64 + 1,
+            address: slot as u64 + 1,
             name: format!("n{}", slot + 1),
             incarnation: self.rng.next() | 1,
             ..Machine::default()

@@ -4,6 +4,7 @@ use metcd::state::outcome::{CommandError, CommandResult, DeleteRangeResult, KeyV
 
 use super::{ACCOUNTS, DEPOSIT, Intent, Pending, account, amount_of, key_name, text_of, value_of};
 use crate::calls::{Answer, Request};
+use crate::oracle::lease::identity;
 use crate::oracle::linear::{Action, Expect};
 use crate::plan::Micros;
 use crate::world::World;
@@ -26,7 +27,11 @@ impl World {
                     .try_for_each(|text| self.oracle.history.note_refused(text))
             }
             Answer::Page { revision, kvs } => self.judge_page(client, pending, revision, &kvs),
-            Answer::Renewed { ttl_ms } => {
+            Answer::Lease { ttl_ms, remaining_ms } => {
+                if let Intent::TimeToLive { lease } = pending.intent {
+                    self.oracle.lease.check_remaining(lease, self.now, remaining_ms)?;
+                    self.stats.ttl_queries += 1;
+                }
                 if let Intent::KeepAlive { lease } = pending.intent {
                     self.oracle.lease.note_alive(lease, requested, ttl_ms);
                     self.stats.renewals += 1;
@@ -34,12 +39,22 @@ impl World {
                 Ok(())
             }
             Answer::Gone => {
-                if let Intent::KeepAlive { lease } = pending.intent {
+                if let Intent::KeepAlive { lease } | Intent::TimeToLive { lease } = pending.intent {
+                    self.oracle.lease.check_remaining(lease, self.now, 0)?;
                     self.clients[client].leases.retain(|&other| other != lease);
                 }
                 Ok(())
             }
             Answer::Outcome(outcome) => self.judge_outcome(client, pending, &outcome),
+        }
+    }
+
+    /// Ends all requests with an unknown outcome.
+    pub fn abandon_requests(&mut self) {
+        for client in 0..self.clients.len() {
+            if let Some(pending) = self.clients[client].pending.take() {
+                self.judge_unknown(&pending);
+            }
         }
     }
 
@@ -213,8 +228,8 @@ impl World {
                 self.clients[client].bank.clear();
             }
             (Intent::Grant, Ok(Success::LeaseGrant(LeaseGrantResult { id, ttl_ms }))) => {
-                self.oracle.lease.note_granted(*id)?;
-                self.oracle.lease.note_alive(*id, pending.asked, *ttl_ms);
+                self.oracle.lease.note_granted(identity(*id, *ttl_ms))?;
+                self.oracle.lease.note_alive(identity(*id, *ttl_ms), pending.asked, *ttl_ms);
                 self.clients[client].leases.push(*id);
                 self.stats.leases += 1;
             }

@@ -27,13 +27,13 @@ enum Kind {
     Event,
 }
 
-struct Trial {
-    world: World,
+pub(super) struct Trial {
+    pub(super) world: World,
     lease: u64,
 }
 
 impl Trial {
-    fn new(members: u64, has_witness: bool) -> Trial {
+    pub(super) fn new(members: u64, has_witness: bool) -> Trial {
         Trial::behind(Proxies::None, members, has_witness)
     }
 
@@ -68,8 +68,12 @@ impl Trial {
         let mut trial = Trial { world, lease: 0 };
         let grant = write(Body::LeaseGrant(LeaseGrant { ttl_ms: 3_600_000, id: 0 }));
         let holder = trial.ask(0, Intent::Grant, grant);
-        trial.world.run_until(20 * SECOND);
+        trial.world.run_until(18 * SECOND);
         trial.lease = trial.world.clients[holder].leases[0];
+        // The first renewal of a long lease needs a commit.
+        trial.send(Kind::Renewal, 0);
+        trial.world.run_until(20 * SECOND);
+        trial.world.stats.renewals = 0;
         trial
     }
 
@@ -83,7 +87,7 @@ impl Trial {
         watches.map(Result::unwrap).collect()
     }
 
-    fn ask(&mut self, slot: usize, intent: Intent, request: Request) -> usize {
+    pub(super) fn ask(&mut self, slot: usize, intent: Intent, request: Request) -> usize {
         let client = self.world.clients.len();
         self.world.clients.push(Client {
             is_probe: true,

@@ -250,6 +250,9 @@ impl Process {
 
     fn report_applied(&mut self, world: &mut World) {
         let applied = self.applier.report();
+        if !self.is_witness {
+            world.oracle.lease.note_state(world.now, &self.reader);
+        }
         match self.is_witness {
             true => world.oracle.state.note_witness(self.id, applied.index, &self.reader),
             false => world.oracle.state.note(self.id, applied.index, &self.reader),

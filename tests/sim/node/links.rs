@@ -330,7 +330,12 @@ impl World {
         let Flight { origin, id, .. } = flight;
         let machine = &mut self.machines[origin.peer_slot()];
         if machine.process.is_none() {
-            return self.respond(origin, id, Response::PortClosed);
+            let address = machine.address;
+            let has_successor = self
+                .machines
+                .iter()
+                .any(|other| other.address == address && other.process.is_some());
+            return self.respond(origin, id, if has_successor { Response::Refused } else { Response::PortClosed });
         }
         if machine.is_paused {
             return machine.stalled.push(Event::Arrive(Box::new(flight)));

@@ -115,7 +115,7 @@ impl Process {
 
     /// Whether the sender is admitted.
     pub fn admits(&mut self, world: &mut World, member: u64, incarnation: u64) -> bool {
-        let url = peer_url(member);
+        let url = peer_url(world.machines[member as usize - 1].address);
         let sender = SenderIdentity {
             cluster_id: CLUSTER_ID,
             member,

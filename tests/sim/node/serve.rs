@@ -7,7 +7,7 @@ use metcd::replication::replica::{self, LeaderError, LeaderReply, LeaderRequest}
 use metcd::state::command::Command;
 
 use super::{Input, Process};
-use crate::calls::Request;
+use crate::calls::{Answer, Request};
 use crate::network::PacketBody;
 use crate::plan::{MS, Micros, TICK};
 use crate::world::World;
@@ -19,12 +19,25 @@ pub enum Waiter {
     Read(u64),
     /// A watch that starts at the current revision.
     Watch(usize),
+    TimeToLive {
+        call: u64,
+        lease: u64,
+    },
 }
 
 /// Tickets of requests that other members relay.
 const RELAYED: u64 = 1 << 62;
 /// Tickets of the administrator, which checks the member table instead of the response.
 const ADMIN: u64 = 1 << 61;
+
+fn leader_request(world: &World, ticket: u64, request: LeaderRequest, until: Micros) -> replica::Event<super::File> {
+    replica::Event::Request {
+        ticket,
+        request,
+        within_ms: until.saturating_sub(world.now) / MS,
+        relayed_by: None,
+    }
+}
 
 impl Process {
     /// Passes the authentication state to the oracle if a request that arrives now would be served.
@@ -59,6 +72,7 @@ impl Process {
             Request::Write(..) => {}
             Request::Read { barrier: true, .. } => self.join_barrier(world, Waiter::Read(call)),
             Request::Read { barrier: false, .. } => self.waiting.push((0, Waiter::Read(call))),
+            Request::TimeToLive(lease) => self.join_barrier(world, Waiter::TimeToLive { call, lease }),
             Request::KeepAlive(lease) => {
                 let until = world.calls.deadline(call).unwrap_or(world.now);
                 self.ask_leader(world, call, LeaderRequest::KeepAlive { lease, left_ms: None }, until);
@@ -112,6 +126,12 @@ impl Process {
         match waiter {
             Waiter::Read(call) => return world.answer_read(call, &self.reader),
             Waiter::Watch(watch) => world.open_watch(watch, self.slot, &self.reader),
+            Waiter::TimeToLive { call, lease } if self.reader.lease(lease).is_none() => world.answer(call, Answer::Gone),
+            Waiter::TimeToLive { call, lease } => {
+                let until = world.calls.deadline(call).unwrap_or(world.now);
+                let request = leader_request(world, call, LeaderRequest::TimeToLive { lease }, until);
+                self.enqueue_later(world, Input::Replica(request));
+            }
         }
         true
     }
@@ -120,12 +140,7 @@ impl Process {
 
     /// Submits a leader request for a local client.
     fn ask_leader(&mut self, world: &mut World, ticket: u64, request: LeaderRequest, until: Micros) {
-        let event = replica::Event::Request {
-            ticket,
-            request,
-            within_ms: until.saturating_sub(world.now) / MS,
-            relayed_by: None,
-        };
+        let event = leader_request(world, ticket, request, until);
         self.tell(world, event);
     }
 
@@ -153,11 +168,11 @@ impl Process {
             world.removals.remove(&(self.id, ticket & !ADMIN));
             return world.trace(|| format!("n{} responds to the administrator: {result:?}", self.id));
         }
-        let (ttl_ms, is_gone) = match result {
-            Ok(LeaderReply::Lease { ttl_ms, .. }) => (Some(ttl_ms), false),
-            Err(LeaderError::LeaseNotFound { .. }) => (None, true),
-            _ => (None, false),
+        let answer = match result {
+            Ok(LeaderReply::Lease { ttl_ms, remaining_ms }) => Answer::Lease { ttl_ms, remaining_ms },
+            Err(LeaderError::LeaseNotFound { .. }) => Answer::Gone,
+            _ => Answer::Unknown,
         };
-        world.answer_renewal(ticket, ttl_ms, is_gone);
+        world.answer(ticket, answer);
     }
 }

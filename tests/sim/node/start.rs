@@ -147,7 +147,7 @@ impl Process {
             own: AdvertisedInfo {
                 name: machine.name.clone(),
                 client_url: format!("http://machine-{}:3379", machine.member),
-                peer_url: Some(peer_url(machine.member)),
+                peer_url: Some(peer_url(machine.address)),
             },
             advertised: Advertised::default(),
         };

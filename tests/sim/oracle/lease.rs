@@ -1,13 +1,23 @@
 //! Checks that no lease expires early. After each acknowledged grant or renewal, it must last its full TTL on the fastest clock.
-//! The lease of a punctual holder with access to a quorum must not expire at all.
+//! The lease of a punctual holder with access to a quorum must not expire at all. No response reports less than the guaranteed time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use metcd::state::LeaseChange;
+use metcd::state::{LeaseChange, StateReader};
 
 use super::at;
 use crate::machine::FASTEST_CLOCK;
 use crate::plan::{MS, Micros};
+
+/// Clients choose IDs from this number on, in steps of [`CHOSEN_ID_STEP`]. The cluster assigns lower IDs.
+pub const FIRST_CHOSEN_ID: u64 = 1_000_000_000_000_000_000;
+/// Exceeds each TTL in milliseconds.
+pub const CHOSEN_ID_STEP: u64 = 1_000_000;
+
+/// Returns the number under which the oracle knows a lease. Each grant of a chosen ID has another TTL.
+pub fn identity(id: u64, ttl_ms: u64) -> u64 {
+    if id >= FIRST_CHOSEN_ID { id + ttl_ms } else { id }
+}
 
 #[derive(Default)]
 struct Lease {
@@ -31,6 +41,10 @@ pub struct LeaseOracle {
     granted: BTreeSet<u64>,
     /// Number of grant requests with an unknown outcome.
     unknown_grants: usize,
+    /// (ID, TTL) of the leases with a chosen ID that are not known to be removed.
+    chosen: BTreeSet<(u64, u64)>,
+    /// The highest applied index of any member.
+    newest_index: u64,
 }
 
 impl LeaseOracle {
@@ -81,13 +95,45 @@ impl LeaseOracle {
 
     /// Records that a member applied a grant or removal.
     pub fn note_change(&mut self, now: Micros, change: LeaseChange) {
-        let id = match change {
-            LeaseChange::Removed { id } => id,
-            LeaseChange::Granted { id, .. } => {
-                self.begun.insert(id);
-                return;
+        match change {
+            LeaseChange::Granted { id, ttl_ms } => {
+                if self.begun.insert(identity(id, ttl_ms)) && id >= FIRST_CHOSEN_ID {
+                    self.chosen.insert((id, ttl_ms));
+                }
             }
-        };
+            // A lagging member removes an earlier lease with this ID. See `note_state`.
+            LeaseChange::Removed { id: FIRST_CHOSEN_ID.. } => {}
+            LeaseChange::Removed { id } => self.note_removed(now, id),
+        }
+    }
+
+    /// Finds the removed leases with a chosen ID, if this is the newest state.
+    pub fn note_state(&mut self, now: Micros, reader: &StateReader) {
+        if reader.applied_index() < self.newest_index {
+            return;
+        }
+        self.newest_index = reader.applied_index();
+        for (id, ttl_ms) in self.chosen.clone() {
+            if reader.lease(id).is_none_or(|lease| lease.ttl_ms != ttl_ms) {
+                self.chosen.remove(&(id, ttl_ms));
+                self.note_removed(now, identity(id, ttl_ms));
+            }
+        }
+    }
+
+    /// Checks the remaining time that the holder of a lease has received. A missing lease has none.
+    pub fn check_remaining(&self, id: u64, now: Micros, remaining_ms: u64) -> Result<(), String> {
+        match self.leases.get(&id) {
+            Some(lease) if !lease.is_revoked && now + remaining_ms * MS < lease.until => Err(format!(
+                "lease {id} is reported with {remaining_ms} ms left at {}, but was guaranteed until {}",
+                at(now),
+                at(lease.until)
+            )),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    fn note_removed(&mut self, now: Micros, id: u64) {
         let lease = self.leases.entry(id).or_default();
         if lease.removed.is_none() {
             lease.removed = Some(now);

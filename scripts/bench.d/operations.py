@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable
 
 from hosts import Host
+from impairments import each, partition
 
 PASSWORD = "password-of-the-trial"
 USER = f"app:{PASSWORD}"
@@ -13,6 +14,8 @@ USER = f"app:{PASSWORD}"
 PATIENCE_SECONDS = 20
 # The kill timeout of a restart. Open streams and slow lists would make each stop take 7 s or more, with both servers.
 STOP_SECONDS = 4
+# The time for which a restarted member has no peers. It exceeds the request timeouts of both servers.
+ALONE_SECONDS = 12
 # A compaction keeps the history of about three seconds, so that only an idle or interrupted watch needs more.
 KEPT_REVISIONS = 30
 
@@ -26,12 +29,22 @@ def persist(attempt: Callable[[], object]) -> bool:
     return True
 
 
+def stop(host: Host) -> None:
+    host.process.terminate()
+    try:
+        host.process.wait(STOP_SECONDS)
+    except subprocess.TimeoutExpired:
+        host.kill()
+
+
 class Operator:
     def __init__(self, hosts: list[Host], member_ids: list[str], note: Callable[[str], None]) -> None:
         self.hosts, self.note = hosts, note
         self.ids = {host: int(member_id) for host, member_id in zip(hosts, member_ids, strict=True)}
         self.leader = hosts[0]
         self.restarting: Host | None = None
+        # The victim of the current impairment. A partition also changes the firewalls of its peers.
+        self.impaired: Host | None = None
         self.login: list[str] = []
         self.failed_at = dict.fromkeys(hosts, 0.0)
 
@@ -48,7 +61,7 @@ class Operator:
         return done.stdout
 
     def healthy_first(self) -> list[Host]:
-        return sorted(self.hosts, key=lambda host: (host.process.poll() is not None, bool(host.cures), self.failed_at[host]))
+        return sorted(self.hosts, key=lambda host: (host.process.poll() is not None, host is self.impaired, self.failed_at[host]))
 
     def change(self, *arguments: str, text: str = "") -> bool:
         return persist(lambda: self.etcdctl(self.healthy_first()[0], *arguments, text=text) is not None)
@@ -102,6 +115,9 @@ class Operator:
 
     def start_again(self, host: Host) -> bool:
         host.start()
+        return self.serves(host)
+
+    def serves(self, host: Host) -> bool:
         return persist(lambda: self.etcdctl(host, "put", "start", ""))
 
     def crash(self, host: Host) -> bool:
@@ -113,13 +129,26 @@ class Operator:
         """An impaired member is first, because the restart of another one would cost the quorum."""
         for host in reversed(self.healthy_first()):
             self.restarting = host
-            host.process.terminate()
-            try:
-                host.process.wait(STOP_SECONDS)
-            except subprocess.TimeoutExpired:
-                host.kill()
+            stop(host)
             is_serving = self.start_again(host)
             self.restarting = None
             if not is_serving:
                 return False
         return True
+
+    def restart_without_peers(self, host: Host) -> bool:
+        """Clients reach the member, and its peers keep their quorum, as after a wrong change of its firewall."""
+        stop(host)
+        partition([host, *(peer for peer in self.hosts if peer is not host)])
+        host.start()
+        time.sleep(ALONE_SECONDS)
+        each(self.hosts, Host.cure)
+        return self.serves(host)
+
+    def restart_staggered(self) -> bool:
+        """After a power failure, one machine boots faster than its peers."""
+        each(self.hosts, Host.kill)
+        self.hosts[0].start()
+        time.sleep(ALONE_SECONDS)
+        each(self.hosts[1:], Host.start)
+        return all(self.serves(host) for host in self.hosts)

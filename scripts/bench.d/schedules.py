@@ -1,4 +1,4 @@
-"""Derives the schedule of a trial from its seed: the clients, two impairments, and routine operations during both."""
+"""Derives the schedule of a trial from its seed: the clients, two impairments, routine operations during both, and a restart."""
 
 import random
 from dataclasses import dataclass, replace
@@ -12,8 +12,12 @@ FORGOTTEN_MACHINE = "forgotten-machine"
 # The relative frequencies. Disk faults are the most common in practice.
 IMPAIRMENTS = {name: 2 if "disk" in name else 1 for name in [*OF_ONE_MEMBER, *OF_ALL_MEMBERS]} | {FORGOTTEN_MACHINE: 1}
 OPERATIONS = {"transfer": 3, "passwd": 3, "rolling-restart": 2, "compaction": 2, "relist": 2, "snapshot": 1, "crash": 1}
+# These follow the impairments, because they are faults themselves.
+RESTARTS = {"restart-without-peers": 1, "staggered-restart": 1}
+# The default store has half of the trials.
+STORES = ["memory", "memory", "sled", "rocksdb"]
 # The other operations have no single target.
-TARGETED = {*OF_ONE_MEMBER, "relist", "snapshot", "crash"}
+TARGETED = {*OF_ONE_MEMBER, "relist", "snapshot", "crash", "restart-without-peers"}
 
 
 @dataclass(frozen=True)
@@ -55,6 +59,7 @@ class Schedule:
     load: Load
     impairments: list[Step]
     operations: list[Step]
+    store: str
 
     def has(self, name: str) -> bool:
         return any(step.name == name for step in self.impairments + self.operations)
@@ -65,7 +70,7 @@ class Schedule:
     def __str__(self) -> str:
         load = self.load
         lines = [
-            f"seed {self.seed}: metcd {'etcd' if self.has_etcd_flags else 'serve'}, syncs of {self.sync_ms} ms",
+            f"seed {self.seed}: metcd {'etcd' if self.has_etcd_flags else 'serve'}, store {self.store}, syncs of {self.sync_ms} ms",
             f"  leases of {load.stream_ttls} s on a stream and {load.leases_in_turn} in turn, {load.idle_watches} idle watches",
             f"  objects of {load.object_bytes} bytes, {load.relisters} clients per relist",
             *(f"  {step.at:2} s  {step}" for step in sorted(self.impairments + self.operations, key=lambda step: step.at)),
@@ -102,4 +107,8 @@ def schedule_of(seed: int) -> Schedule:
     if "passwd" in names and rng.random() < 0.5:
         first = names.index("passwd")
         operations[first] = replace(operations[first], name="auth-enable")
-    return Schedule(seed, has_etcd_flags, rng.choice([0, 0, 10, 100, 250]), load, impairments, operations)
+    sync_ms = rng.choice([0, 0, 10, 100, 250])
+    # `metcd serve` accepts gRPC connections before it has joined, so etcd is no control for it.
+    if has_etcd_flags:
+        operations.append(step(SECONDS, RESTARTS))
+    return Schedule(seed, has_etcd_flags, sync_ms, load, impairments, operations, rng.choice(STORES))

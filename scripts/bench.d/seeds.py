@@ -6,6 +6,7 @@ import os
 import re
 import shlex
 import shutil
+import subprocess
 import sys
 import tempfile
 import time
@@ -53,11 +54,18 @@ class Comparison:
         self.overloaded_seeds: set[int] = set()
         # The previous release is first, because its runs are cheaper.
         self.controls = [*([PREVIOUS] if options.other_bin else []), ETCD]
+        self.has_rocksdb = all(b"rocksdb" in subprocess.check_output([os.path.realpath(path), "version"]) for path in self.programs.values() if path)
+        if not self.has_rocksdb and not options.store:
+            say("!!! NOT TESTED: the RocksDB store, which a program lacks. Its seeds use the sled store")
+
+    def store_of(self, seed: int) -> str:
+        drawn = schedule_of(seed).store
+        return self.options.store or ("sled" if drawn == "rocksdb" and not self.has_rocksdb else drawn)
 
     def run_once(self, seed: int, server: str, logs: Path) -> Report:
         flags = []
         if server != ETCD:
-            flags = [f"--metcd={os.path.realpath(self.programs[server])}", f"--store={self.options.store}", f"--wal={self.options.wal}"]
+            flags = [f"--metcd={os.path.realpath(self.programs[server])}", f"--store={self.store_of(seed)}", f"--wal={self.options.wal}"]
         # A busy host can exceed a timeout of the setup.
         for _ in range(2):
             begun = time.monotonic()
@@ -104,7 +112,7 @@ class Comparison:
         options = self.options
         command = ["scripts/bench", "--scenario", "impaired", "--seeds", str(seed), "--bin", options.bin]
         command += ["--other-bin", options.other_bin] if options.other_bin else []
-        command += ["--store", options.store, "--wal", options.wal, "--rounds", str(options.rounds)]
+        command += ["--store", self.store_of(seed), "--wal", options.wal, "--rounds", str(options.rounds)]
         say("\n  ".join([f"FAILED {schedule_of(seed)}", *reasons, f"The logs are in {logs}. To repeat: {shlex.join(command)}"]))
 
 

@@ -79,6 +79,7 @@ class Trial:
         self.sleep_until(step.at)
         victim = self.operator.target(step.target) if step.target else self.hosts[0]
         self.note(f"{step}: {victim.name}" if step.target else str(step))
+        self.operator.impaired = victim if step.target else None
         if step.name == FORGOTTEN_MACHINE:
             self.forgotten.start()
             self.forgotten.cures.append(self.forgotten.kill)
@@ -86,6 +87,7 @@ class Trial:
             (OF_ONE_MEMBER | OF_ALL_MEMBERS)[step.name]([victim, *(host for host in self.hosts if host is not victim)])
         self.sleep_until(step.until or SECONDS)
         each([*self.hosts, self.forgotten], Host.cure)
+        self.operator.impaired = None
         self.note(f"{step.name} has ended")
 
     def relist(self, host: Host) -> bool:
@@ -97,12 +99,18 @@ class Trial:
         self.note(str(step))
         operator = self.operator
         if step.target:
-            targeted = {"relist": self.relist, "snapshot": operator.save_snapshot, "crash": operator.crash}
+            targeted = {
+                "relist": self.relist,
+                "snapshot": operator.save_snapshot,
+                "crash": operator.crash,
+                "restart-without-peers": operator.restart_without_peers,
+            }
             is_done = targeted[step.name](operator.target(step.target))
         else:
             general = {
                 "transfer": operator.transfer,
                 "rolling-restart": operator.restart_all,
+                "staggered-restart": operator.restart_staggered,
                 "auth-enable": operator.enable_auth,
                 "passwd": operator.set_password,
                 "compaction": operator.compact,

@@ -3,9 +3,11 @@
 import argparse
 import unittest
 from pathlib import Path
+from unittest.mock import Mock
 
 import seeds
-from schedules import IMPAIRMENTS, OPERATIONS, SECONDS, schedule_of
+from operations import Operator
+from schedules import IMPAIRMENTS, OPERATIONS, RESTARTS, SECONDS, STORES, schedule_of
 from verdict import (
     BUILD,
     ETCD,
@@ -94,8 +96,15 @@ class Schedules(unittest.TestCase):
         self.assertNotEqual(schedule_of(7).operations, schedule_of(8).operations)
 
     def test_thirty_seeds_contain_each_step(self) -> None:
-        for name in [*IMPAIRMENTS, *OPERATIONS, "auth-enable"]:
+        for name in [*IMPAIRMENTS, *OPERATIONS, *RESTARTS, "auth-enable"]:
             self.assertTrue(any(schedule_of(seed).has(name) for seed in range(1, 31)), name)
+        self.assertEqual({schedule_of(seed).store for seed in range(1, 31)}, set(STORES))
+
+    def test_the_victim_of_a_partition_counts_as_the_least_healthy_member(self) -> None:
+        operator = Operator([Mock(cures=[print], process=Mock(poll=lambda: None)) for _ in range(3)], ["1", "2", "3"], print)
+        for victim in operator.hosts:
+            operator.impaired = victim
+            self.assertIs(operator.healthy_first()[-1], victim)
 
     def test_impairments_end_in_time_and_do_not_overlap(self) -> None:
         for seed in range(300):

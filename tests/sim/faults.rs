@@ -50,7 +50,7 @@ impl World {
         }
     }
 
-    fn inject(&mut self, kind: FaultKind, slot: usize) -> bool {
+    pub fn inject(&mut self, kind: FaultKind, slot: usize) -> bool {
         let until = self.now + self.rng.skewed(200 * MS, 12 * SECOND);
         let others: Vec<usize> = (0..self.machines.len()).filter(|&other| other != slot).collect();
         match kind {

@@ -6,9 +6,8 @@ use raft::eraftpb::Entry;
 
 use super::units::LogIndex;
 
-/// The charge for an entry without its data: its header on the disk, and its place in the indexes in memory. With this charge, a limit in
-/// bytes also bounds the number of entries.
-const ENTRY_OVERHEAD: u64 = 128;
+/// Estimated size of an entry without its data.
+const ENTRY_OVERHEAD: u64 = 64;
 
 /// Cumulative size of the log at each index.
 #[derive(Debug, Clone, Default)]
@@ -56,12 +55,19 @@ impl LogSize {
 
     /// Returns the lowest index `i` for which the entries in `(i, index]` fit in `max_bytes`.
     pub fn keep_after(&self, index: LogIndex, max_bytes: u64) -> LogIndex {
+        self.keep_charged_after(index, max_bytes, 0)
+    }
+
+    /// Like [`keep_after`](Self::keep_after), but each entry counts `charge` bytes more.
+    pub(crate) fn keep_charged_after(&self, index: LogIndex, max_bytes: u64, charge: u64) -> LogIndex {
         let end = self.end_at(index);
-        if end - self.begin <= max_bytes {
-            return 0;
+        let exceeds = |&(at, cut): &(LogIndex, u64)| end.saturating_sub(cut) + index.saturating_sub(at) * charge > max_bytes;
+        match self.ends.front() {
+            Some(&(first, _)) if exceeds(&(first.saturating_sub(1), self.begin)) => {
+                self.ends.get(self.ends.partition_point(exceeds)).map_or(index, |&(at, _)| at)
+            }
+            Some(_) | None => 0,
         }
-        let cut = self.ends.partition_point(|&(_, cut)| end.saturating_sub(cut) > max_bytes);
-        self.ends[cut].0
     }
 }
 
@@ -80,13 +86,14 @@ mod tests {
     #[test]
     fn retained_log_is_bounded_in_bytes() {
         let mut size = LogSize::default();
-        size.note(&(1..=10).map(|index| entry(index, 1000)).collect::<Vec<_>>());
-        assert_eq!(size.bytes_after(7), 3000);
-        assert_eq!(size.keep_after(8, 2500), 6);
+        size.note(&(1..=10).map(|index| entry(index, 100)).collect::<Vec<_>>());
+        assert_eq!(size.bytes_after(7), 300);
+        assert_eq!(size.keep_after(8, 250), 6);
         assert_eq!(size.keep_after(8, 10_000), 0);
+        assert_eq!([1_000, 3_999, 4_000].map(|max| size.keep_charged_after(8, max, 400)), [6, 1, 0]);
         size.forget(4);
-        assert_eq!(size.bytes_after(0), 6000);
-        assert_eq!((size.keep_after(10, 5999), size.keep_after(10, 6000)), (5, 0));
+        assert_eq!(size.bytes_after(0), 600);
+        assert_eq!((size.keep_after(10, 599), size.keep_after(10, 600)), (5, 0));
         size.forget(10);
         assert_eq!((size.bytes_after(0), size.keep_after(10, 0)), (0, 0));
     }
@@ -94,8 +101,8 @@ mod tests {
     #[test]
     fn overwritten_entries_are_not_counted() {
         let mut size = LogSize::default();
-        size.note(&[entry(1, 1000), entry(2, 1000), entry(3, 1000)]);
-        size.note(&[entry(2, 2000)]);
-        assert_eq!(size.bytes_after(0), 3000);
+        size.note(&[entry(1, 100), entry(2, 100), entry(3, 100)]);
+        size.note(&[entry(2, 200)]);
+        assert_eq!(size.bytes_after(0), 300);
     }
 }

@@ -30,6 +30,12 @@ const QUIET_MS: u64 = 10_000;
 /// Minimum space that a checkpoint must free on a nearly full disk.
 const MIN_GAIN: u64 = 1 << 20;
 
+/// The default of `raft.snapshot_entries` and `raft.keep_entries`, with which only bytes limit the log.
+pub(super) const UNLIMITED_ENTRIES: u64 = 1_000_000_000;
+/// Without a limit of entries, each entry counts this many bytes in addition to the 64 of `LogSize`. Even a tiny entry costs the default log
+/// several hundred bytes of disk space and memory, and time at each start.
+pub(super) const ENTRY_CHARGE: u64 = 448;
+
 /// Changes since the last checkpoint.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Since {
@@ -153,8 +159,14 @@ impl CheckpointSchedule {
         } else {
             self.min_bytes_between
         };
+        let charge = if self.snapshot_entries >= UNLIMITED_ENTRIES {
+            ENTRY_CHARGE
+        } else {
+            0
+        };
+        let charged_bytes = since.log_bytes + since.entries * charge;
         let is_much =
-            self.has_reached(since.entries, self.snapshot_entries) || self.has_reached(since.log_bytes, bytes_between.max(self.last_bytes));
+            self.has_reached(since.entries, self.snapshot_entries) || self.has_reached(charged_bytes, bytes_between.max(self.last_bytes));
         let has_shrunk = held.min(self.last_bytes) >= MIN_SHRUNK_BYTES && since.state_bytes < held / 3 * 2;
         let shortens_start = is_quiet && since.log_bytes >= MIN_BYTES_WHEN_QUIET.max(self.last_bytes / 8);
         let is_worth_it = has_shrunk || shortens_start || (is_disk_full && gain >= MIN_GAIN.max(self.last_bytes / 4));
@@ -228,6 +240,18 @@ mod tests {
         assert!(schedule.is_due(since(100, 0, 0), false, now));
         assert!(schedule.is_due(since(1, 128 * MIB, 0), false, now));
         assert!(!schedule.is_due(since(0, 0, 0), true, now));
+    }
+
+    #[test]
+    fn without_a_count_a_larger_store_waits_for_more_small_entries() {
+        let thousands_until_due = |limit, store_mib: u64| {
+            let mut schedule = CheckpointSchedule::new(limit, store_mib * MIB);
+            (1..).find(|thousands| schedule.is_due(since(thousands * 1_000, thousands * 100_000, store_mib * MIB), false, 0))
+        };
+        assert_eq!(thousands_until_due(UNLIMITED_ENTRIES, 1), Some(245));
+        assert_eq!(thousands_until_due(UNLIMITED_ENTRIES, 1_024), Some(1_960));
+        assert_eq!(thousands_until_due(100_000, 1_024), Some(100));
+        assert_eq!(thousands_until_due(1_000_000, 1), Some(1_000));
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use raft::eraftpb::{Message, MessageType, Snapshot};
 
 use super::catch_up::CatchUp;
-use super::checkpoint_schedule::{CheckpointSchedule, Since};
+use super::checkpoint_schedule::{CheckpointSchedule, ENTRY_CHARGE, Since, UNLIMITED_ENTRIES};
 use super::{ApplyJob, Checkpoint, CheckpointJob, Fatal, Job, LogJob, Options, Replica};
 use crate::replication::consensus::log::compaction_point;
 use crate::replication::consensus::{Input, LogIndex, LogSize, Persist, Tick};
@@ -16,6 +16,8 @@ use crate::storage::wal::LogStart;
 const MAX_KEPT_BYTES: u64 = 64 << 20;
 /// Size of the committed entries that a member can lack without lagging. A witness retains that much even on a nearly full disk.
 const MAX_LAG_BYTES: u64 = 16 << 20;
+/// Replaces [`ENTRY_CHARGE`] for the retention of a witness. Its log needs less memory, and no snapshot can replace its entries.
+const WITNESS_ENTRY_CHARGE: u64 = 64;
 
 /// A snapshot that is available to followers.
 struct Offer {
@@ -370,12 +372,22 @@ impl<F> Replica<F> {
         let index = snapshots.durable_index;
         let offered = snapshots.offer.as_ref().map(|offer| offer.index);
         let offered = offered.into_iter().chain(snapshots.catch_up.needed_after()).min();
+        let charge = if self.options.keep_entries < UNLIMITED_ENTRIES {
+            0
+        } else if self.core.is_witness(self.options.id) {
+            WITNESS_ENTRY_CHARGE
+        } else {
+            ENTRY_CHARGE
+        };
         let (keep_entries, by_bytes) = match self.observed.is_disk_full {
             true if self.core.is_witness(self.options.id) => {
                 (self.options.keep_entries, snapshots.log_size.keep_after(index, MAX_LAG_BYTES))
             }
             true => (0, index),
-            false => (self.options.keep_entries, snapshots.log_size.keep_after(index, MAX_KEPT_BYTES)),
+            false => (
+                self.options.keep_entries,
+                snapshots.log_size.keep_charged_after(index, MAX_KEPT_BYTES, charge),
+            ),
         };
         let keep_from = compaction_point(index, keep_entries, by_bytes, offered);
         let Some(term) = self.core.term_at(keep_from) else { return };

@@ -5,15 +5,17 @@ use metcd::state::command::{Body, LeaseGrant, LeaseRevoke};
 use super::{Client, Intent, Pending, write};
 use crate::calls::{Answer, Request};
 use crate::oracle::lease::{CHOSEN_ID_STEP, FIRST_CHOSEN_ID, identity};
-use crate::plan::{MS, Micros, SECOND};
+use crate::plan::{FaultKind, MS, Micros, SECOND};
 use crate::world::{Event, World};
 
 const TIMEOUT: Micros = 8 * SECOND;
+/// Some leases get this additional TTL, which outlasts the wait for their grant.
+const LONGER_MS: u64 = 10_000;
 
 /// The state of that client.
 pub(super) struct Chooser {
     id: u64,
-    /// The TTL of the last grant request. Each request has a longer one.
+    /// The TTL of the last grant request. Each request has another one.
     ttl_ms: u64,
     /// The TTL of the last acknowledged grant.
     granted_ms: u64,
@@ -46,11 +48,11 @@ impl World {
         if let Some(slot) = chooser.granted_by.take() {
             return self.ask_member(client, slot, Intent::TimeToLive { lease }, Request::TimeToLive(id), TIMEOUT);
         }
-        if self.rng.chance(200) {
+        if self.rng.chance(if chooser.granted_ms > LONGER_MS { 800 } else { 200 }) {
             self.oracle.lease.note_revoked(lease);
             return self.ask_member(client, slot, Intent::Revoke, write(Body::LeaseRevoke(LeaseRevoke { id })), TIMEOUT);
         }
-        chooser.ttl_ms += 1;
+        chooser.ttl_ms = chooser.ttl_ms % LONGER_MS + 1 + if self.rng.chance(400) { LONGER_MS } else { 0 };
         let grant = LeaseGrant {
             ttl_ms: chooser.ttl_ms,
             id,
@@ -66,6 +68,10 @@ impl World {
                 self.stats.reused_ids += u64::from(chooser.granted_ms != 0);
                 chooser.granted_ms = chooser.ttl_ms;
                 chooser.granted_by = Some(pending.slot);
+                // A random stall rarely covers both the expiry and the next grant.
+                if self.faults_are_on() && self.plan.faults.contains(&FaultKind::StorageStall) && self.rng.chance(150) {
+                    self.inject(FaultKind::StorageStall, pending.slot);
+                }
                 Some(self.now)
             }
             // This revocation can still delete any later lease with the ID.

@@ -55,12 +55,19 @@ impl LogSize {
 
     /// Returns the lowest index `i` for which the entries in `(i, index]` fit in `max_bytes`.
     pub fn keep_after(&self, index: LogIndex, max_bytes: u64) -> LogIndex {
+        self.keep_charged_after(index, max_bytes, 0)
+    }
+
+    /// Like [`keep_after`](Self::keep_after), but each entry counts `charge` bytes more.
+    pub(crate) fn keep_charged_after(&self, index: LogIndex, max_bytes: u64, charge: u64) -> LogIndex {
         let end = self.end_at(index);
-        if end - self.begin <= max_bytes {
-            return 0;
+        let exceeds = |&(at, cut): &(LogIndex, u64)| end.saturating_sub(cut) + index.saturating_sub(at) * charge > max_bytes;
+        match self.ends.front() {
+            Some(&(first, _)) if exceeds(&(first.saturating_sub(1), self.begin)) => {
+                self.ends.get(self.ends.partition_point(exceeds)).map_or(index, |&(at, _)| at)
+            }
+            Some(_) | None => 0,
         }
-        let cut = self.ends.partition_point(|&(_, cut)| end.saturating_sub(cut) > max_bytes);
-        self.ends[cut].0
     }
 }
 
@@ -83,6 +90,7 @@ mod tests {
         assert_eq!(size.bytes_after(7), 300);
         assert_eq!(size.keep_after(8, 250), 6);
         assert_eq!(size.keep_after(8, 10_000), 0);
+        assert_eq!([1_000, 3_999, 4_000].map(|max| size.keep_charged_after(8, max, 400)), [6, 1, 0]);
         size.forget(4);
         assert_eq!(size.bytes_after(0), 600);
         assert_eq!((size.keep_after(10, 599), size.keep_after(10, 600)), (5, 0));

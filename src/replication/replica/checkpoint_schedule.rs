@@ -9,7 +9,9 @@ const MIN_BYTES_BETWEEN: u64 = 128 << 20;
 /// The same if the log holds little but large live values. A snapshot would free no space. It would only halve the restart time,
 /// which is a few seconds at this size.
 const LIVE_BYTES_BETWEEN: u64 = 1 << 30;
-/// The same for a witness. Its snapshot is tiny, and its disk is often small.
+/// The mean entry size that such a log needs. That many bytes of smaller entries are slow to replay.
+const MIN_LIVE_ENTRY_BYTES: u64 = 4 << 10;
+/// [`MIN_BYTES_BETWEEN`] for a witness. Its snapshot is tiny, and its disk is often small.
 const WITNESS_BYTES_BETWEEN: u64 = 32 << 20;
 /// Minimum interval between optional checkpoints, for example on a nearly full disk. Ten times the duration of the last checkpoint is used
 /// if it is longer.
@@ -27,6 +29,12 @@ const QUIET_BYTES: u64 = 1 << 20;
 const QUIET_MS: u64 = 10_000;
 /// Minimum space that a checkpoint must free on a nearly full disk.
 const MIN_GAIN: u64 = 1 << 20;
+
+/// The default of `raft.snapshot_entries` and `raft.keep_entries`, with which only bytes limit the log.
+pub(super) const UNLIMITED_ENTRIES: u64 = 1_000_000_000;
+/// Without a limit of entries, each entry counts this many bytes in addition to the 64 of `LogSize`. Even a tiny entry costs the default log
+/// several hundred bytes of disk space and memory, and time at each start.
+pub(super) const ENTRY_CHARGE: u64 = 448;
 
 /// Changes since the last checkpoint.
 #[derive(Debug, Clone, Copy)]
@@ -145,9 +153,20 @@ impl CheckpointSchedule {
         // The state counts 64 bytes per version and the original size of a value, so small or compressed values outgrow their entries.
         let grown = since.state_bytes.saturating_sub(held);
         let is_live = grown >= since.log_bytes / 8 * 7 && grown <= since.log_bytes + since.log_bytes / 64;
-        let bytes_between = if is_live { self.live_bytes_between } else { self.min_bytes_between };
+        let has_large_entries = since.log_bytes / since.entries >= MIN_LIVE_ENTRY_BYTES;
+        let bytes_between = if is_live && has_large_entries {
+            self.live_bytes_between
+        } else {
+            self.min_bytes_between
+        };
+        let charge = if self.snapshot_entries >= UNLIMITED_ENTRIES {
+            ENTRY_CHARGE
+        } else {
+            0
+        };
+        let charged_bytes = since.log_bytes + since.entries * charge;
         let is_much =
-            self.has_reached(since.entries, self.snapshot_entries) || self.has_reached(since.log_bytes, bytes_between.max(self.last_bytes));
+            self.has_reached(since.entries, self.snapshot_entries) || self.has_reached(charged_bytes, bytes_between.max(self.last_bytes));
         let has_shrunk = held.min(self.last_bytes) >= MIN_SHRUNK_BYTES && since.state_bytes < held / 3 * 2;
         let shortens_start = is_quiet && since.log_bytes >= MIN_BYTES_WHEN_QUIET.max(self.last_bytes / 8);
         let is_worth_it = has_shrunk || shortens_start || (is_disk_full && gain >= MIN_GAIN.max(self.last_bytes / 4));
@@ -221,6 +240,18 @@ mod tests {
         assert!(schedule.is_due(since(100, 0, 0), false, now));
         assert!(schedule.is_due(since(1, 128 * MIB, 0), false, now));
         assert!(!schedule.is_due(since(0, 0, 0), true, now));
+    }
+
+    #[test]
+    fn without_a_count_a_larger_store_waits_for_more_small_entries() {
+        let thousands_until_due = |limit, store_mib: u64| {
+            let mut schedule = CheckpointSchedule::new(limit, store_mib * MIB);
+            (1..).find(|thousands| schedule.is_due(since(thousands * 1_000, thousands * 100_000, store_mib * MIB), false, 0))
+        };
+        assert_eq!(thousands_until_due(UNLIMITED_ENTRIES, 1), Some(245));
+        assert_eq!(thousands_until_due(UNLIMITED_ENTRIES, 1_024), Some(1_960));
+        assert_eq!(thousands_until_due(100_000, 1_024), Some(100));
+        assert_eq!(thousands_until_due(1_000_000, 1), Some(1_000));
     }
 
     #[test]
@@ -367,6 +398,8 @@ mod tests {
         assert!(is_due(1024, 1025));
         assert!(is_due(128, 100), "a part of the log is compacted history");
         assert!(is_due(128, 150), "small values are slow to replay");
+        let small_entries = since(100_000, 128 * MIB, 128 * MIB);
+        assert!(CheckpointSchedule::new(u64::MAX, 0).is_due(small_entries, false, 0));
     }
 
     #[test]

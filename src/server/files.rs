@@ -8,7 +8,9 @@ use super::certificate::DAY;
 use super::reload::Schedule;
 use super::{ServerError, backup_destination, certificate, first_admin, join, peer_tls};
 use crate::config::Config;
-use crate::tls::{Description, describe_ca_pem, describe_pem, describe_server_pem, expired_lists};
+use crate::tls::{
+    Description, describe_ca_pem, describe_pem, describe_server_pem, expired_lists, unsupported_by_peers, unsupported_in_ca_file,
+};
 
 /// Returns an error for each unusable file.
 pub fn problems(config: &Config) -> Vec<ServerError> {
@@ -40,6 +42,19 @@ pub fn certificate_warnings(config: &Config) -> Vec<String> {
     warnings.extend(flaws("cluster.join_ca", &config.cluster.join_ca, describe_ca_pem));
     warnings.extend(trust_warnings(config));
     warnings
+}
+
+/// Returns the reasons for which clients or peers that work with etcd can be rejected. They do not prevent startup.
+pub(crate) fn unsupported_certificates(config: &Config) -> Vec<String> {
+    // The certificates of the clients are unknown, so each feature of their CA counts.
+    let mut found = flaws("tls.client.ca", &config.tls_client.ca, unsupported_in_ca_file);
+    let read = |file: &PathBuf| std::fs::read(file).unwrap_or_default();
+    if let (Some(cert), Some(ca)) = (&config.tls_peer.cert, &config.tls_peer.ca)
+        && let Some(cause) = unsupported_by_peers(&read(cert), &read(ca))
+    {
+        found.push(format!("tls.peer.cert: the peers would reject {}, because {cause}", cert.display()));
+    }
+    found
 }
 
 /// Returns the problems of the CA files and the revocation lists.

@@ -4,16 +4,18 @@ use std::net::IpAddr;
 
 use time::OffsetDateTime;
 use tokio_rustls::rustls::client::verify_server_name;
-use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 use x509_parser::x509::X509Version;
 
-use super::anchors::{can_sign, parse};
+use super::anchors::{Anchors, can_sign, parse};
 use super::pem::leading_certificates;
 use super::time::now;
+use super::trust::verify_server;
+use super::unsupported::{Feature, Unsupported};
 
 const WARN_DAYS: i64 = 30;
 const NO_NAMES: &str = "it has no host name or address (subjectAltName), so clients reject it as a server certificate";
@@ -48,9 +50,35 @@ pub fn describe_ca_pem(pem: &[u8]) -> Vec<Description> {
         description.flaws = flaws_of_dates(&description);
         let flaw = "it is not a CA (basicConstraints, keyUsage), so it is trusted only as itself and not as an issuer";
         description.flaws.extend((!can_sign(&certificate)).then(|| flaw.to_owned()));
+        description.flaws.extend(Feature::of_anchor(&certificate).map(as_flaw));
         description
     };
     all.iter().filter_map(|certificate| parse(certificate).ok()).map(describe).collect()
+}
+
+/// Like [`describe_ca_pem`], with only the flaws for which metcd rejects certificates that etcd accepts.
+pub(crate) fn unsupported_in_ca_file(pem: &[u8]) -> Vec<Description> {
+    let all = leading_certificates(pem);
+    let describe = |certificate: X509Certificate<'_>| Description {
+        flaws: Vec::from_iter(Feature::of_anchor(&certificate).map(as_flaw)),
+        ..describe_one(&certificate)
+    };
+    all.iter().filter_map(|certificate| parse(certificate).ok()).map(describe).collect()
+}
+
+/// Returns the unsupported feature for which a peer with this CA file would reject the chain. Both arguments are PEM.
+pub(crate) fn unsupported_by_peers(chain: &[u8], ca: &[u8]) -> Option<Unsupported> {
+    let anchors = Anchors::new(leading_certificates(ca)).ok()?;
+    let chain = leading_certificates(chain);
+    let (leaf, intermediates) = chain.split_first()?;
+    // The name is verified last, and its error is ignored.
+    let any_name = ServerName::from(IpAddr::from([0; 4]));
+    let error = verify_server(&anchors, leaf, intermediates, &any_name, UnixTime::now()).err()?;
+    Unsupported::of(&error).cloned()
+}
+
+fn as_flaw(feature: Feature) -> String {
+    format!("it has {feature}")
 }
 
 /// Like [`describe_pem`], but also checks that the first certificate is valid for a server at `host`.
@@ -145,12 +173,16 @@ fn flaws_of_dates(description: &Description) -> Vec<String> {
 fn flaws(description: &Description, certificate: &X509Certificate<'_>) -> Vec<String> {
     let mut flaws = flaws_of_dates(description);
     if certificate.version() != X509Version::V3 && !can_sign(certificate) {
-        flaws.push("it has X.509 version 1, which is not supported: issue it again with an extension, such as subjectAltName".to_owned());
+        flaws.push(
+            "it has X.509 version 1, which is not supported for servers: issue it again with an extension, such as subjectAltName"
+                .to_owned(),
+        );
     }
     // The signature of a root is never verified.
     if certificate.subject() != certificate.issuer() && !has_supported_signature(certificate) {
         flaws.push("its signature algorithm, such as SHA-1 or MD5, is not supported: issue it again with SHA-256".to_owned());
     }
+    flaws.extend(Feature::of_presented(certificate).map(as_flaw));
     if description.is_ca {
         return flaws;
     }

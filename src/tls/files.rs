@@ -14,7 +14,7 @@ use x509_parser::x509::X509Version;
 use super::anchors::Anchors;
 use super::policy::Policy;
 use super::revocation::Revoked;
-use super::{CaVerifier, KeyError, RevocationError, pem, provider};
+use super::{CaVerifier, KeyError, RevocationError, keys, pem};
 
 const VERSION_1: &str = "has a certificate of X.509 version 1, which is not supported: issue it again with an extension, for example with \
                          `openssl x509 -req -extfile FILE` and a subjectAltName in FILE";
@@ -150,23 +150,18 @@ impl CertFiles {
         let missing = || no_certificate(&self.cert, &contents.cert);
         let chain = pem::certificates(&contents.cert).map_err(|_| missing())?;
         let leaf = chain.first().ok_or_else(missing)?;
-        let (ends, public_key) = match parse_x509_certificate(leaf) {
+        let ends = match parse_x509_certificate(leaf) {
             Ok((_, certificate)) if certificate.version() != X509Version::V3 && !self.policy.follows_etcd => {
                 return Err(CertError::Format(self.cert.clone(), VERSION_1));
             }
-            Ok((_, certificate)) => (certificate.validity().not_after.timestamp(), certificate.public_key().raw.to_vec()),
+            Ok((_, certificate)) => certificate.validity().not_after.timestamp(),
             Err(_) => return Err(self.unusable(CertificateError::BadEncoding.into())),
         };
         let key = pem::private_key(&contents.key).map_err(|error| CertError::Key {
             path: self.key.clone(),
             error,
         })?;
-        let key = (provider().key_provider.load_private_key(key)).map_err(|error| self.unusable(error))?;
-        let own = CertifiedKey::new(chain, key);
-        // `keys_match` rejects the certificates that WebPKI cannot parse.
-        if !(self.policy.follows_etcd && own.key.public_key().is_some_and(|key| *key == *public_key)) {
-            own.keys_match().map_err(|error| self.unusable(error))?;
-        }
+        let own = keys::certified(chain, &key).map_err(|error| self.unusable(error))?;
         Ok((own, ends))
     }
 

@@ -4,7 +4,8 @@
 //! - The crypto provider is always passed explicitly. Only the client of the object store uses the process-wide default.
 //! - The server certificate is verified before any data is sent ([`probe`] sends no data). Verification errors include a remedy.
 
-mod chain;
+#[cfg(test)]
+mod chain_tests;
 mod describe;
 mod files;
 mod issue;
@@ -20,12 +21,14 @@ pub(crate) mod time;
 mod verify;
 
 pub use metcd_client::tls::provider;
-use metcd_client::tls::{anchors, connect, pem, signatures, trust};
+pub(crate) use metcd_client::tls::unsupported::Unsupported;
+use metcd_client::tls::{anchors, chain, connect, keys, pem, trust, unsupported};
 use metcd_client::verify_signatures;
 pub use policy::{Policy, cipher_suites};
 
 pub use connect::{Connection, Connector, Socket, secure};
 pub use describe::{Description, describe, describe_ca_pem, describe_pem, describe_server_pem};
+pub(crate) use describe::{unsupported_by_peers, unsupported_in_ca_file};
 pub use files::{CertError, CertFiles, Contents, Usable};
 pub use issue::{Authority, IssueError, Issued, SERVER_DAYS, self_signed};
 pub use peer::{PeerFiles, PeerKeyError, PeerKeys, Verification};

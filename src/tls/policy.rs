@@ -22,7 +22,7 @@ pub struct Policy {
     pub cipher_suites: Vec<String>,
     /// The system's CAs replace the CA file.
     pub uses_system_cas: bool,
-    /// Certificates that etcd accepts are accepted, also if WebPKI rejects them.
+    /// As in etcd, the member's own certificate can have version 1 or lack a usage.
     pub follows_etcd: bool,
 }
 

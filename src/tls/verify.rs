@@ -4,17 +4,17 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use tokio_rustls::rustls::client::danger::HandshakeSignatureValid;
-use tokio_rustls::rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use tokio_rustls::rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 
 use super::anchors::{Anchors, Usage, parse};
+use super::chain::Chain;
 use super::revocation::Revoked;
-use super::{Policy, chain, provider, verify_signatures};
+use super::{Policy, chain, provider, trust, verify_signatures};
 
 /// Prefix of an allowed name that refers to the common name.
 const COMMON_NAME: &str = "CN=";
@@ -34,7 +34,6 @@ pub struct CaVerifier {
     /// All names are allowed if the list is empty.
     allowed_names: Vec<String>,
     is_required: bool,
-    follows_etcd: bool,
 }
 
 impl CaVerifier {
@@ -50,7 +49,6 @@ impl CaVerifier {
             revoked,
             allowed_names: policy.allowed_names.clone(),
             is_required: policy.require_cert,
-            follows_etcd: policy.follows_etcd,
         })
     }
 
@@ -62,29 +60,8 @@ impl CaVerifier {
         name: &ServerName<'_>,
         now: UnixTime,
     ) -> Result<(), Error> {
-        let parsed = || ParsedCertificate::try_from(leaf);
-        let algorithms = provider().signature_verification_algorithms.all;
-        let by_issuer = || verify_server_cert_signed_by_trust_anchor(&parsed()?, &self.anchors.issuers, intermediates, now, algorithms);
-        self.check_chain(leaf, intermediates, Usage::Server, now, by_issuer)?;
-        if !(self.follows_etcd && chain::has_host(leaf, &name.to_str())) {
-            verify_server_name(&parsed()?, name)?;
-        }
+        trust::verify_server(&self.anchors, leaf, intermediates, name, now)?;
         self.check_lists(leaf, intermediates)
-    }
-
-    /// `by_issuer` is the verification of WebPKI, whose error is returned.
-    fn check_chain(
-        &self,
-        leaf: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        usage: Usage,
-        now: UnixTime,
-        by_issuer: impl FnOnce() -> Result<(), Error>,
-    ) -> Result<(), Error> {
-        match self.anchors.verify_listed(leaf, usage, now).unwrap_or_else(by_issuer) {
-            Err(_) if self.follows_etcd && chain::is_trusted(leaf, intermediates, &self.anchors, usage, now) => Ok(()),
-            verdict => verdict,
-        }
     }
 
     fn check_lists(&self, leaf: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>]) -> Result<(), Error> {
@@ -139,7 +116,15 @@ impl ClientCertVerifier for CaVerifier {
             Some(chains) => chains.verify_client_cert(leaf, intermediates, now).map(drop),
             None => Err(CertificateError::UnknownIssuer.into()),
         };
-        self.check_chain(leaf, intermediates, Usage::Client, now, by_issuer)?;
+        if let Err(error) = self.anchors.verify_listed(leaf, Usage::Client, now).unwrap_or_else(by_issuer) {
+            let anchors = &self.anchors.all;
+            Chain {
+                leaf,
+                intermediates,
+                anchors,
+            }
+            .reconsider(error, Usage::Client, now)?;
+        }
         self.check_lists(leaf, intermediates).map(|()| ClientCertVerified::assertion())
     }
 

@@ -3,12 +3,15 @@
 use std::io::Write as _;
 use std::process::Stdio;
 
+use crate::launcher::url_flags;
 use crate::ports::free_ports;
 use crate::program::{program, serve_args};
-use crate::support::{Running, metcd, run, until};
+use crate::support::{Done, Running, metcd, run, until};
 
 const P256: &str = "prime256v1";
 const LEAF: &str = "basicConstraints=critical,CA:FALSE\nextendedKeyUsage=clientAuth,serverAuth\nsubjectAltName=IP:127.0.0.1\n";
+const CA: &str = "basicConstraints=critical,CA:TRUE\nkeyUsage=keyCertSign\n";
+const EC: &str = "EC -pkeyopt ec_paramgen_curve:P-256";
 
 struct Files(tempfile::TempDir);
 
@@ -48,6 +51,46 @@ impl Files {
         let request = Files::request(name, subject, curve);
         let sign = format!("openssl x509 -req -CA {issuer}.pem -CAkey {issuer}.key -CAcreateserial -days 100 -{hash}");
         self.sh(&format!("{request} | {sign} -extfile leaf.ext -out {name}.pem"));
+    }
+
+    /// Writes NAME.pem for the existing NAME.key. If `issuer` is NAME, the certificate is self-signed.
+    fn sign(&self, name: &str, issuer: &str, extensions: &str) {
+        self.write("own.ext", &format!("{extensions}\n[domain]\nO=Org\n"));
+        let signer = match issuer == name {
+            true => format!("-signkey {name}.key"),
+            false => format!("-CA {issuer}.pem -CAkey {issuer}.key -CAcreateserial"),
+        };
+        let request = format!("openssl req -new -key {name}.key -subj /O=Org/CN={name}");
+        self.sh(&format!(
+            "{request} | openssl x509 -req {signer} -days 100 -extfile own.ext -out {name}.pem"
+        ));
+    }
+
+    /// Like [`sign`](Self::sign), with a new key. `key` follows `openssl genpkey -algorithm`.
+    fn create(&self, name: &str, key: &str, issuer: &str, extensions: &str) {
+        self.sh(&format!("openssl genpkey -algorithm {key} -out {name}.key"));
+        self.sign(name, issuer, extensions);
+    }
+
+    /// Runs `metcd etcd check` with own.pem and ca.pem on both ports.
+    fn check_as_etcd(&self) -> Done {
+        let [client, peer] = free_ports().map(|port| format!("https://127.0.0.1:{port}"));
+        let mut command = metcd();
+        command.args(["etcd", "check"]).args(url_flags(&client, &peer));
+        for flag in ["cert-file=own.pem", "key-file=own.key", "trusted-ca-file=ca.pem"] {
+            command.args([format!("--{flag}"), format!("--peer-{flag}")]);
+        }
+        run(command.current_dir(&self.0), b"")
+    }
+
+    /// Connects with the command line, which presents own.pem.
+    fn health(&self, port: u16, ca: &str) -> Done {
+        let flags = format!("health --timeout=60s --cacert={ca} --cert=own.pem --key=own.key --endpoints=https://127.0.0.1:{port}");
+        run(metcd().args(flags.split(' ')).current_dir(&self.0), b"")
+    }
+
+    fn expect_log(&self, text: &str) {
+        until(text, || std::fs::read_to_string(self.0.path().join("log")).unwrap().contains(text));
     }
 
     /// Writes a configuration with the same files for both ports.
@@ -244,4 +287,134 @@ fn config_check_names_the_cause_and_the_remedy_for_an_unusable_file() {
         let (_, text) = files.check();
         assert!(text.contains(expected), "{change}: {text}");
     }
+}
+
+#[test]
+fn command_line_accepts_each_certificate_that_its_server_serves() {
+    let Some(files) = Files::new() else { return };
+    files.create("ca", EC, "ca", CA);
+    files.create("other", EC, "other", CA);
+    files.configure("own", "ca.pem", "");
+    for extension in [
+        "basicConstraints=CA:TRUE",
+        "extendedKeyUsage=anyExtendedKeyUsage",
+        "certificatePolicies=critical,1.2.3",
+    ] {
+        files.create("own", EC, "ca", &format!("subjectAltName=IP:127.0.0.1\n{extension}"));
+        let (_running, [port, _]) = files.serve(1);
+        let done = files.health(port, "ca.pem");
+        assert_eq!(done.code, 0, "{extension}: {}", done.stderr);
+        let error = files.health(port, "other.pem").stderr;
+        assert!(error.contains("unknown CA"), "{extension}: {error}");
+
+        files.sign("own", "ca", &format!("subjectAltName=IP:127.0.0.2\n{extension}"));
+        let (_running, [port, _]) = files.serve(1);
+        let error = files.health(port, "ca.pem").stderr.to_lowercase().replace(' ', "");
+        assert!(error.contains("notvalidforname"), "{extension}: {error}");
+    }
+}
+
+#[test]
+fn ec_key_needs_no_public_part() {
+    let Some(files) = Files::new() else { return };
+    files.create("ca", EC, "ca", CA);
+    files.configure("own", "ca.pem", "");
+    let pkcs8 = "openssl pkcs8 -topk8 -nocrypt";
+    for (curve, format) in [(P256, pkcs8), (P256, "cat"), ("secp384r1", pkcs8), ("secp521r1", pkcs8)] {
+        for name in ["own", "other"] {
+            files.issue(name, "/CN=own", curve, "ca", "sha256");
+            files.sh(&format!("openssl ec -in {name}.key -no_public | {format} >new; mv new {name}.key"));
+        }
+        assert_eq!(files.check(), (0, "c.toml: ok\n".to_owned()), "{curve}");
+        let (_running, [port, _]) = files.serve(1);
+        assert_eq!(files.health(port, "ca.pem").code, 0, "{curve}");
+        files.sh("mv other.key own.key");
+        assert!(files.check().1.contains("cannot be used together"), "{curve}");
+    }
+}
+
+#[test]
+fn unsupported_key_is_named_with_a_working_remedy() {
+    let Some(files) = Files::new() else { return };
+    files.create("ca", EC, "ca", CA);
+    files.configure("own", "ca.pem", "");
+    for (option, cause) in [("pubexp:3", "exponent 3"), ("bits:2432", "2432 bits"), ("primes:3", "two primes")] {
+        files.create("own", &format!("RSA -pkeyopt rsa_keygen_{option}"), "ca", LEAF);
+        for text in [files.check_as_etcd().text(), files.health(free_ports::<1>()[0], "ca.pem").stderr] {
+            assert!(text.contains(cause) && text.contains("`openssl genpkey -algorithm RSA`"), "{text}");
+        }
+    }
+    files.create("own", "RSA", "ca", LEAF);
+    let (_running, [port, _]) = files.serve(1);
+    assert_eq!(files.health(port, "ca.pem").code, 0);
+
+    let short = "RSA -pkeyopt rsa_keygen_bits:1024";
+    files.create("short", short, "ca", LEAF);
+    files.sh(&format!(
+        "openssl s_client -connect 127.0.0.1:{port} -cert short.pem -key short.key -cipher DEFAULT@SECLEVEL=0 -tls1_2 || true"
+    ));
+    files.expect_log("1024 bits");
+    files.create("ca", short, "ca", CA);
+    let done = files.check_as_etcd();
+    assert!(done.code == 1 && done.text().contains("1024 bits"), "{}", done.text());
+}
+
+#[test]
+fn unsupported_name_constraint_is_named_with_a_working_remedy() {
+    let Some(files) = Files::new() else { return };
+    files.configure("own", "ca.pem", "");
+    let supported = format!("{CA}nameConstraints=permitted;DNS:example.org,permitted;IP:127.0.0.0/255.0.0.0");
+    let names = "subjectAltName=IP:127.0.0.1,DNS:a.example.org,URI:spiffe://example.org/a,email:a@example.org";
+    for (constraint, kind) in [
+        ("permitted;URI:example.org", "URIs"),
+        ("excluded;email:example.com", "email"),
+        ("permitted;dirName:domain", "subjects"),
+    ] {
+        let cause = format!("name constraints for {kind}");
+        files.create("ca", EC, "ca", &format!("{supported},{constraint}"));
+        files.create("own", EC, "ca", names);
+        let text = files.check_as_etcd().text();
+        for start in ["problem: tls.client.ca", "problem: tls.peer.cert"] {
+            assert!(text.lines().any(|line| line.starts_with(start) && line.contains(&cause)), "{text}");
+        }
+        let (_running, ports) = files.serve(1);
+        assert_eq!(files.is_accepted("own", ports), [false; 2]);
+        files.expect_log("invalid peer certificate: the certificate");
+        assert!(files.health(ports[0], "ca.pem").stderr.contains(&cause));
+
+        files.sign("ca", "ca", &supported);
+        assert_eq!(files.check_as_etcd().code, 0);
+        let (_running, ports) = files.serve(1);
+        assert_eq!(files.is_accepted("own", ports), [true; 2]);
+    }
+    // No property of a certificate lifts a supported constraint.
+    files.create("outside", EC, "ca", "subjectAltName=DNS:example.com\nbasicConstraints=CA:TRUE");
+    let (_running, ports) = files.serve(1);
+    assert_eq!(files.is_accepted("outside", ports), [false; 2]);
+    files.expect_log("CA:TRUE, which is not supported below a CA with name constraints");
+}
+
+#[test]
+fn critical_policy_constraint_is_named_with_a_working_remedy() {
+    let Some(files) = Files::new() else { return };
+    files.create("ca", EC, "ca", CA);
+    files.create(
+        "middle",
+        EC,
+        "ca",
+        &format!("{CA}policyConstraints=critical,inhibitPolicyMapping:0"),
+    );
+    files.create("own", EC, "middle", LEAF);
+    files.sh("cat middle.pem >>own.pem");
+    files.configure("own", "ca.pem", "");
+    let done = files.check_as_etcd();
+    assert!(done.code == 1 && done.text().contains("policyConstraints"), "{}", done.text());
+    let (_running, ports) = files.serve(1);
+    assert_eq!(files.is_accepted("own", ports), [false; 2]);
+    files.expect_log("add this certificate to the CA file");
+
+    files.sh("cat middle.pem >>ca.pem");
+    assert_eq!(files.check_as_etcd().code, 0);
+    let (_running, [port, _]) = files.serve(2);
+    assert_eq!(files.health(port, "ca.pem").code, 0);
 }

@@ -23,7 +23,7 @@ Usage: metcd etcd check [FLAGS OF ETCD]
 
 Use the flags, ETCD_* variables, user and working directory of etcd. etcd can be running, and nothing is changed.
 The command tries the import, with temporary files in $TMPDIR.
-The exit code is 1 if a problem would prevent the start or lose data.
+The exit code is 1 if a problem would prevent the start, reject certificates or lose data.
 
 Example:
   metcd etcd check --name node1 --data-dir /var/lib/etcd
@@ -90,6 +90,8 @@ impl Report {
             .extend(files::problems(&loaded.config).iter().map(ToString::to_string));
         self.warnings.extend(loaded.warnings);
         self.warnings.extend(files::certificate_warnings(&loaded.config));
+        self.problems.extend(files::unsupported_certificates(&loaded.config));
+        self.warnings.retain(|warning| !self.problems.contains(warning));
         self.notes = notes;
         Some(loaded.config)
     }

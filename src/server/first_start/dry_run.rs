@@ -11,6 +11,7 @@ use crate::replication::transport::{Identity, Transport};
 use crate::server::probe::{self, Response};
 use crate::server::{ServerError, peer_tls};
 use crate::snapshot::etcd::{Directory, EtcdMember};
+use crate::tls::TrustError;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -53,6 +54,13 @@ async fn obstacle(transport: &Transport, directory: &Directory, peer: &EtcdMembe
             Ok(_) => "an etcd of another cluster".to_owned(),
             Err(error) => format!("an etcd that does not return its members ({error})"),
         },
+        // The server is probably a healthy member, whose removal would not help.
+        Response::Foreign(detail) if detail.starts_with(&TrustError::Refused(String::new()).to_string()) => {
+            return Some(format!(
+                "the conversion would wait for member {:x} at {url} until its certificate or its peer URL is corrected: {detail}",
+                peer.id
+            ));
+        }
         Response::Foreign(detail) => format!("another program, or a server with other TLS settings ({detail})"),
         Response::Pending | Response::Silent | Response::Starting(_) | Response::Member(_) => return None,
     };

@@ -5,12 +5,15 @@
 //! - The server certificate is verified before any data is sent. Verification errors include a remedy.
 
 pub mod anchors;
+pub mod chain;
 pub mod connect;
 #[cfg(feature = "p521")]
 mod curves;
+pub mod keys;
 pub mod pem;
 pub mod signatures;
 pub mod trust;
+pub mod unsupported;
 
 use std::sync::{Arc, LazyLock};
 

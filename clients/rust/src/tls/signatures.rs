@@ -27,6 +27,7 @@ macro_rules! verify_signatures {
                 ));
             }
             $crate::tls::signatures::verify_tls12(message, certificate, signature)
+                .map_err(|error| $crate::tls::unsupported::explain_signature(error, certificate))
         }
 
         fn verify_tls13_signature(
@@ -36,6 +37,7 @@ macro_rules! verify_signatures {
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, tokio_rustls::rustls::Error> {
             $crate::tls::signatures::verify_tls13(message, certificate, signature)
+                .map_err(|error| $crate::tls::unsupported::explain_signature(error, certificate))
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

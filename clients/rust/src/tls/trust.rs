@@ -4,9 +4,8 @@ use std::fmt;
 use std::io;
 use std::sync::{Arc, LazyLock, OnceLock};
 
-use tokio_rustls::rustls::client::WebPkiServerVerifier;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use tokio_rustls::rustls::client::verify_server_name;
+use tokio_rustls::rustls::client::verify_server_cert_signed_by_trust_anchor;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -16,7 +15,9 @@ use tokio_rustls::rustls::{
 };
 
 use super::anchors::{self, Usage};
-use super::{pem, provider};
+use super::chain::{Chain, verify_name};
+use super::unsupported::Unsupported;
+use super::{keys, pem, provider};
 use crate::{remedy, verify_signatures};
 
 /// Common name of the certificates that are derived from a secret. Clients use it to detect that they connected to a peer port.
@@ -145,7 +146,7 @@ impl Trust {
     pub fn with_identity(&self, certificate: &[u8], key: &[u8]) -> Result<Trust, TrustError> {
         let unusable = |error: &dyn fmt::Display| TrustError::Unusable(error.to_string());
         let key = pem::private_key(key).map_err(|error| unusable(&format!("its key file {error}")))?;
-        let own = CertifiedKey::from_der(certificates(certificate)?, key, &provider()).map_err(|error| unusable(&error))?;
+        let own = keys::certified(certificates(certificate)?, &key).map_err(|error| unusable(&error))?;
         Ok(self.presenting(Some(Arc::new(own))))
     }
 
@@ -182,32 +183,20 @@ fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TrustError> 
 
 fn client_config(anchors: &Anchors, identity: Option<Arc<CertifiedKey>>) -> Result<Arc<ClientConfig>, TrustError> {
     let unusable = |error: &dyn fmt::Display| TrustError::Unusable(error.to_string());
-    let mut roots = RootCertStore::empty();
-    let (mut named, mut pinned) = (None, None);
-    match anchors {
+    let verifier = match anchors {
         Anchors::System => {
+            let all = rustls_native_certs::load_native_certs().certs;
+            let mut issuers = RootCertStore::empty();
             // Skip legacy system certificates that cannot be parsed.
-            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-            if roots.is_empty() {
+            issuers.add_parsable_certificates(all.iter().cloned());
+            if issuers.is_empty() {
                 return Err(TrustError::NoSystem);
             }
+            Verifier::Authorities(anchors::Anchors { issuers, all })
         }
-        Anchors::Named(authorities) => {
-            let anchors = anchors::Anchors::new(authorities.clone()).map_err(|error| unusable(&error))?;
-            roots = anchors.issuers.clone();
-            named = Some(anchors);
-        }
-        Anchors::Exactly(chain) => pinned = chain.first().cloned(),
-    }
-    let by_issuer = match anchors {
-        Anchors::Exactly(_) => None,
-        Anchors::System | Anchors::Named(_) if roots.is_empty() => None,
-        Anchors::System | Anchors::Named(_) => {
-            let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build();
-            Some(verifier.map_err(|error| unusable(&error))?)
-        }
+        Anchors::Named(all) => Verifier::Authorities(anchors::Anchors::new(all.clone()).map_err(|error| unusable(&error))?),
+        Anchors::Exactly(chain) => Verifier::Pinned(chain.first().cloned()),
     };
-    let verifier = Verifier { by_issuer, named, pinned };
     let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| unusable(&error))?.dangerous();
     let mut config = builder.with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth();
@@ -218,14 +207,41 @@ fn client_config(anchors: &Anchors, identity: Option<Arc<CertifiedKey>>) -> Resu
     Ok(Arc::new(config))
 }
 
-/// WebPKI verification that also accepts a certificate of the CA file as itself.
+/// Verifies the certificate of a server, for clients and peers alike.
+pub fn verify_server(
+    anchors: &anchors::Anchors,
+    leaf: &CertificateDer<'_>,
+    intermediates: &[CertificateDer<'_>],
+    name: &ServerName<'_>,
+    now: UnixTime,
+) -> Result<(), rustls::Error> {
+    let by_issuer = || {
+        let algorithms = provider().signature_verification_algorithms.all;
+        verify_server_cert_signed_by_trust_anchor(
+            &ParsedCertificate::try_from(leaf)?,
+            &anchors.issuers,
+            intermediates,
+            now,
+            algorithms,
+        )
+    };
+    if let Err(error) = anchors.verify_listed(leaf, Usage::Server, now).unwrap_or_else(by_issuer) {
+        let anchors = &anchors.all;
+        Chain {
+            leaf,
+            intermediates,
+            anchors,
+        }
+        .reconsider(error, Usage::Server, now)?;
+    }
+    verify_name(leaf, name)
+}
+
 #[derive(Debug)]
-struct Verifier {
-    /// `None` without a CA.
-    by_issuer: Option<Arc<WebPkiServerVerifier>>,
-    named: Option<anchors::Anchors>,
-    /// Names and dates of this certificate are ignored.
-    pinned: Option<CertificateDer<'static>>,
+enum Verifier {
+    Authorities(anchors::Anchors),
+    /// Accepts at most this certificate, and ignores its names and dates.
+    Pinned(Option<CertificateDer<'static>>),
 }
 
 impl ServerCertVerifier for Verifier {
@@ -234,27 +250,20 @@ impl ServerCertVerifier for Verifier {
         own: &CertificateDer<'_>,
         others: &[CertificateDer<'_>],
         name: &ServerName<'_>,
-        ocsp: &[u8],
+        _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        if self.pinned.as_ref() == Some(own) {
-            return Ok(ServerCertVerified::assertion());
-        }
-        if let Some(verdict) = self.named.as_ref().and_then(|named| named.verify_listed(own, Usage::Server, now)) {
-            verdict?;
-            return verify_server_name(&ParsedCertificate::try_from(own)?, name).map(|()| ServerCertVerified::assertion());
-        }
-        let verdict = match (&self.by_issuer, &self.named) {
-            (Some(verifier), _) => verifier.verify_server_cert(own, others, name, ocsp, now),
-            (None, Some(_)) => Err(CertificateError::UnknownIssuer.into()),
-            (None, None) => Err(CertificateError::ApplicationVerificationFailure.into()),
+        let verdict = match self {
+            Verifier::Authorities(anchors) => verify_server(anchors, own, others, name, now),
+            Verifier::Pinned(pinned) if pinned.as_ref() == Some(own) => Ok(()),
+            Verifier::Pinned(_) => Err(CertificateError::ApplicationVerificationFailure.into()),
         };
         match verdict {
             // This is a peer port, so suggesting another CA would mislead.
             Err(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) if is_of_member(own) => {
                 Err(CertificateError::Other(OtherError(Arc::new(TrustError::ForMembers))).into())
             }
-            verdict => verdict,
+            verdict => verdict.map(|()| ServerCertVerified::assertion()),
         }
     }
 
@@ -301,11 +310,7 @@ pub fn handshake_failure(error: &(dyn std::error::Error + 'static)) -> Option<St
 /// Returns a configuration that trusts no server, for clients that never use TLS.
 pub fn no_server_config() -> ClientConfig {
     static CONFIG: LazyLock<ClientConfig> = LazyLock::new(|| {
-        let verifier = Verifier {
-            by_issuer: None,
-            named: None,
-            pinned: None,
-        };
+        let verifier = Verifier::Pinned(None);
         let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
         #[expect(clippy::expect_used, reason = "ring has the protocol versions")]
         let builder = builder.expect("protocol versions").dangerous();
@@ -322,6 +327,9 @@ pub fn verdict(error: &io::Error) -> Option<TrustError> {
     }
     if let rustls::Error::AlertReceived(alert) = error {
         return rejection_of_client(*alert);
+    }
+    if let Some(cause) = Unsupported::of(error) {
+        return Some(TrustError::Refused(cause.to_string()));
     }
     let rustls::Error::InvalidCertificate(reason) = error else {
         return None;

@@ -249,7 +249,8 @@ def root_token_is_checked_until_the_member_responds(release: Release) -> None:
 
 def certificate_has_each_form_of_each_name(release: Release) -> None:
     release.install()
-    for host in [f"{NAME}-1.{NAME}", f"{NAME}-client"]:
+    release.verify_certificate(release.secret(f"{NAME}-tls")["ca.crt"], NAME)
+    for host in [f"{NAME}-1.{NAME}", f"{NAME}-client", NAME]:
         for suffix in ["", ".svc", ".svc.cluster.local"]:
             release.verify_certificate(release.secret(f"{NAME}-tls")["ca.crt"], f"{host}.{NAMESPACE}{suffix}")
 

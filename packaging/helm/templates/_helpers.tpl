@@ -51,8 +51,8 @@
 {{- define "metcd.dnsNames" -}}
 {{- $client := printf "%s-client" (include "metcd.name" .) -}}
 {{- /* Clients reject a wildcard with only one further label, so the pods have no name without the namespace. */ -}}
-{{- $names := list $client -}}
-{{- range list (printf "*.%s" (include "metcd.name" .)) $client -}}
+{{- $names := list $client (include "metcd.name" .) -}}
+{{- range list (printf "*.%s" (include "metcd.name" .)) $client (include "metcd.name" .) -}}
 {{- $short := printf "%s.%s" . $.Release.Namespace -}}
 {{- $names = concat $names (list $short (printf "%s.svc" $short) (printf "%s.svc.cluster.local" $short)) -}}
 {{- end -}}

@@ -32,7 +32,7 @@ use super::io::Watched;
 use super::shared::ListenerShared;
 use super::timeouts::{DRAIN_TIMEOUT, NO_TIMEOUT};
 use super::tls::{Accepted, Acceptor, Socket, TLS_HANDSHAKE};
-use super::{Remote, ServeStats, problem, stream};
+use super::{Remote, ServeStats, hold, problem, stream};
 use crate::state::auth::Credentials;
 
 /// Response extension for long-lived, low-priority responses such as watches. At most `background_turns` such connections run
@@ -87,7 +87,7 @@ async fn secure(socket: TcpStream, protocol: Protocol, remote: SocketAddr, tls: 
         sleep(DRAIN_TIMEOUT).await;
     };
     let accepted = tokio::select! {
-        accepted = timeout(shared.limits.header_timeout, tls.accept(socket)) => accepted,
+        accepted = timeout(shared.limits.header_timeout, tls.accept(socket, shared.stats.http2_hold.is_active())) => accepted,
         () = shutdown => return None,
     };
     let accepted = match accepted {
@@ -108,14 +108,14 @@ async fn secure(socket: TcpStream, protocol: Protocol, remote: SocketAddr, tls: 
         // A peer closes its connection during the handshake if this member was paused or unreachable.
         Ok(Err(error)) if is_rejected(&error) && tls.is_for_members() && tls.may_warn() => {
             tracing::warn!(
-                %remote, %error,
+                %remote, error = %describe(&error),
                 "rejected connection on peer endpoint. TLS handshake failed on the peer port: all members need the same \
                  tls.peer.secret_file, or a certificate of tls.peer.ca"
             );
         }
         Ok(Err(error)) if is_certificate_error(&error) && tls.may_warn() => {
             tracing::warn!(
-                %remote, %error,
+                %remote, error = %describe(&error),
                 "rejected connection on client endpoint: client certificate is missing or invalid"
             );
         }
@@ -123,6 +123,14 @@ async fn secure(socket: TcpStream, protocol: Protocol, remote: SocketAddr, tls: 
         Err(_elapsed) => shared.stats.note_head_timeout(),
     }
     None
+}
+
+/// rustls would print the explanation of a verifier in its debug format.
+fn describe(error: &std::io::Error) -> String {
+    match crate::tls::Unsupported::of_handshake(error) {
+        Some(cause) => format!("invalid peer certificate: {cause}"),
+        None => error.to_string(),
+    }
 }
 
 fn is_certificate_error(error: &std::io::Error) -> bool {
@@ -139,19 +147,21 @@ pub(super) async fn run_connection<S: HttpService>(
     _place: ConnectionPermit,
     shared: Arc<ListenerShared>,
 ) {
+    // Read before the TLS handshake, during which the hold can end.
+    let is_held = shared.stats.http2_hold.is_active();
     let Some(tls) = shared.tls.as_ref().filter(|_| protocol != Protocol::Plaintext) else {
         let mut first = [0];
         if shared.limits.detects_tls && timeout(DRAIN_TIMEOUT, socket.peek(&mut first)).await.is_ok() && first == [TLS_HANDSHAKE] {
             shared.stats.note_tls_mismatch();
         }
-        return serve_http(Either::Left(socket), client, service, None, &shared).await;
+        return serve_http(Either::Left(socket), client, service, None, is_held, &shared).await;
     };
     let (remote, endings, monitor) = (client.addr, Some(tls.endings()), tls.monitor());
     let Some(socket) = secure(socket, protocol, remote, tls, &shared).await else {
         return;
     };
     let error = match monitor.certificate(&socket) {
-        Ok(None) => return serve_http(socket, client, service, endings, &shared).await,
+        Ok(None) => return serve_http(socket, client, service, endings, is_held, &shared).await,
         Ok(Some(certificate)) => {
             let user = certificate.common_name.as_deref().filter(|_| tls.authenticates_users);
             client.certificate_user = user.map(|user| Arc::new(Credentials::certificate(user)));
@@ -161,7 +171,7 @@ pub(super) async fn run_connection<S: HttpService>(
             tokio::select! {
                 biased;
                 Some(Ok(error)) = invalid.join_next() => error,
-                () = serve_http(socket, client, service, endings, &shared) => return,
+                () = serve_http(socket, client, service, endings, is_held, &shared) => return,
             }
         }
         Err(error) => error,
@@ -173,12 +183,22 @@ pub(super) async fn run_connection<S: HttpService>(
 
 /// Serves the requests of an established connection. `endings` is set if the connection was accepted on a TLS port.
 async fn serve_http<S: HttpService>(
-    socket: Socket,
+    mut socket: Socket,
     client: Remote,
     service: S,
     endings: Option<watch::Receiver<u64>>,
+    is_held: bool,
     shared: &ListenerShared,
 ) {
+    if is_held && !Box::pin(hold::pass(&mut socket, shared)).await {
+        return;
+    }
+    let can_be_downgraded = is_held && matches!(socket, Either::Right(_));
+    let http = if can_be_downgraded {
+        &shared.http_without_keep_alive
+    } else {
+        &shared.http
+    };
     let remote = client.addr;
     let is_plain = endings.is_some() && matches!(socket, Either::Left(_));
     let _plain = is_plain.then(|| shared.stats.note_plain());
@@ -194,7 +214,7 @@ async fn serve_http<S: HttpService>(
         secure: matches!(socket, Either::Right(_)).then_some(OverTls),
     };
     let io = Watched::new(socket, activity.clone(), &shared.limits);
-    let connection = shared.http.serve_connection(TokioIo::new(io), service);
+    let connection = http.serve_connection(TokioIo::new(io), service);
     drive(pin!(connection), remote, &activity, endings, shared).await;
 }
 

@@ -11,7 +11,8 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
 
 use crate::socket_url::as_tcp;
 
-const BACKLOG: u32 = 1024;
+/// The kernel lowers it to `net.core.somaxconn`, which tokio requests only for Unix sockets. All clients connect at once after a failover.
+const BACKLOG: u32 = i32::MAX.cast_unsigned();
 /// Clients of a Unix socket count as clients on loopback.
 const SOCKET_CLIENT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
@@ -62,20 +63,34 @@ impl Listening {
     }
 }
 
+/// Binds exactly this address.
+pub(crate) fn bind_tcp(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() {
+        TcpSocket::new_v4()?
+    } else {
+        TcpSocket::new_v6()?
+    };
+    listen(socket, address)
+}
+
+fn listen(socket: TcpSocket, address: SocketAddr) -> io::Result<TcpListener> {
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
+}
+
 /// Binds an address. As in Go, a wildcard of either IP version accepts both versions, or only IPv4 on a machine without IPv6.
 pub async fn bind_dual_stack(address: SocketAddr) -> io::Result<TcpListener> {
     if !address.ip().is_unspecified() {
-        return TcpListener::bind(address).await;
+        return bind_tcp(address);
     }
     let bind_both = || {
         let socket = TcpSocket::new_v6()?;
         SockRef::from(&socket).set_only_v6(false)?;
-        socket.set_reuseaddr(true)?;
-        socket.bind((Ipv6Addr::UNSPECIFIED, address.port()).into())?;
-        socket.listen(BACKLOG)
+        listen(socket, (Ipv6Addr::UNSPECIFIED, address.port()).into())
     };
     match bind_both() {
-        Err(error) if error.kind() != ErrorKind::AddrInUse => TcpListener::bind((Ipv4Addr::UNSPECIFIED, address.port())).await,
+        Err(error) if error.kind() != ErrorKind::AddrInUse => bind_tcp((Ipv4Addr::UNSPECIFIED, address.port()).into()),
         bound => bound,
     }
 }

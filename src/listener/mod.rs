@@ -20,6 +20,7 @@
 //! - An incomplete close-delimited response (HTTP/1.0 without a length) ends with a TCP reset, even if the process is killed.
 //! - A half-closed HTTP/1 connection still gets its response, except for a watch or a lock. It is closed after `half_closed_timeout`
 //!   without a write.
+//! - A member that has not joined its cluster can delay the HTTP/2 handshake ([`hold`]).
 //! - If `accept` fails for lack of descriptors, the listener waits before it retries.
 //! - At shutdown, the backlog is accepted and all requests that were already sent are served. HTTP/2 connections get GOAWAY. Remaining
 //!   connections are aborted after `shutdown_grace`. [`serve`] returns when all connections are closed.
@@ -33,6 +34,7 @@ mod date;
 mod driver;
 mod frames;
 pub(crate) mod fuzzing;
+mod hold;
 mod io;
 mod limits;
 mod listening;
@@ -56,6 +58,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use http_body_util::BodyExt as _;
 use hyper_util::{rt::TokioTimer, server::conn::auto};
@@ -63,7 +66,8 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::Semaphore,
-    time::{sleep, timeout},
+    task::unconstrained,
+    time::{Instant, sleep, timeout},
 };
 
 use crate::storage::linux::set_user_timeout;
@@ -75,6 +79,7 @@ use connection::{ConnectionPermit, Protocol, run_connection};
 use io::TCP_USER_TIMEOUT;
 use limits::background_turns;
 pub use limits::{OpenFiles, ServeLimits};
+pub(crate) use listening::bind_tcp;
 pub use listening::{Listening, LocalListener, SocketFile, bind_dual_stack};
 pub use remote::Remote;
 pub(crate) use remote::{begin_health_check, cancel_at_half_close, client_address, end_health_check};
@@ -134,13 +139,19 @@ pub async fn serve_all<S: HttpService>(
         _ = accept(service.clone()) => {}
     }
     // Closing a socket would reset the connections in its backlog.
-    let _ = timeout(LAST_ACCEPTS, accept(service)).await;
-    drop(listeners);
+    let _ = timeout(LAST_ACCEPTS, accept(service.clone())).await;
+    let deadline = Instant::now() + BACKLOG_WITHIN;
+    for listener in listeners {
+        accept_backlog(listener, service.clone(), &shared, deadline).await;
+    }
     drain(&shared).await;
 }
 
 fn listener_state(tls: Option<Arc<Acceptor>>, limits: ServeLimits, stats: Arc<ServeStats>) -> Arc<ListenerShared> {
+    let mut http_without_keep_alive = http_builder(&limits, &stats);
+    http_without_keep_alive.http1().keep_alive(false);
     Arc::new(ListenerShared {
+        http_without_keep_alive,
         http: http_builder(&limits, &stats),
         permits: Arc::new(Semaphore::new(limits.max_connections.min(Semaphore::MAX_PERMITS))),
         lingering: Arc::new(Semaphore::new(problem::MAX_LINGERING)),
@@ -157,20 +168,43 @@ fn listener_state(tls: Option<Arc<Acceptor>>, limits: ServeLimits, stats: Arc<Se
     })
 }
 
-/// Time for accepting the backlog at shutdown.
+/// Time at shutdown in which the runtime learns of the latest connections.
 const LAST_ACCEPTS: Duration = Duration::from_millis(5);
+/// Time limit for the rest of the backlog, which a flood of connections would never leave empty.
+const BACKLOG_WITHIN: Duration = Duration::from_secs(1);
+
+impl Listener<Listening> {
+    fn local(&self, limits: &ServeLimits) -> Option<LocalListener> {
+        let is_marked = |local: &LocalListener| *local == LocalListener::Socket || limits.marks_loopback;
+        self.socket.local().filter(is_marked)
+    }
+
+    fn protocol(&self) -> Protocol {
+        match self.socket {
+            _ if self.is_plaintext => Protocol::Plaintext,
+            Listening::Mixed(_) => Protocol::Any,
+            Listening::Tcp(_) | Listening::Unix(_) => Protocol::Configured,
+        }
+    }
+}
+
+/// Accepts the queued connections, and closes the socket.
+async fn accept_backlog<S: HttpService>(listener: Listener<Listening>, service: S, shared: &Arc<ListenerShared>, deadline: Instant) {
+    let local = listener.local(&shared.limits);
+    // Without `unconstrained`, the end of the task's budget would look like an empty queue.
+    while Instant::now() < deadline
+        && let Some(Ok((stream, remote))) = unconstrained(listener.socket.accept()).now_or_never()
+    {
+        start_connection(stream, remote, local, listener.protocol(), service.clone(), shared).await;
+    }
+}
 
 /// Accepts connections until it is dropped. Errors of a single connection are ignored. If descriptors or memory run out, it sleeps to avoid
 /// a busy loop.
 async fn accept_all<S: HttpService>(listener: &Listener<Listening>, service: S, shared: &Arc<ListenerShared>) {
     use std::io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, Interrupted};
-    let is_marked = |local: &LocalListener| *local == LocalListener::Socket || shared.limits.marks_loopback;
-    let local = listener.socket.local().filter(is_marked);
-    let protocol = match listener.socket {
-        _ if listener.is_plaintext => Protocol::Plaintext,
-        Listening::Mixed(_) => Protocol::Any,
-        Listening::Tcp(_) | Listening::Unix(_) => Protocol::Configured,
-    };
+    let local = listener.local(&shared.limits);
+    let protocol = listener.protocol();
     loop {
         match listener.socket.accept().await {
             Ok((stream, remote)) => start_connection(stream, remote, local, protocol, service.clone(), shared).await,

@@ -13,6 +13,8 @@ use super::{ServeLimits, ServeStats};
 /// State shared by the connections of a listener.
 pub(super) struct ListenerShared {
     pub(super) http: auto::Builder<Streams>,
+    /// Closes an HTTP/1 connection after one request. See [`super::hold`].
+    pub(super) http_without_keep_alive: auto::Builder<Streams>,
     pub(super) limits: ServeLimits,
     pub(super) stats: Arc<ServeStats>,
     pub(super) slots: Arc<Slots>,

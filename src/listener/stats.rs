@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering::Relaxed};
 
+use super::hold::Http2Hold;
 use crate::tls::{Counted, Gauge, Security, time::seconds_until};
 
 /// Counters of one listener.
@@ -20,6 +21,7 @@ pub struct ServeStats {
     certificate_errors: AtomicU64,
     exposes_addresses: AtomicBool,
     has_authentication: AtomicBool,
+    pub(crate) http2_hold: Http2Hold,
 }
 
 /// Current values of [`ServeStats`].

@@ -177,7 +177,7 @@ impl Acceptor {
     }
 
     /// Performs the handshake. The caller must apply a timeout.
-    pub(super) async fn accept(&self, socket: TcpStream) -> io::Result<Accepted> {
+    pub(super) async fn accept(&self, socket: TcpStream, prefers_http1: bool) -> io::Result<Accepted> {
         let mut first = [0];
         if socket.peek(&mut first).await? == 0 {
             return Err(ErrorKind::UnexpectedEof.into());
@@ -195,7 +195,11 @@ impl Acceptor {
                 return Err(ErrorKind::UnexpectedEof.into());
             }
         }
-        let config = self.config.read().clone();
+        let mut config = self.config.read().clone();
+        if prefers_http1 {
+            // The order of the server decides.
+            Arc::make_mut(&mut config).alpn_protocols.sort_by_key(|protocol| protocol == b"h2");
+        }
         let mut handshake = pin!(TlsAcceptor::from(config).accept(socket));
         let mut turn = pin!(self.turns.acquire());
         let stream = poll_fn(|cx| {

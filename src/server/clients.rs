@@ -8,20 +8,23 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
-use super::{Descriptors, ServerError, bind, certificate, serve_limits};
+use super::{Descriptors, ServerError, bind, certificate, serve_limits, spawn_while_running};
 use crate::api::router;
 use crate::config::{Config, ListenUrl};
 use crate::datadir::address::{LocalAddress, RecordedAddress};
 use crate::listener::{self, Listener, Listening, ServeLimits, ServeStats, SocketFile};
-use crate::replication::raft_loop::{NodeShared, Phase};
+use crate::replication::raft_loop::{NodeShared, Phase, Unavailable};
 use crate::socket_url::SocketUrl;
 
 /// Time for sending the last responses after a failed start.
 const LAST_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 /// These connections use descriptors that are reserved for peers.
 const MAX_METRICS_CONNECTIONS: usize = 32;
+/// Time limit of one attempt to catch up. A slow disk or link needs a long one.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
+const CATCH_UP_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Serves clients while the member starts.
 pub(super) struct Clients {
@@ -69,6 +72,10 @@ impl Clients {
         let member = Arc::new(AtomicU64::new(id.unwrap_or(0)));
         let api = router::ClientService::new(config, member.clone());
         let stats = Arc::new(ServeStats::default());
+        // `metcd serve` and a witness respond to gRPC liveness probes without a quorum, and a handshake does not show its purpose.
+        if config.as_etcd.is_some() && !config.node.witness {
+            stats.http2_hold.begin();
+        }
         let tls = certificate::acceptor(config, &stats)?;
         let (running, is_running) = oneshot::channel();
         let shutdown = async {
@@ -152,6 +159,9 @@ impl Clients {
     /// The returned task ends when the last connection closes during shutdown.
     pub fn started(self, shared: Arc<NodeShared>) -> JoinHandle<()> {
         tokio::spawn(expose_addresses(self.stats.clone(), shared.clone()));
+        if self.stats.http2_hold.is_active() {
+            spawn_while_running(&shared, end_hold(self.stats.clone(), shared.clone()));
+        }
         // Fails only if the listener has stopped.
         let _ = self.running.send(shared);
         self.server
@@ -183,6 +193,17 @@ async fn socket_listener(url: &SocketUrl) -> Result<Listener<Listening>, ServerE
         socket: Listening::Unix(file),
         is_plaintext: !url.is_secure,
     })
+}
+
+/// Admits gRPC clients when this member has caught up with a leader. Readiness would be too strict, because etcdctl must reach a learner
+/// and a member with an alarm.
+async fn end_hold(stats: Arc<ServeStats>, shared: Arc<NodeShared>) {
+    loop {
+        match shared.read_barrier(Instant::now() + CATCH_UP_TIMEOUT).await {
+            Ok(()) | Err(Unavailable::Quarantined(_)) => return stats.http2_hold.end(),
+            Err(_) => sleep(CATCH_UP_RETRY_DELAY).await,
+        }
+    }
 }
 
 /// Records client addresses once authentication is enabled.

@@ -486,7 +486,7 @@ fn start_protocol(
 async fn bind(config: &Config, what: &'static str, flag: &'static str, address: std::net::SocketAddr) -> Result<TcpListener, ServerError> {
     let bound = match config.etcd.drop_in {
         true => crate::listener::bind_dual_stack(address).await,
-        false => TcpListener::bind(address).await,
+        false => crate::listener::bind_tcp(address),
     };
     bound.map_err(|source| ServerError::Listen {
         what,

@@ -1,11 +1,14 @@
 //! The program under the name `etcd`, with the flags and the join sequence of kubeadm.
 
+use std::io::{ErrorKind, Read, Write};
+use std::net::TcpStream;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use metcd::tls::{Authority, Issued};
+use metcd::tls::{Authority, Issued, Trust};
 use serde_json::{Value, json};
+use tokio_rustls::rustls::{ClientConnection, StreamOwned};
 
 use crate::launcher::{fetch, launch};
 use crate::ports::free_ports;
@@ -324,4 +327,63 @@ fn version_and_exit_codes_match_etcd() {
         "{}",
         unreadable.stderr
     );
+}
+
+/// Starts an HTTP/2 handshake, over TLS if `protocols` are offered. Returns the socket, and the reader for the frames of the server.
+fn begin_http2(dir: &Path, url: &str, protocols: &[&str]) -> (TcpStream, Box<dyn Read>) {
+    const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+    let mut socket = TcpStream::connect(url.split_once("//").unwrap().1).unwrap();
+    socket.set_read_timeout(Some(SOON)).unwrap();
+    let handle = socket.try_clone().unwrap();
+    if protocols.is_empty() {
+        socket.write_all(PREFACE).unwrap();
+        return (handle, Box::new(socket));
+    }
+    let mut config = Trust::only(&std::fs::read(dir.join("ca.crt")).unwrap()).unwrap().config().unwrap();
+    std::sync::Arc::make_mut(&mut config).alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
+    let mut tls = StreamOwned::new(ClientConnection::new(config, "127.0.0.1".try_into().unwrap()).unwrap(), socket);
+    tls.write_all(PREFACE).and_then(|()| tls.flush()).unwrap();
+    (handle, Box::new(tls))
+}
+
+#[test]
+fn member_without_its_peers_serves_http_and_delays_the_handshake_of_grpc() {
+    let dir = prepare();
+    let dir = dir.path();
+    let [node, peer] = [1, 2].map(Node::new);
+    let members = format!("--initial-cluster=node1={},node2={}", node.peer_url, peer.peer_url);
+    let url = node.client_url.clone();
+    let both_schemes = format!("{members} --listen-client-urls={url},{}", url.replace("https", "http"));
+    let node = node.with(&["--listen-client-urls", "--trusted-ca-file", "--client-cert-auth"], &both_schemes);
+    let peer = peer.with(&[], &members);
+    // curl offers both versions of HTTP.
+    let get = |path: &str| curl(dir, &["-i", &format!("{url}{path}")]).unwrap_or_default();
+    let at_first_start = ["/livez", "/metrics"].as_slice();
+    let after_restart = ["/livez", "/metrics", "/status", "/v1/kv/a?consistency=serializable"].as_slice();
+    for paths in [at_first_start, after_restart] {
+        let _running = node.start(dir);
+        until("the liveness probe succeeds", || !get("/livez").is_empty());
+        let mut connections = [&[][..], &["h2"], &["http/1.1", "h2"]].map(|protocols| begin_http2(dir, &url, protocols));
+        for path in paths {
+            until(path, || !get(path).is_empty());
+        }
+        for (socket, frames) in &mut connections {
+            socket.set_nonblocking(true).unwrap();
+            assert_eq!(frames.read(&mut [0]).map_err(|error| error.kind()), Err(ErrorKind::WouldBlock));
+            socket.set_nonblocking(false).unwrap();
+        }
+        assert!(get("/livez").contains("connection: close"));
+
+        let _peer = peer.start(dir);
+        for (_, frames) in &mut connections {
+            let mut header = [0; 9];
+            frames.read_exact(&mut header).unwrap();
+            assert_eq!(header[3], 4, "the type SETTINGS");
+        }
+        assert!(get("/livez").starts_with("HTTP/2 200"));
+        // The second write makes the commit index of the first durable.
+        for _ in 0..2 {
+            until("a put succeeds", || node.call(dir, "kv/put", &json!({ "key": "YQ==" })).is_some());
+        }
+    }
 }

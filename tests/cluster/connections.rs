@@ -1,7 +1,6 @@
 //! Connection handling: descriptor exhaustion, aborted responses and draining before shutdown.
 
-use std::io::ErrorKind;
-use std::io::Write as _;
+use std::io::{ErrorKind, Read as _, Write as _};
 use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -199,5 +198,37 @@ async fn data_directory_on_tmpfs_logs_a_warning_at_every_start() {
             .lines()
             .filter(|line| line.contains("WARN") && line.contains("tmpfs, which is memory"));
         assert_eq!(named.count(), start, "{log}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn burst_of_connections_is_queued_and_served_before_a_shutdown() {
+    let limit: usize = std::fs::read_to_string("/proc/sys/net/core/somaxconn")
+        .unwrap()
+        .trim()
+        .parse()
+        .unwrap();
+    let mut cluster = Cluster::start(Setup::of(1).alone()).await;
+    let node = cluster.node(1);
+    node.pause();
+    let burst = |port: u16, count: usize| {
+        let connect = |_| std::net::TcpStream::connect_timeout(&([127, 0, 0, 1], port).into(), Duration::from_secs(10));
+        (0..count.min(limit))
+            .map(connect)
+            .collect::<Result<Vec<_>, _>>()
+            .expect("the kernel queues each connection")
+    };
+    drop(burst(node.peer_port, 200));
+    let clients = burst(node.client_port, 800);
+    for mut client in &clients {
+        client.write_all(b"GET /livez HTTP/1.1\r\nhost: localhost\r\n\r\n").unwrap();
+    }
+    node.terminate();
+    node.resume();
+    for mut client in clients {
+        let mut start = [0; 12];
+        client.set_read_timeout(Some(SOON)).unwrap();
+        client.read_exact(&mut start).unwrap();
+        assert_eq!(&start, b"HTTP/1.1 200");
     }
 }

@@ -121,11 +121,6 @@ impl Handlers {
         };
         let token = token.map_err(|rejected| match error::refused(rejected) {
             status if status.code == Code::Unauthenticated => error::invalid("authentication failed, invalid user ID or password"),
-            // etcd's Go client logs in before it resumes a stream, and drops its watches if that fails. It derives the code from a known
-            // message, so the message must differ from that of etcd.
-            status if matches!(status.code, Code::ResourceExhausted | Code::DataLoss) => {
-                Status::new(Code::Unavailable, format!("{}: retry the login", status.message))
-            }
             status => status,
         })?;
         let header = self.header_now();

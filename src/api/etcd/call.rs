@@ -12,6 +12,7 @@ use http::{HeaderMap, HeaderName};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::message::{ResponseFrames, Stream};
+use super::paths::without_version;
 use super::status::Status;
 use super::{Handlers, error};
 use crate::api::{Api, Caller, ClaimedUser, Consistency, Context, Credentials, Stages};
@@ -27,6 +28,8 @@ pub(super) struct Head<'a> {
     pub(super) headers: &'a HeaderMap,
     pub(super) address: Option<SocketAddr>,
     pub(super) claimed_user: Option<&'a ClaimedUser>,
+    /// `false` for the JSON gateway.
+    pub(super) is_grpc: bool,
     certificate_user: Option<&'a Arc<Credentials>>,
 }
 
@@ -38,6 +41,7 @@ impl<'a> Head<'a> {
             headers,
             address: remote.map(|remote| remote.addr),
             claimed_user: parts.extensions.get(),
+            is_grpc: without_version(parts.uri.path()).is_none(),
             certificate_user: remote.and_then(|remote| remote.certificate_user.as_ref()),
         }
     }

@@ -1,12 +1,18 @@
 //! Maps API errors to gRPC statuses. Clients compare codes and complete messages, so errors that etcd has must match etcd's text exactly.
 
 use super::status::{Code, Status};
+use super::temporary::is_temporary;
 
 use crate::api::{AuthError, CommandError, ConflictCode, FailedRequest, RequestError, Unavailable};
 
 /// Creates a status with etcd's message prefix.
 pub(super) fn known(code: Code, message: &str) -> Status {
     Status::new(code, format!("etcdserver: {message}"))
+}
+
+/// Returns whether the status has etcd's message prefix, which errors of the gRPC transport lack.
+pub(super) fn is_of_server(status: &Status) -> bool {
+    status.message.starts_with("etcdserver: ")
 }
 
 pub(super) fn invalid(message: &str) -> Status {
@@ -40,6 +46,13 @@ pub(super) fn rejected_change(refused: FailedRequest) -> Status {
 }
 
 pub(super) fn of(rejection: RequestError) -> Status {
+    Status {
+        is_temporary: is_temporary(&rejection),
+        ..as_in_etcd(rejection)
+    }
+}
+
+fn as_in_etcd(rejection: RequestError) -> Status {
     match rejection {
         RequestError::Invalid(detail) => invalid(&detail),
         RequestError::EmptyKey => invalid("key is not provided"),
@@ -93,12 +106,6 @@ pub(super) fn of(rejection: RequestError) -> Status {
 /// Creates the status for a limit that etcd does not have.
 pub(super) fn exhausted(detail: &str) -> Status {
     known(Code::ResourceExhausted, detail)
-}
-
-/// Maps an error after which a stream can continue, now or on another member. Clients give up after other codes, and etcd's Go client
-/// retries `INTERNAL` without a delay.
-pub(super) fn temporary(rejection: RequestError) -> Status {
-    Status::new(Code::Unavailable, of(rejection).message)
 }
 
 /// Maps an error of a call whose credentials were accepted earlier, if a new login can resolve it. Clients resume a stream because of the

@@ -19,6 +19,7 @@ use super::gzip::Gzip;
 use super::message::{self, Framed, ReadOptions, ResponseFrames, Stream};
 use super::services::{MAX_OPEN_BYTES, has_request_stream};
 use super::status::{Status, write_ok};
+use super::temporary::Method;
 use super::{Etcd, error, health};
 
 static GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
@@ -36,6 +37,12 @@ pub fn is_grpc(parts: &Parts) -> bool {
 /// Returns the response of a member that is still starting. Clients retry on another member.
 pub fn unavailable() -> Response {
     refuse(&error::stopped())
+}
+
+/// Like [`unavailable`], in the form after which the client of this call continues.
+pub(crate) fn unavailable_for(parts: &Parts) -> Response {
+    let name = parts.uri.path().strip_prefix('/').unwrap_or_default();
+    refuse(&Method::of(name, true).report(error::stopped()))
 }
 
 /// Returns whether a gRPC call is a health check, which [`check_health`] can serve.

@@ -57,7 +57,7 @@ impl Gzip {
         }
         match self.0.clone().try_acquire_many_owned(length as u32) {
             Ok(_permit) => Ok(Bytes::from_owner(Counted { message, _permit })),
-            Err(_) => Err(error::exhausted("too many requests")),
+            Err(_) => Err(error::of(crate::api::RequestError::QueueFull)),
         }
     }
 }

@@ -13,9 +13,14 @@ use crate::api::{Acquired, Claim, DeleteRange, Dialect, FailedRequest, KeySpan, 
 /// TTL of the lease granted for a request without a lease. It is never renewed.
 const OWN_LEASE: Duration = Duration::from_secs(60);
 
-/// Maps an error to `UNKNOWN`, as etcd does for locks and elections.
+/// Maps a final error to `UNKNOWN`, as etcd does for locks and elections.
 pub(super) fn failed(rejected: FailedRequest) -> Status {
-    Status::unknown(error::refused(rejected).message)
+    let status = error::refused(rejected);
+    if status.is_temporary {
+        status
+    } else {
+        Status::unknown(status.message)
+    }
 }
 
 /// Like [`failed`], for a call that has waited. After a new login, the same request continues at its place in the queue.

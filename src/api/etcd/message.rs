@@ -14,6 +14,7 @@ use super::gzip::Gzip;
 use super::header::{pair, signed};
 use super::proto::etcdserverpb::{RangeResponse, ResponseHeader};
 use super::status::{Code, Status};
+use super::temporary::aborted_request;
 use crate::api::{Chunk, KeyShape, LargePage};
 
 /// Size of the message prefix: compression flag and length.
@@ -204,7 +205,7 @@ impl Frames {
                     }
                     self.buffer.extend_from_slice(&data);
                 }
-                Some(Err(_)) => return Err(Status::new(Code::Canceled, "the request was aborted")),
+                Some(Err(cause)) => return Err(aborted_request(&cause)),
                 None if self.buffer.is_empty() => return Ok(None),
                 None => return Err(Status::internal("the request ends in the middle of a message")),
             }

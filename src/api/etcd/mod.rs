@@ -1,7 +1,7 @@
 //! The etcd v3 API on the client port: gRPC, and JSON below `/v3/`. It shares its keys with the HTTP API.
 //!
 //! [`grpc`] and [`json`] convert requests to protobuf messages. [`services`] selects the handler, which calls the [`Api`] and maps errors
-//! with [`error`]. Each service has its own file.
+//! with [`error`]. [`temporary`] selects the status of a temporary error. Each service has its own file.
 //!
 //! Invariants:
 //! - Handlers reach the state and the leader only through the [`Api`]. An atomic operation is always a single command.
@@ -36,6 +36,7 @@ mod range;
 mod read_ahead;
 mod services;
 mod status;
+mod temporary;
 mod txn;
 mod watch;
 mod write;
@@ -43,6 +44,7 @@ mod write;
 use std::sync::Arc;
 
 pub use self::call::caller_of;
+pub(crate) use self::grpc::unavailable_for;
 pub use self::grpc::{check_health, check_health_of, is_grpc, is_health_check, unavailable};
 use self::handlers::Handlers;
 pub use self::json::caller_of_json;

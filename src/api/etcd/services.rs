@@ -11,6 +11,7 @@ use super::call::{Bounds, Head};
 use super::call_metrics::Call;
 use super::message::{ResponseFrames, Stream, decode, decode_all, encode_all, frame};
 use super::status::{Code, Status};
+use super::temporary::Method;
 use super::{Etcd, Handlers, error, health, maintenance};
 use crate::api::Caller;
 use crate::telemetry::{AUDIT_TARGET, admit_rejection};
@@ -38,6 +39,7 @@ impl Etcd {
             }
             Err(status) => Err(status),
         };
+        let answer = Method::of(name, head.is_grpc).report_in(answer);
         let answer = answer.map(|answer| handlers.keep_token_alive(answer));
         let answer = answer.inspect_err(|status| handlers.note_failure(name, status));
         match counted {

@@ -45,6 +45,8 @@ impl Code {
 pub(crate) struct Status {
     pub(crate) code: Code,
     pub(crate) message: String,
+    /// See [`super::temporary`]. It is not sent.
+    pub(super) is_temporary: bool,
 }
 
 impl Status {
@@ -52,6 +54,7 @@ impl Status {
         Status {
             code,
             message: message.into(),
+            is_temporary: code == Code::Unavailable,
         }
     }
 

@@ -9,6 +9,7 @@
 //! - The revision of a progress notification is not above any pending event and not below any sent event.
 //! - Clients never retry a canceled watch. They resume all watches of a stream that ends with `UNAVAILABLE`, after a new login and on the
 //!   next member. A temporary condition therefore ends the stream or delays the watch.
+//! - A session never waits for one watch. Open watches deliver their events while a new one waits for a quorum or a permit.
 
 mod feed;
 mod message;
@@ -18,11 +19,12 @@ use std::collections::{BTreeMap, VecDeque};
 
 use futures_util::future::{BoxFuture, pending};
 use futures_util::stream::FuturesUnordered;
-use futures_util::{StreamExt as _, stream};
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep_until};
+use tokio::task::unconstrained;
+use tokio::time::Instant;
 
-use self::feed::{Feed, Update};
+use self::feed::{Attempt, Feed, Update};
 use self::message::Message;
 use self::waiting::Waiting;
 use super::message::{Framed, Stream};
@@ -88,7 +90,7 @@ struct Open {
 enum Step {
     Request(Option<Result<WatchRequest, Status>>),
     Feed(Option<Feed>),
-    Retry,
+    Attempt(Attempt),
 }
 
 impl Session {
@@ -156,9 +158,9 @@ impl Session {
         } else if let RequestError::State(CommandError::Auth(_)) = rejection {
             self.cancel(id, 0, &not_permitted(rejection));
         } else if let RequestError::Unavailable(Unavailable::ShuttingDown) = rejection {
-            self.interrupt(error::temporary(rejection));
+            self.interrupt(error::of(rejection));
         } else {
-            self.end_with(error::temporary(rejection));
+            self.end_with(error::of(rejection));
         }
     }
 
@@ -184,6 +186,7 @@ impl Session {
         // Frees the permits, also if the client does not read.
         self.open.clear();
         self.feeds.clear();
+        self.waiting = None;
         self.end = Some(status);
         self.is_over = true;
     }
@@ -192,13 +195,13 @@ impl Session {
         if self.waiting.is_none()
             && let Some(request) = self.deferred.pop_front()
         {
-            self.handle(request).await;
+            self.handle(request);
             return Ok(());
         }
-        let retry_at = self.waiting.as_ref().map(|waiting| waiting.retry_at);
-        let retry = async {
-            match retry_at {
-                Some(retry_at) => sleep_until(retry_at).await,
+        let waiting = &mut self.waiting;
+        let attempt = async {
+            match waiting {
+                Some(waiting) => waiting.attempt.as_mut().await,
                 None => pending().await,
             }
         };
@@ -211,7 +214,7 @@ impl Session {
         };
         let step = tokio::select! {
             request = request, if self.deferred.len() < MAX_DEFERRED => Step::Request(request),
-            () = retry => Step::Retry,
+            attempt = attempt => Step::Attempt(attempt),
             Some(feed) = self.feeds.next() => Step::Feed(feed),
             status = self.handlers.idle(), if self.open.is_empty() => return Err(status),
         };
@@ -219,12 +222,12 @@ impl Session {
             Step::Request(None) => self.requests = None,
             Step::Request(Some(request)) => {
                 if let Some(request) = request?.request_union {
-                    self.handle(request).await;
+                    self.handle(request);
                 }
             }
-            Step::Retry => {
+            Step::Attempt(attempt) => {
                 if let Some(waiting) = self.waiting.take() {
-                    self.create(waiting.request, waiting.since).await;
+                    self.conclude(waiting, attempt);
                 }
             }
             // The watch was canceled.
@@ -234,19 +237,20 @@ impl Session {
         Ok(())
     }
 
-    async fn handle(&mut self, request: RequestUnion) {
+    fn handle(&mut self, request: RequestUnion) {
         match request {
             // Not deferred, because it frees a permit.
             RequestUnion::CancelRequest(cancel) if self.open.contains_key(&cancel.watch_id) => self.cancel(cancel.watch_id, 0, ""),
             RequestUnion::CreateRequest(_) | RequestUnion::CancelRequest(_) if self.waiting.is_some() => self.deferred.push_back(request),
-            RequestUnion::CreateRequest(create) => self.create(create, Instant::now()).await,
+            RequestUnion::CreateRequest(create) => self.create(create),
             RequestUnion::CancelRequest(_) => {}
+            // A stream without watches would ignore the request.
+            RequestUnion::ProgressRequest(_) if self.waiting.is_some() && self.open.is_empty() => self.deferred.push_back(request),
             RequestUnion::ProgressRequest(_) => self.report_progress(),
         }
     }
 
-    /// `since` is the time of the first attempt.
-    async fn create(&mut self, request: WatchCreateRequest, since: Instant) {
+    fn create(&mut self, request: WatchCreateRequest) {
         let wanted = request.watch_id;
         if wanted != 0 && self.open.contains_key(&wanted) {
             return self.refuse("mvcc: duplicate watch ID provided on the WatchStream");
@@ -255,24 +259,39 @@ impl Session {
             Ok(wanted) => wanted,
             Err(reason) => return self.refuse(&reason),
         };
-        let span = filter.span.clone();
-        match feed::open(&self.handlers, filter, from).await {
-            Ok((watch, revision)) => {
+        let mut waiting = Waiting::new(&self.handlers, request, filter, from);
+        // Most attempts need no wait, and then precede the next request.
+        match unconstrained(waiting.attempt.as_mut()).now_or_never() {
+            Some(attempt) => self.conclude(waiting, attempt),
+            None => self.waiting = Some(waiting),
+        }
+    }
+
+    /// Responds to a create request, or lets it wait for another attempt.
+    fn conclude(&mut self, mut waiting: Waiting, attempt: Attempt) {
+        match attempt {
+            Attempt::Opened { watch, revision } => {
+                let Waiting { request, filter, .. } = waiting;
                 self.was_accepted = true;
-                let id = self.created(wanted, revision);
-                self.begin(id, watch, span, request.fragment, request.progress_notify);
+                let id = self.created(request.watch_id, revision);
+                self.begin(id, watch, filter.span, request.fragment, request.progress_notify);
             }
-            Err(failed) if matches!(failed.rejection, RequestError::TooManyWatchers { .. }) => {
-                let waiting = Waiting::new(request, since);
+            // The client loses nothing, and tries another member.
+            Attempt::Undecided(rejection) if self.open.is_empty() => self.end_with(error::of(rejection)),
+            Attempt::Undecided(_) => {
+                waiting.since = Instant::now();
+                self.waiting = Some(waiting.retry(&self.handlers));
+            }
+            Attempt::Failed(rejection @ RequestError::TooManyWatchers { .. }) => {
                 // A stream that is not read cannot cancel a watch, so it could wait forever for its own permits.
                 let is_blocked = self.deferred.len() >= MAX_DEFERRED && waiting.is_overdue(self.open.len());
                 if is_blocked || waiting.ends_stream(&self.handlers, self.open.len(), self.began) {
-                    self.interrupt(error::temporary(failed.rejection));
+                    self.interrupt(error::of(rejection));
                 } else {
-                    self.waiting = Some(waiting);
+                    self.waiting = Some(waiting.retry(&self.handlers));
                 }
             }
-            Err(failed) => self.not_opened(wanted, failed.rejection),
+            Attempt::Failed(rejection) => self.not_opened(waiting.request.watch_id, rejection),
         }
     }
 
@@ -295,7 +314,7 @@ impl Session {
                 self.refuse(&not_permitted(rejection));
             }
         } else {
-            self.end_with(error::temporary(rejection));
+            self.end_with(error::of(rejection));
         }
     }
 
@@ -312,7 +331,7 @@ impl Session {
         id
     }
 
-    fn begin(&mut self, id: i64, watch: api::Watch, span: KeySpan, fragment: bool, progress_notify: bool) {
+    fn begin(&mut self, id: i64, watch: Box<api::Watch>, span: KeySpan, fragment: bool, progress_notify: bool) {
         let (feed, canceled) = oneshot::channel();
         let open = Open {
             span,
@@ -323,7 +342,12 @@ impl Session {
         };
         self.open.insert(id, open);
         let progress = progress_notify.then_some(self.handlers.config.etcd.progress_interval);
-        self.run(Feed::new(id, watch, progress, canceled));
+        let feed = Feed::new(id, watch, progress, canceled);
+        if self.handlers.api.is_auth_enabled() {
+            self.feeds.push(Box::pin(feed.confirm()));
+        } else {
+            self.run(feed);
+        }
     }
 
     fn free_id(&mut self) -> i64 {

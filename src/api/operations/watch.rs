@@ -5,10 +5,10 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::context::{Caller, Consistency, Context};
-use super::error::FailedRequest;
+use super::error::{FailedRequest, RequestError};
 use super::request::Request;
 use super::{Api, Unavailable, WatchPermit};
 use crate::replication::raft_loop::Stages;
@@ -17,6 +17,8 @@ use crate::state::watch::{Changes, PrevValues, WatchFilter, WatchMark, Watcher};
 
 /// Time for the read barrier of an idle watch. It outlasts an election. Clients expect a message within 15 s.
 const CURRENT_WITHIN: Duration = Duration::from_secs(3);
+/// Interval at which [`Watch::confirm_with_leader`] checks that the member still has a leader.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A requested watch that has not read the store yet.
 pub struct NewWatch {
@@ -62,6 +64,11 @@ impl Api {
             is_ahead: true,
             ..self.watch(context, filter, Some(revision.saturating_sub(1)))?
         })
+    }
+
+    /// Checks the permission for a new watch. Only a rejection needs a read barrier, because this member may lag.
+    pub(crate) async fn admit_watch(&self, context: &Context<'_>, span: &KeySpan) -> Result<(), FailedRequest> {
+        self.0.access.admit(context, Request::Range(span)).await.map(drop)
     }
 
     /// Like [`Watch::confirm`], for use while another task owns the watch.
@@ -138,6 +145,29 @@ impl Watch {
     /// Checks permissions again before buffered events are sent to a slow watcher.
     pub fn confirm(&self) -> Result<(), FailedRequest> {
         self.permit.access().confirm(&self.caller, Request::Range(&self.span))
+    }
+
+    /// Like [`confirm`](Self::confirm), after this member has applied each earlier revocation. Without a leader, the local state decides,
+    /// as it does for a serializable read.
+    pub(crate) async fn confirm_with_leader(&self) -> Result<(), FailedRequest> {
+        let api = &self.permit.api;
+        let caught_up = async {
+            // A member that is stopping or quarantined reports that in the next read.
+            while let Err(failed) = api.0.access.catch_up(Instant::now() + api.0.config.limits.max_timeout).await
+                && matches!(failed.rejection, RequestError::Unavailable(Unavailable::Timeout(_)))
+            {}
+        };
+        let isolated = async {
+            while api.is_led() {
+                sleep(LEADER_CHECK_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            () = caught_up => {}
+            () = isolated => {}
+            () = api.0.access.shutting_down() => {}
+        }
+        self.confirm()
     }
 
     /// Like [`next`](Self::next), but `None` also means that this member is current. An isolated or stalled member has no events

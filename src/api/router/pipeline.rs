@@ -318,12 +318,14 @@ impl Pipeline {
             return Box::pin(etcd::check_health_of(api, &parts.headers, body, timeout)).await;
         }
         if is_witness {
-            return etcd::unavailable();
+            return etcd::unavailable_for(&parts);
         }
         if layers.is_none() {
             layers = Box::pin(self.startup.wait(timeout)).await;
         }
-        let Some(layers) = layers else { return etcd::unavailable() };
+        let Some(layers) = layers else {
+            return etcd::unavailable_for(&parts);
+        };
         let is_auth_enabled = layers.api.is_auth_enabled();
         layers.connections.set_authentication(is_auth_enabled);
         let is_auth_request = is_auth_request(parts.uri.path());

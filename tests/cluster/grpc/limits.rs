@@ -9,7 +9,7 @@ use super::client::*;
 use super::*;
 
 /// Enables authentication. Returns the tokens of `root` and of a user without permissions.
-async fn enable_authentication(cluster: &Cluster) -> [String; 2] {
+pub(super) async fn enable_authentication(cluster: &Cluster) -> [String; 2] {
     let mut tokens = Vec::new();
     for (user, roles) in [("root", json!(["root"])), ("guest", json!([]))] {
         cluster
@@ -27,7 +27,7 @@ async fn enable_authentication(cluster: &Cluster) -> [String; 2] {
     tokens.try_into().unwrap()
 }
 
-fn connect(cluster: &mut Cluster, token: Option<&str>) -> Client {
+pub(super) fn connect(cluster: &mut Cluster, token: Option<&str>) -> Client {
     let mut client = Client::connect(cluster.node(1).client_port);
     client.metadata.extend(token.map(|token| ("token", token.to_owned())));
     client

@@ -2,6 +2,7 @@
 
 mod client;
 mod limits;
+mod new_watches;
 mod pauses;
 mod requests;
 

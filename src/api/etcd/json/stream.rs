@@ -16,7 +16,8 @@ use super::scanner::Scanner;
 use super::{RpcCall, codec, document, http_status};
 use crate::api::etcd::call::Head;
 use crate::api::etcd::message::ResponseFrames;
-use crate::api::etcd::status::{Code, Status};
+use crate::api::etcd::status::Status;
+use crate::api::etcd::temporary::aborted_request;
 use crate::api::etcd::{Etcd, error};
 use crate::listener::Background;
 
@@ -96,7 +97,7 @@ impl Documents {
                     self.is_over = true;
                     return self.take(true).transpose();
                 }
-                Some(Err(_)) => return Some(Err(Status::new(Code::Canceled, "the request body was aborted"))),
+                Some(Err(cause)) => return Some(Err(aborted_request(&cause))),
                 Some(Ok(frame)) => self.buffer.extend_from_slice(frame.data_ref().map_or(&[], |data| data)),
             }
         }

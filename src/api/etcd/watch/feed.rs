@@ -6,34 +6,64 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::api::etcd::Handlers;
-use crate::api::{Changes, FailedRequest, RequestError, Watch, WatchFilter, WatchMark};
+use crate::api::{Changes, Context, FailedRequest, RequestError, Unavailable, Watch, WatchFilter, WatchMark};
 
 /// Interval of the permission check for an idle watch without progress notifications.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(300);
 
-/// Opens a watch on the local state, starting at `from` or now. Also returns the current revision.
-pub(super) async fn open(handlers: &Handlers, filter: WatchFilter, from: Option<u64>) -> Result<(Watch, u64), FailedRequest> {
+/// The result of an attempt to open a watch.
+pub(super) enum Attempt {
+    Opened {
+        watch: Box<Watch>,
+        revision: u64,
+    },
+    /// The permission is unknown until this member has caught up with a leader.
+    Undecided(RequestError),
+    Failed(RequestError),
+}
+
+/// Opens a watch, starting at `from` or now. Waits only for a pending authentication change, or to confirm a rejection.
+pub(super) async fn open(handlers: Handlers, filter: WatchFilter, from: Option<u64>) -> Attempt {
     let call = handlers.call_now();
     // The stream can be older than a pending authentication change.
-    handlers.api.wait_for_auth_state(&call.read(true)).await?;
-    // A lagging member may not have the user yet.
-    let is_auth_enabled = handlers.api.is_auth_enabled();
-    let context = call.read(!is_auth_enabled);
-    if is_auth_enabled {
-        // Authenticate before a watch permit is taken.
-        handlers.api.authenticate_caller(&context).await?;
+    if let Err(failed) = handlers.api.wait_for_auth_state(&call.read(true)).await {
+        return not_admitted(failed.rejection);
+    }
+    // A caller without the permission must not take a watch permit.
+    if handlers.api.is_auth_enabled()
+        && let Err(failed) = handlers.api.admit_watch(&call.context(), &filter.span).await
+    {
+        return not_admitted(failed.rejection);
+    }
+    let opened = open_locally(&handlers, &call.read(true), filter, from).await;
+    opened.unwrap_or_else(|failed| Attempt::Failed(failed.rejection))
+}
+
+fn not_admitted(rejection: RequestError) -> Attempt {
+    if let RequestError::Unavailable(Unavailable::NoLeader | Unavailable::Timeout(_) | Unavailable::NotReady(_)) = rejection {
+        return Attempt::Undecided(rejection);
+    }
+    Attempt::Failed(rejection)
+}
+
+async fn open_locally(
+    handlers: &Handlers,
+    context: &Context<'_>,
+    filter: WatchFilter,
+    from: Option<u64>,
+) -> Result<Attempt, FailedRequest> {
+    if handlers.api.is_auth_enabled() {
+        // Counts as a use of the token.
+        handlers.api.authenticate_caller(context).await?;
     }
     let watch = match from {
-        Some(from) => handlers.api.watch_from(&context, filter, from)?,
-        None => handlers.api.watch(&context, filter, None)?,
+        Some(from) => handlers.api.watch_from(context, filter, from)?,
+        None => handlers.api.watch(context, filter, None)?,
     };
-    if is_auth_enabled {
-        watch.ready(context.deadline, context.stages).await?;
-    }
     let now = handlers.api.revision();
-    let watch = watch.open()?;
+    let watch = Box::new(watch.open()?);
     let revision = if from.is_some() { now } else { watch.after() };
-    Ok((watch, revision))
+    Ok(Attempt::Opened { watch, revision })
 }
 
 /// An update of a watch.
@@ -56,10 +86,10 @@ pub(super) struct Feed {
 }
 
 impl Feed {
-    pub(super) fn new(id: i64, watch: Watch, progress: Option<Duration>, canceled: oneshot::Receiver<()>) -> Feed {
+    pub(super) fn new(id: i64, watch: Box<Watch>, progress: Option<Duration>, canceled: oneshot::Receiver<()>) -> Feed {
         Feed {
             id,
-            watch: Box::new(watch),
+            watch,
             update: Update::None,
             progress,
             canceled,
@@ -72,6 +102,20 @@ impl Feed {
 
     pub(super) fn take_update(&mut self) -> Update {
         std::mem::replace(&mut self.update, Update::None)
+    }
+
+    /// Precedes the first [`next`](Self::next) if authentication is enabled. The local state that has admitted the watch may lack a
+    /// revocation. Returns `None` if the watch is canceled.
+    pub(super) async fn confirm(mut self) -> Option<Feed> {
+        let confirmed = tokio::select! {
+            biased;
+            _ = &mut self.canceled => return None,
+            confirmed = self.watch.confirm_with_leader() => confirmed,
+        };
+        if let Err(failed) = confirmed {
+            self.update = Update::Refused(failed.rejection);
+        }
+        Some(self)
     }
 
     /// Waits for the next update. Returns `None` if the watch is canceled.

@@ -1,4 +1,4 @@
-//! A create request that waits for a permit (`limits.max_watchers`), while the open watches of its stream continue.
+//! A create request that waits for a quorum or a permit (`limits.max_watchers`), while the open watches of its stream continue.
 //!
 //! Only the end of the stream moves a client to another member, and all its watches then lose their permits. A stream therefore ends only
 //! while the client creates its first watches, as after a failover. etcd's Go client reconnects within 100 ms, so the wait also prevents
@@ -6,8 +6,12 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use tokio::time::{Instant, sleep};
 
+use super::feed::{self, Attempt};
+use crate::api::WatchFilter;
 use crate::api::etcd::Handlers;
 use crate::api::etcd::proto::etcdserverpb::WatchCreateRequest;
 
@@ -21,18 +25,29 @@ const ESTABLISHED_AFTER: Duration = Duration::from_secs(10);
 
 pub(super) struct Waiting {
     pub(super) request: WatchCreateRequest,
-    /// The time of the first attempt.
+    pub(super) filter: WatchFilter,
+    from: Option<u64>,
+    /// The start of the wait for a permit.
     pub(super) since: Instant,
-    pub(super) retry_at: Instant,
+    pub(super) attempt: BoxFuture<'static, Attempt>,
 }
 
 impl Waiting {
-    pub(super) fn new(request: WatchCreateRequest, since: Instant) -> Waiting {
+    pub(super) fn new(handlers: &Handlers, request: WatchCreateRequest, filter: WatchFilter, from: Option<u64>) -> Waiting {
         Waiting {
+            attempt: feed::open(handlers.clone(), filter.clone(), from).boxed(),
             request,
-            since,
-            retry_at: Instant::now() + RETRY_INTERVAL,
+            filter,
+            from,
+            since: Instant::now(),
         }
+    }
+
+    /// Replaces the completed attempt.
+    pub(super) fn retry(mut self, handlers: &Handlers) -> Waiting {
+        let attempt = feed::open(handlers.clone(), self.filter.clone(), self.from);
+        self.attempt = sleep(RETRY_INTERVAL).then(|()| attempt).boxed();
+        self
     }
 
     pub(super) fn is_overdue(&self, open_watches: usize) -> bool {

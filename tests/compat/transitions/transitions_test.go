@@ -1,0 +1,257 @@
+// Package transitions crosses each call of etcd's API with each temporary condition of a member, with and without authentication.
+// The outcome on metcd must be that on etcd, or have a reason in differences.
+package transitions
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+const (
+	etcd   = "etcd"
+	asEtcd = "metcd etcd"
+	serve  = "metcd serve"
+	// patience outlasts the request timeouts of both servers.
+	patience = 12 * time.Second
+)
+
+// differences has patterns for "SERVER, CONDITION, METHOD: OUTCOME, etcd: OUTCOME".
+var differences = []struct{ pattern, reason string }{
+	{`^metcd serve, (first start|restart), .*, etcd: unsent$`, "metcd serve completes the handshake at once, for gRPC probes"},
+	{`(Lock|Unlock|Campaign|Proclaim|Leader|Observe|Resign): (continues|served), etcd: (Unknown|DeadlineExceeded|Canceled): .*(timed out|stopped|context|leader changed)`,
+		"etcd reports temporary errors of locks and elections as final"},
+	{`Authenticate: (continues|served), etcd: (Unavailable|DeadlineExceeded)`, "the Go client closes its watches after etcd's message"},
+	{`, stopping[a-z ]*, \w+: (served|continues), etcd: `, "a call races with the shutdown"},
+	{`MoveLeader: (served|continues), etcd: `, "each member accepts MoveLeader, and only the leader of etcd does"},
+	{`no quorum, LeaseLeases: continues, etcd: served`, "the list of leases is linearizable"},
+	{`no quorum, (LeaseTimeToLive|Member(Remove|Promote)): continues, etcd: (served|FailedPrecondition: .*not leader)`,
+		"a leader of etcd responds from its own state until it notices the quorum loss"},
+	{`no quorum, Alarm: served, etcd: continues`, "alarms are not in the log"},
+	{`(full store|reached limits), Member\w+: served, etcd: continues`, "etcd drops a concurrent membership change, and rejects one after a start"},
+	{`full store, Proclaim: served, etcd: Unknown: .*space exceeded`, "a caller that does not lead causes no write"},
+	{`reached limits, \w+: ResourceExhausted: etcdserver: too many requests, etcd: `, "etcd has this status at its own limit"},
+	{`reached limits, Snapshot: ResourceExhausted: .*limits.max_watchers`, "a backup counts as a watch"},
+	{`reached limits, (Authenticate|Unlock|Proclaim|Resign): continues, etcd: served`, "etcd is below its limits"},
+}
+
+// cell is a condition and a method.
+type cell struct{ condition, method string }
+
+// run has the outcomes of one server.
+type run struct {
+	healthy  map[string]error
+	mutex    sync.Mutex
+	outcomes map[cell]string
+}
+
+// cross makes all calls at once, and returns a function that waits for their outcomes. The calls have no deadline, like those of a
+// client that resumes its streams. before precedes the request message of each call.
+func (r *run) cross(ctx context.Context, conn *grpc.ClientConn, condition string, before func(method string)) (wait func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var calls sync.WaitGroup
+	for name := range methods {
+		calls.Go(func() {
+			opened := open(ctx, conn, name)
+			before(name)
+			err := opened.finish(requests[name])
+			if ctx.Err() != nil && status.Code(err) == codes.Canceled {
+				err = errOpen
+			}
+			result := outcome(name, err, r.healthy[name])
+			if opened.err != nil {
+				result = unsent
+			}
+			r.mutex.Lock()
+			defer r.mutex.Unlock()
+			r.outcomes[cell{condition, name}] = result
+		})
+	}
+	return func() {
+		time.AfterFunc(patience, cancel)
+		calls.Wait()
+	}
+}
+
+func atOnce(string) {}
+
+// crossAtLimits competes with more watches and writes than the reserve of an administrator admits.
+func (r *run) crossAtLimits(ctx context.Context, conn *grpc.ClientConn) {
+	ctx, cancel := context.WithCancel(ctx)
+	var load sync.WaitGroup
+	for range 40 {
+		for _, name := range []string{"Watch", "Put"} {
+			opened := open(ctx, conn, name)
+			load.Go(func() { _ = opened.finish(requests[name]) })
+		}
+	}
+	r.cross(ctx, conn, "reached limits", atOnce)()
+	cancel()
+	load.Wait()
+}
+
+// prepare creates what the requests refer to.
+func prepare(m *member, withAuth bool) {
+	steps := [][2]string{
+		{"LeaseGrant", "ID: 1 TTL: 3600"}, {"LeaseGrant", "ID: 2 TTL: 3600"}, {"LeaseGrant", "ID: 3 TTL: 3600"},
+		{"Lock", `name: "held" lease: 1`}, {"UserAdd", requests["UserAdd"]}, {"RoleAdd", requests["RoleAdd"]},
+	}
+	if withAuth {
+		steps = append(steps, [][2]string{{"UserAdd", requests["Authenticate"]}, {"UserGrantRole", `user: "root" role: "root"`}, {"AuthEnable", ""}}...)
+	}
+	ctx, conn := m.session(false)
+	for _, step := range steps {
+		until(m.t, ctx, func(ctx context.Context) error {
+			// An attempt that has timed out can have been applied.
+			if err := open(ctx, conn, step[0]).finish(step[1]); !strings.Contains(fmt.Sprint(err), "already exists") {
+				return err
+			}
+			return nil
+		})
+	}
+}
+
+// observe takes one member through all conditions.
+func (r *run) observe(t *testing.T, server string, withAuth bool) {
+	subject, peer := newMembers(t, server)
+	subject.start()
+	r.cross(t.Context(), subject.dial(), "first start", atOnce)()
+	peer.start()
+	prepare(subject, withAuth)
+
+	ctx, conn := subject.session(withAuth)
+	for name := range methods {
+		if slices.Contains(endless, name) {
+			continue
+		}
+		until(t, ctx, func(ctx context.Context) error {
+			if r.healthy[name] = open(ctx, conn, name).finish(requests[name]); isTemporary(r.healthy[name]) {
+				return r.healthy[name]
+			}
+			return nil
+		})
+	}
+
+	// The endless calls are open at the signal, and the other requests arrive together with it.
+	var opened, signaled sync.WaitGroup
+	opened.Add(len(methods))
+	signaled.Add(1)
+	wait := r.cross(ctx, conn, "stopping", func(name string) {
+		opened.Done()
+		if !slices.Contains(endless, name) {
+			signaled.Wait()
+		}
+	})
+	opened.Wait()
+	for _, waiter := range []string{"held/2", "held/3"} {
+		until(t, ctx, func(ctx context.Context) error {
+			return open(ctx, conn, "Put").finish(fmt.Sprintf("key: %q ignore_value: true ignore_lease: true", waiter))
+		})
+	}
+	signaled.Done()
+	subject.stop(syscall.SIGTERM)
+	wait()
+
+	subject.start()
+	ctx, conn = subject.session(withAuth)
+	peer.stop(syscall.SIGKILL)
+	r.cross(ctx, conn, "no quorum", atOnce)()
+
+	opened.Add(len(methods))
+	wait = r.cross(ctx, conn, "stopping without a quorum", func(string) { opened.Done() })
+	opened.Wait()
+	// The response shows that the member has read the earlier calls of the connection.
+	_ = open(ctx, conn, "Status").finish("")
+	subject.stop(syscall.SIGTERM)
+	wait()
+
+	// etcd ignores these variables. It has no limit of watches, and 5,000 writes can wait for their apply.
+	subject.start("METCD__LIMITS__MAX_WATCHERS=1", "METCD__RAFT__PROPOSAL_QUEUE=1")
+	r.cross(ctx, subject.dial(), "restart", atOnce)()
+
+	peer.start()
+	ctx, conn = subject.session(withAuth)
+	r.crossAtLimits(ctx, conn)
+
+	subject.stop(syscall.SIGKILL)
+	subject.start()
+	ctx, conn = subject.session(withAuth)
+	large := fmt.Sprintf(`key: "large" value: %q`, strings.Repeat("x", 1<<20))
+	until(t, ctx, func(ctx context.Context) error {
+		if err := open(ctx, conn, "Put").finish(large); !errors.Is(err, rpctypes.ErrGRPCNoSpace) {
+			return fmt.Errorf("the store is not full: %v", err)
+		}
+		return nil
+	})
+	r.cross(ctx, conn, "full store", atOnce)()
+}
+
+func TestEachCallInEachCondition(t *testing.T) {
+	for name := range requests {
+		if methods[name] == nil {
+			t.Fatalf("the method %s has no descriptor", name)
+		}
+	}
+	for _, withAuth := range []bool{false, true} {
+		t.Run(fmt.Sprint("authentication=", withAuth), func(t *testing.T) {
+			t.Parallel()
+			runs := map[string]*run{}
+			var running sync.WaitGroup
+			for _, server := range []string{etcd, asEtcd, serve} {
+				r := &run{healthy: map[string]error{}, outcomes: map[cell]string{}}
+				runs[server] = r
+				running.Go(func() { t.Run(server, func(t *testing.T) { r.observe(t, server, withAuth) }) })
+			}
+			running.Wait()
+			if !t.Failed() {
+				compare(t, asEtcd, runs[asEtcd], runs[etcd])
+				compare(t, serve, runs[serve], runs[etcd])
+			}
+		})
+	}
+}
+
+func compare(t *testing.T, server string, own, control *run) {
+	reasons := map[string]int{}
+	for at, got := range own.outcomes {
+		want := control.outcomes[at]
+		line := fmt.Sprintf("%s, %s, %s: %s, etcd: %s", server, at.condition, at.method, got, want)
+		// Only a limit can fail a call, and never one that a library resumes. An equal error of etcd is no excuse.
+		isResumed := at.method == "Authenticate" || slices.Contains(endless, at.method)
+		canFail := at.condition == "full store" || at.condition == "reached limits" && !isResumed
+		if !canFail && !slices.Contains([]string{served, continues, unsent}, got) {
+			t.Errorf("final error: %s", line)
+		} else if got == want {
+			reasons["equal"]++
+		} else if reason := reasonFor(line); reason != "" {
+			reasons[reason]++
+		} else {
+			t.Errorf("difference without a reason: %s", line)
+		}
+	}
+	for _, reason := range slices.Sorted(maps.Keys(reasons)) {
+		t.Logf("%s: %3d %s", server, reasons[reason], reason)
+	}
+}
+
+func reasonFor(line string) string {
+	for _, difference := range differences {
+		if regexp.MustCompile(difference.pattern).MatchString(line) {
+			return difference.reason
+		}
+	}
+	return ""
+}

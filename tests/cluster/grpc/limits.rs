@@ -128,6 +128,7 @@ async fn one_client_cannot_hold_all_connections() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_31_an_open_stream_creates_no_watch_while_an_authentication_change_is_pending() {
     let (mut cluster, mut client) = start(Setup::of(2)).await;
+    let without_watches = client.open(WATCH);
     let stream = client.open(WATCH);
     client.send(stream, WATCH_A);
     client.expect_messages(stream, 1);
@@ -142,8 +143,14 @@ async fn rule_31_an_open_stream_creates_no_watch_while_an_authentication_change_
     })
     .await;
     client.send(stream, WATCH_A);
-    let response = client.wait(stream, |response| response.has_ended || response.messages.len() > 1);
-    assert_eq!((response.status, response.messages.len()), (UNAVAILABLE, 1));
+    client.send(without_watches, WATCH_A);
+    let response = client.wait(without_watches, |response| !response.messages.is_empty());
+    assert_eq!((response.status, response.messages.len()), (UNAVAILABLE, 0));
+    // The other stream keeps its watch, and gets the new one after the change is decided.
+    client.ping();
+    client.expect_messages(stream, 1);
+    cluster.node(2).resume();
+    client.expect_messages(stream, 2);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -136,7 +136,11 @@ const (
 // errOpen replaces the status of a call that the test has canceled.
 var errOpen = errors.New("still open")
 
-func isTemporary(err error) bool {
+func isTemporary(name string, err error) bool {
+	// Password hashes have a low priority. On a busy machine, this is their documented timeout.
+	if name == "UserChangePassword" && errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) {
+		return true
+	}
 	return status.Code(err) == codes.Unavailable || status.Code(err) == codes.DeadlineExceeded
 }
 
@@ -153,7 +157,7 @@ func outcome(name string, err, healthy error) string {
 		if status.Code(rpctypes.Error(err)) == codes.Unavailable {
 			return continues
 		}
-	case status.Code(err) == codes.Unavailable, !isEndless && isTemporary(err):
+	case status.Code(err) == codes.Unavailable, !isEndless && isTemporary(name, err):
 		return continues
 	}
 	return fmt.Sprintf("%v: %s", status.Code(err), status.Convert(err).Message())

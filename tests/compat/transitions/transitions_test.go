@@ -41,11 +41,10 @@ var differences = []struct{ pattern, reason string }{
 	{`no quorum, (LeaseTimeToLive|Member(Remove|Promote)): continues, etcd: (served|FailedPrecondition: .*not leader)`,
 		"a leader of etcd responds from its own state until it notices the quorum loss"},
 	{`no quorum, Alarm: served, etcd: continues`, "alarms are not in the log"},
-	{`(full store|reached limits), Member\w+: served, etcd: continues`, "etcd drops a concurrent membership change, and rejects one after a start"},
+	{`Observe: continues, etcd: OK`, "etcd ends the stream without an error if its read times out"},
 	{`full store, Proclaim: served, etcd: Unknown: .*space exceeded`, "a caller that does not lead causes no write"},
 	{`reached limits, \w+: ResourceExhausted: etcdserver: too many requests, etcd: `, "etcd has this status at its own limit"},
 	{`reached limits, Snapshot: ResourceExhausted: .*limits.max_watchers`, "a backup counts as a watch"},
-	{`reached limits, (Authenticate|Unlock|Proclaim|Resign): continues, etcd: served`, "etcd is below its limits"},
 }
 
 // cell is a condition and a method.
@@ -87,6 +86,26 @@ func (r *run) cross(ctx context.Context, conn *grpc.ClientConn, condition string
 }
 
 func atOnce(string) {}
+
+// finalStatus repeats a call after each temporary error.
+func finalStatus(t *testing.T, ctx context.Context, conn *grpc.ClientConn, name string) (err error) {
+	until(t, ctx, func(ctx context.Context) error {
+		if err = open(ctx, conn, name).finish(requests[name]); isTemporary(name, err) {
+			return fmt.Errorf("%s: %w", name, err)
+		}
+		return nil
+	})
+	return err
+}
+
+// retry completes the calls that can continue on a member with a quorum, so that the speed of the machine decides no outcome.
+func (r *run) retry(t *testing.T, ctx context.Context, conn *grpc.ClientConn, condition string) {
+	for name := range methods {
+		if at := (cell{condition, name}); r.outcomes[at] == continues && !slices.Contains(endless, name) {
+			r.outcomes[at] = outcome(name, finalStatus(t, ctx, conn, name), r.healthy[name])
+		}
+	}
+}
 
 // crossAtLimits competes with more watches and writes than the reserve of an administrator admits.
 func (r *run) crossAtLimits(ctx context.Context, conn *grpc.ClientConn) {
@@ -134,15 +153,9 @@ func (r *run) observe(t *testing.T, server string, withAuth bool) {
 
 	ctx, conn := subject.session(withAuth)
 	for name := range methods {
-		if slices.Contains(endless, name) {
-			continue
+		if !slices.Contains(endless, name) {
+			r.healthy[name] = finalStatus(t, ctx, conn, name)
 		}
-		until(t, ctx, func(ctx context.Context) error {
-			if r.healthy[name] = open(ctx, conn, name).finish(requests[name]); isTemporary(r.healthy[name]) {
-				return r.healthy[name]
-			}
-			return nil
-		})
 	}
 
 	// The endless calls are open at the signal, and the other requests arrive together with it.
@@ -178,13 +191,16 @@ func (r *run) observe(t *testing.T, server string, withAuth bool) {
 	subject.stop(syscall.SIGTERM)
 	wait()
 
-	// etcd ignores these variables. It has no limit of watches, and 5,000 writes can wait for their apply.
-	subject.start("METCD__LIMITS__MAX_WATCHERS=1", "METCD__RAFT__PROPOSAL_QUEUE=1")
+	subject.start()
 	r.cross(ctx, subject.dial(), "restart", atOnce)()
 
+	subject.stop(syscall.SIGKILL)
+	// etcd ignores these variables. It has no limit of watches, and 5,000 writes can wait for their apply.
+	subject.start("METCD__LIMITS__MAX_WATCHERS=1", "METCD__RAFT__PROPOSAL_QUEUE=1")
 	peer.start()
 	ctx, conn = subject.session(withAuth)
 	r.crossAtLimits(ctx, conn)
+	r.retry(t, ctx, conn, "reached limits")
 
 	subject.stop(syscall.SIGKILL)
 	subject.start()
@@ -197,6 +213,7 @@ func (r *run) observe(t *testing.T, server string, withAuth bool) {
 		return nil
 	})
 	r.cross(ctx, conn, "full store", atOnce)()
+	r.retry(t, ctx, conn, "full store")
 }
 
 func TestEachCallInEachCondition(t *testing.T) {

@@ -109,6 +109,10 @@ pub(super) fn explain(
     ) {
         return error;
     }
+    // Only the dates and the usage of a listed certificate are checked.
+    if anchors.contains(leaf) {
+        return error;
+    }
     let Ok(leaf) = parse(leaf) else { return error };
     let mut presented = vec![leaf];
     presented.extend(
@@ -120,7 +124,7 @@ pub(super) fn explain(
     let is_issuer = |anchor: &X509Certificate<'_>| presented.iter().any(|one| one.issuer().as_raw() == anchor.subject().as_raw());
     let issuers = Vec::from_iter(anchors.iter().filter_map(|one| parse(one).ok()).filter(is_issuer));
     // WebPKI reports a property such as `CA:TRUE` before it looks for the issuer.
-    if issuers.is_empty() && matches!(error, Error::InvalidCertificate(CertificateError::Other(_))) {
+    if issuers.is_empty() {
         return UnknownIssuer.into();
     }
 

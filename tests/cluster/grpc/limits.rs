@@ -13,15 +13,23 @@ pub(super) async fn enable_authentication(cluster: &Cluster) -> [String; 2] {
     let mut tokens = Vec::new();
     for (user, roles) in [("root", json!(["root"])), ("guest", json!([]))] {
         cluster
-            .call(Method::PUT, 1, &format!("/v1/auth/users/{user}"), Some(json!({ "roles": roles })))
+            .call(
+                Method::PUT,
+                1,
+                &format!("/v1/auth/users/{user}?timeout=60s"),
+                Some(json!({ "roles": roles })),
+            )
             .await;
         let (_, created) = cluster
-            .call(Method::POST, 1, "/v1/auth/tokens", Some(json!({ "user": user })))
+            .call(Method::POST, 1, "/v1/auth/tokens?timeout=60s", Some(json!({ "user": user })))
             .await;
         tokens.push(created["token"].as_str().unwrap().to_owned());
     }
     assert_eq!(
-        cluster.call(Method::PUT, 1, "/v1/auth", Some(json!({ "enabled": true }))).await.0,
+        cluster
+            .call(Method::PUT, 1, "/v1/auth?timeout=60s", Some(json!({ "enabled": true })))
+            .await
+            .0,
         200
     );
     tokens.try_into().unwrap()

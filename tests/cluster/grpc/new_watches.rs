@@ -66,7 +66,7 @@ async fn prepare(cluster: &Cluster) -> [String; 2] {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_watch_on_an_isolated_member_keeps_the_others() {
-    let mut cluster = Cluster::start(Setup::of(3).proxied()).await;
+    let mut cluster = Cluster::start(Setup::of(3).proxied().set("limits.request_timeout=3s")).await;
     let [root, guest] = prepare(&cluster).await;
     let mut client = connect(&mut cluster, Some(&guest));
     cluster.links.isolate(1, &[2, 3]);
@@ -99,7 +99,7 @@ async fn new_watch_on_an_isolated_member_keeps_the_others() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_watch_on_a_lagging_member_gets_no_event_after_a_revocation() {
-    let mut cluster = Cluster::start(Setup::of(3).proxied().steady().set("limits.request_timeout=60s")).await;
+    let mut cluster = Cluster::start(Setup::of(3).proxied().steady()).await;
     let [root, guest] = prepare(&cluster).await;
     let mut client = connect(&mut cluster, Some(&guest));
     cluster.links.set_remote_site(&[1], Duration::from_secs(1));

@@ -40,6 +40,8 @@ var differences = []struct{ pattern, reason string }{
 	{`no quorum, LeaseLeases: continues, etcd: served`, "the list of leases is linearizable"},
 	{`no quorum, (LeaseTimeToLive|Member(Remove|Promote)): continues, etcd: (served|FailedPrecondition: .*not leader)`,
 		"a leader of etcd responds from its own state until it notices the quorum loss"},
+	{`no quorum, (Status|Hash|HashKV|Snapshot|Defragment|Downgrade|MemberAdd|AuthDisable): continues, etcd: served`,
+		"a concurrent call has put a change of users into the log, which delays all later calls"},
 	{`no quorum, Alarm: served, etcd: continues`, "alarms are not in the log"},
 	{`Observe: continues, etcd: OK`, "etcd ends the stream without an error if its read times out"},
 	{`full store, Proclaim: served, etcd: Unknown: .*space exceeded`, "a caller that does not lead causes no write"},

@@ -9,25 +9,33 @@ use super::client::*;
 use super::*;
 
 /// Enables authentication. Returns the tokens of `root` and of a user without permissions.
-async fn enable_authentication(cluster: &Cluster) -> [String; 2] {
+pub(super) async fn enable_authentication(cluster: &Cluster) -> [String; 2] {
     let mut tokens = Vec::new();
     for (user, roles) in [("root", json!(["root"])), ("guest", json!([]))] {
         cluster
-            .call(Method::PUT, 1, &format!("/v1/auth/users/{user}"), Some(json!({ "roles": roles })))
+            .call(
+                Method::PUT,
+                1,
+                &format!("/v1/auth/users/{user}?timeout=60s"),
+                Some(json!({ "roles": roles })),
+            )
             .await;
         let (_, created) = cluster
-            .call(Method::POST, 1, "/v1/auth/tokens", Some(json!({ "user": user })))
+            .call(Method::POST, 1, "/v1/auth/tokens?timeout=60s", Some(json!({ "user": user })))
             .await;
         tokens.push(created["token"].as_str().unwrap().to_owned());
     }
     assert_eq!(
-        cluster.call(Method::PUT, 1, "/v1/auth", Some(json!({ "enabled": true }))).await.0,
+        cluster
+            .call(Method::PUT, 1, "/v1/auth?timeout=60s", Some(json!({ "enabled": true })))
+            .await
+            .0,
         200
     );
     tokens.try_into().unwrap()
 }
 
-fn connect(cluster: &mut Cluster, token: Option<&str>) -> Client {
+pub(super) fn connect(cluster: &mut Cluster, token: Option<&str>) -> Client {
     let mut client = Client::connect(cluster.node(1).client_port);
     client.metadata.extend(token.map(|token| ("token", token.to_owned())));
     client
@@ -128,6 +136,7 @@ async fn one_client_cannot_hold_all_connections() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_31_an_open_stream_creates_no_watch_while_an_authentication_change_is_pending() {
     let (mut cluster, mut client) = start(Setup::of(2)).await;
+    let without_watches = client.open(WATCH);
     let stream = client.open(WATCH);
     client.send(stream, WATCH_A);
     client.expect_messages(stream, 1);
@@ -142,8 +151,14 @@ async fn rule_31_an_open_stream_creates_no_watch_while_an_authentication_change_
     })
     .await;
     client.send(stream, WATCH_A);
-    let response = client.wait(stream, |response| response.has_ended || response.messages.len() > 1);
-    assert_eq!((response.status, response.messages.len()), (UNAVAILABLE, 1));
+    client.send(without_watches, WATCH_A);
+    let response = client.wait(without_watches, |response| !response.messages.is_empty());
+    assert_eq!((response.status, response.messages.len()), (UNAVAILABLE, 0));
+    // The other stream keeps its watch, and gets the new one after the change is decided.
+    client.ping();
+    client.expect_messages(stream, 1);
+    cluster.node(2).resume();
+    client.expect_messages(stream, 2);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -7,7 +7,7 @@ import { hasRole, loadAccount, mayList, me } from './account.js';
 import { connection, logOut, onSlow, onUnauthenticated, loggedIn } from './api.js';
 import { bytesOf, duration, number, pathOf } from './bytes.js';
 import { cluster } from './cluster.js';
-import { announce, ask, button, fill, h, link, storage, notify } from './dom.js';
+import { announce, ask, button, clearNotifications, fill, h, link, storage, notify } from './dom.js';
 import { edit } from './edit.js';
 import { find, findBox } from './find.js';
 import { folder, restricted } from './folder.js';
@@ -103,6 +103,7 @@ const loginView = () => ({ title: 'Log in', node: [h('h1', { tabindex: '-1' }, '
 
 function endSession() {
   logOut();
+  clearNotifications();
   restart();
 }
 

@@ -1,6 +1,6 @@
 // Reads and writes the keys of a prefix in requests that fit the limits of the server.
 
-import { get, unchanged, write } from './api.js';
+import { call, unchanged, write } from './api.js';
 import { bytesOf, field, urlOf } from './bytes.js';
 
 /** Keys per page and transaction, below the default of `limits.max_txn_ops`. */
@@ -18,14 +18,14 @@ const BATCH_BYTES = 1 << 20;
  */
 
 /**
- * Yields the KV objects of a list in pages.
+ * Yields the KV objects of a list in pages. Unlike `get`, it never falls back to a stale read, which could list deleted keys.
  * @param {string} query
  * @returns {AsyncGenerator<any[]>}
  */
 export async function* pages(query) {
   let after = '';
   do {
-    const page = await get(`v1/kv?${query}&limit=${BATCH_KEYS}${after}`);
+    const page = await call('GET', `v1/kv?${query}&limit=${BATCH_KEYS}${after}`);
     yield page.kvs;
     after = page.more ? `&after=${page.next}` : '';
   } while (after);

@@ -13,6 +13,8 @@ import { writeButton } from './writable.js';
 
 /** Keys that a report names for each reason. */
 const MAX_NAMED = 10;
+/** Characters of values that Undo keeps in memory. */
+const MAX_COPY_LENGTH = 64 << 20;
 
 /**
  * @typedef {'deleted' | 'restored' | 'leased' | 'conflict' | 'too large'} KeyState
@@ -21,6 +23,7 @@ const MAX_NAMED = 10;
  * @property {string} prefix
  * @property {number} revision A revision with the deleted values.
  * @property {Map<string, KeyState>} keys The keys that were deleted, or may have been.
+ * @property {any[][]} [copy] All pages of the folder at `revision`.
  */
 
 /** @type {[KeyState, string][]} */
@@ -93,7 +96,7 @@ async function deleteKeys(deletion, count) {
   }
   const actions = keys.size > 0 ? [writeButton('Undo', () => keepPageOpen(undo(deletion)))] : [];
   if (!failure && modified.length === 0) {
-    notify(`Deleted ${progress}.`, ...actions);
+    notify(`Deleted ${progress}. ${sourceOf(deletion)}`, ...actions);
     return;
   }
   const title = failure ? `The deletion of ${readable(prefix)} failed after` : `Partly deleted ${readable(prefix)}:`;
@@ -101,7 +104,7 @@ async function deleteKeys(deletion, count) {
     failure && errorNote(failure, failure.message),
     skippedKeys(modified, 'changed in the meantime'),
     // The error of a full member advises a compaction.
-    keys.size > 0 && h('p', {}, 'If you may need Undo, do not compact the history.'),
+    keys.size > 0 && h('p', {}, `${sourceOf(deletion)} If you may need Undo, do not compact the history.`),
   ], ...actions);
 }
 
@@ -126,23 +129,43 @@ async function undo(deletion) {
   const canRetry = failure ? failure.code !== 'compacted' : keysIn(deletion, 'too large').length > 0;
   const actions = canRetry ? [writeButton('Undo again', () => keepPageOpen(undo(deletion)))] : [];
   report(`${title} ${progress}.`, [
-    failure && [errorNote(failure, restoreError(failure)), h('p', {}, `The keys existed at revision ${deletion.revision}.`)],
+    failure && [errorNote(failure, restoreError(failure)), h('p', {}, sourceOf(deletion))],
     SKIP_REASONS.map(([state, reason]) => skippedKeys(keysIn(deletion, state), reason)),
     canRetry && commandNote(deletion),
   ], ...actions);
 }
 
 /**
+ * Yields the old keys with their values. The first call copies them if they fit, so that a later compaction cannot stop the restore.
+ * @param {Deletion} deletion
+ */
+async function* oldPages(deletion) {
+  if (deletion.copy) {
+    yield* deletion.copy;
+    return;
+  }
+  const copy = [];
+  let length = 0;
+  for await (const kvs of pages(`prefix=${deletion.prefix}&revision=${deletion.revision}`)) {
+    for (const kv of kvs) length += (kv.value ?? kv.value_base64).length;
+    if (length <= MAX_COPY_LENGTH) copy.push(kvs);
+    yield kvs;
+  }
+  if (length <= MAX_COPY_LENGTH) deletion.copy = copy;
+}
+
+/**
  * Updates the state of each key. Returns the lengths of the values that must be written.
  * @param {Deletion} deletion
  */
-async function plan({ prefix, revision, keys }) {
+async function plan(deletion) {
+  const { prefix, keys } = deletion;
   const currentRevisions = new Map();
   for await (const kvs of pages(`prefix=${prefix}&keys_only=true`)) {
     for (const kv of kvs) currentRevisions.set(keyOf(kv), kv.mod_revision);
   }
   const lengths = new Map();
-  for await (const kvs of pages(`prefix=${prefix}&revision=${revision}`)) {
+  for await (const kvs of oldPages(deletion)) {
     notify('Preparing the restore…');
     for (const old of kvs) {
       const key = keyOf(old);
@@ -155,7 +178,7 @@ async function plan({ prefix, revision, keys }) {
         // The owner may have exited or lost its lock. Without the lease, the key would never expire.
         keys.set(key, 'leased');
       } else if (currentRevisions.has(key)) {
-        keys.set(key, await isRestored(old) ? 'restored' : 'conflict');
+        keys.set(key, await isRestored(old, currentRevisions.get(key)) ? 'restored' : 'conflict');
       } else {
         keys.set(key, 'deleted');
         lengths.set(key, valueOf(old).bytes.length);
@@ -168,17 +191,18 @@ async function plan({ prefix, revision, keys }) {
 /**
  * Returns whether a key has its old value again, for example from a write whose response was lost.
  * @param {object} old
+ * @param {number} currentRevision
  */
-async function isRestored(old) {
-  const current = await readKey(keyOf(old));
+async function isRestored(old, currentRevision) {
+  const current = await readKey(keyOf(old), currentRevision);
   return current !== undefined && !current.lease && sameBytes(valueOf(current).bytes, valueOf(old).bytes);
 }
 
 /** @param {Deletion} deletion */
 async function restoreKeys(deletion) {
-  const { prefix, revision, keys } = deletion;
+  const { keys } = deletion;
   let remaining = keysIn(deletion, 'deleted').length;
-  for await (const kvs of pages(`prefix=${prefix}&revision=${revision}`)) {
+  for await (const kvs of oldPages(deletion)) {
     notify(`Restoring: ${plural(remaining, 'key')} remaining…`);
     const missing = kvs.filter(kv => keys.get(keyOf(kv)) === 'deleted');
     const changes = missing.map(kv => ({ key: keyOf(kv), revision: 0, value: valueOf(kv).bytes }));
@@ -218,12 +242,18 @@ function skippedKeys(keys, reason) {
 }
 
 /** @param {Deletion} deletion */
+function sourceOf({ prefix, revision }) {
+  return `The keys of ${readable(prefix)} existed at revision ${revision}.`;
+}
+
+/** @param {Deletion} deletion */
 function commandNote({ prefix, revision }) {
   const endpoint = shellWord(new TextEncoder().encode(new URL('.', document.baseURI).href.slice(0, -1)));
   const command = `metcd --endpoints ${endpoint} restore --prefix=${shellWord(bytesOf(prefix))} --revision ${revision} --dry-run`;
   return [
     h('p', {}, 'A reload removes this Undo. This command previews a restore, which also reverts later changes of the keys:'),
     h('pre', { class: 'value' }, command),
+    h('p', {}, 'To restore the keys, repeat it without --dry-run. A secured cluster also needs METCD_TOKEN and --cacert.'),
   ];
 }
 

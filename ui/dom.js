@@ -65,6 +65,10 @@ document.body.append(notifications, spoken);
 
 /** The notification that the next one replaces. */
 let temporary;
+/** The notification with actions. Only another one with actions replaces it. */
+let offer;
+
+export const clearNotifications = () => fill(notifications);
 
 /** Shows a notification. Each action closes it. */
 function showNote(props, content, actions) {
@@ -79,7 +83,12 @@ function showNote(props, content, actions) {
 /** Shows a temporary notification with optional actions. */
 export function notify(text, ...actions) {
   const note = showNote({}, h('span', {}, text), actions);
-  temporary = note;
+  if (actions.length > 0) {
+    offer?.remove();
+    offer = note;
+  } else {
+    temporary = note;
+  }
   announce(text);
   setTimeout(() => note.remove(), actions.length ? 60000 : 8000);
 }

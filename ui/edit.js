@@ -191,7 +191,7 @@ function sourceText({ source }, revision) {
   const text = `Save to restore the value of revision ${revision}.`;
   if (!source || source.expiry.kind === 'never') return text;
   return `${text} That version had a lease or a TTL. If it is a lock or a registration, let its owner create it again. ` +
-    'Otherwise check “Expires”, because the lease may no longer exist.';
+    'Otherwise select its expiry under “Expires”. The old lease may no longer exist.';
 }
 
 /** @param {State} state */
@@ -231,6 +231,7 @@ function replacedEdit(editor, value, restored) {
 function expiryField(editor) {
   const choose = () => editor.chooseExpiry(kind.value || 'never', seconds.value);
   const lease = h('option', { value: 'lease' });
+  const unset = h('option', { value: 'unset', disabled: true }, 'select…');
   const kind = h('select', { 'aria-label': 'Expires', 'data-edits': true, onchange: choose },
     h('option', { value: '' }, 'never'), h('option', { value: 'ttl' }, 'in seconds:'));
   const seconds = h('input', { type: 'number', min: '1', required: true, 'aria-label': 'Seconds', oninput: choose });
@@ -243,6 +244,8 @@ function expiryField(editor) {
     } else {
       lease.remove();
     }
+    if (expiry.kind !== 'unset') unset.remove();
+    else if (!unset.parentNode) kind.prepend(unset);
     setField(kind, expiry.kind === 'never' ? '' : expiry.kind);
     setField(seconds, expiry.seconds);
     seconds.readOnly = !editor.acceptsInput;

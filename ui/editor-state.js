@@ -14,9 +14,10 @@ import { merge } from './merge.js';
  * @property {Uint8Array} bytes
  * @property {string} [text] The content of the text area. Absent if a text area would alter the bytes.
  * @property {string} lineEnd The stored form of each line break in `text`.
+ * @property {boolean} [isUnedited] The value contains no input of the user.
  *
  * @typedef {object} Expiry
- * @property {'never' | 'ttl' | 'lease'} kind
+ * @property {'never' | 'ttl' | 'lease' | 'unset'} kind With `unset`, the user must choose before a save.
  * @property {string} seconds The content of the field for `ttl`.
  * @property {string} [lease] The ID for `lease`.
  *
@@ -125,7 +126,7 @@ export class Editor {
 
   /** Starts a new key. The field for its name accepts neither binary data nor line breaks. */
   create() {
-    this.#start({ key: typedPath(this.name.replace(/[\r\n]/g, '')) });
+    this.#start({ key: typedPath(this.name.replace(/[\r\n]/g, '')), value: { ...valueOfBytes(EMPTY), isUnedited: true } });
   }
 
   /**
@@ -137,9 +138,11 @@ export class Editor {
       const base = await this.#environment.read(this.state.key);
       const source = revision ? await this.#environment.read(this.state.key, revision) : undefined;
       if (revision && !source) throw new Error(`The key did not exist at revision ${revision}.`);
-      // A deleted lock or registration must not return as a permanent key.
-      const inheritedExpiry = base?.expiry ?? source?.expiry ?? NEVER;
-      this.#start({ base, source, inheritedExpiry, value: valueOfBytes(source?.bytes ?? base?.bytes ?? EMPTY) });
+      let inheritedExpiry = base?.expiry ?? NEVER;
+      // A deleted lock or registration has no safe default. It would be permanent, or last as long as the session of its former owner.
+      if (!base && source && source.expiry.kind !== 'never') inheritedExpiry = { kind: 'unset', seconds: '', lease: source.expiry.lease };
+      const value = valueOfBytes(source?.bytes ?? base?.bytes ?? EMPTY);
+      this.#start({ base, source, inheritedExpiry, value: { ...value, isUnedited: !source } });
     } catch (error) {
       this.#update({ phase: 'unavailable', failure: /** @type {Failure} */ (error) });
     }
@@ -165,7 +168,7 @@ export class Editor {
    */
   chooseExpiry(kind, seconds) {
     if (!this.acceptsInput) return;
-    this.#update({ chosenExpiry: { kind, seconds, lease: this.offeredLease } });
+    this.#update({ chosenExpiry: { kind, seconds, lease: this.offeredLease }, warning: undefined });
   }
 
   /** @param {{arrayBuffer: () => Promise<ArrayBuffer>}} file */
@@ -209,7 +212,8 @@ export class Editor {
   keepTheirs() {
     const theirs = this.state.conflict?.theirs;
     if (!this.acceptsInput || !theirs) return;
-    this.#resolveConflict(valueOfBytes(theirs.bytes));
+    const edit = [this.state.value, ...this.state.replaced].find(value => sameBytes(value.bytes, theirs.bytes));
+    this.#resolveConflict(edit ?? { ...valueOfBytes(theirs.bytes), isUnedited: true });
   }
 
   merge() {
@@ -217,6 +221,8 @@ export class Editor {
     const text = this.mergedText();
     if (text === undefined) {
       this.#update({ warning: 'Not merged: both edits change the same or adjacent lines' });
+    } else if (text === decode(this.state.conflict.theirs?.bytes)) {
+      this.keepTheirs();
     } else {
       this.#resolveConflict(valueOfBytes(new TextEncoder().encode(text)));
     }
@@ -231,6 +237,10 @@ export class Editor {
   /** Returns the new revision if the value was saved. */
   async save() {
     if (!this.acceptsInput || this.state.key === '') return undefined;
+    if (this.expiry.kind === 'unset') {
+      this.#update({ warning: 'Not saved: select an option under “Expires”' });
+      return undefined;
+    }
     const error = this.invalidJson();
     if (error) {
       this.#update({ phase: 'confirming' });
@@ -306,9 +316,8 @@ export class Editor {
   #replacement(value) {
     const previous = this.state.value;
     const replaced = this.state.replaced.filter(other => !sameBytes(other.bytes, value.bytes));
-    const isUnedited = previous === this.#initial.value && !this.state.source;
     const isKept = [value, ...replaced].some(other => sameBytes(other.bytes, previous.bytes));
-    if (!isUnedited && !isKept) replaced.unshift(previous);
+    if (!previous.isUnedited && !isKept) replaced.unshift(previous);
     return { value, replaced, warning: undefined };
   }
 
@@ -350,7 +359,7 @@ function valueOfBytes(bytes) {
 
 /** @param {Expiry} expiry */
 function queryOf({ kind, seconds, lease }) {
-  return { never: '', ttl: `?ttl=${Number(seconds)}s`, lease: `?lease=${lease}` }[kind];
+  return { unset: '', never: '', ttl: `?ttl=${Number(seconds)}s`, lease: `?lease=${lease}` }[kind];
 }
 
 /**

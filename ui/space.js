@@ -7,8 +7,9 @@ import { bytesOf, pathIn, readable, size } from './bytes.js';
 
 /** Bytes that the server counts for each version, in addition to its key and value. */
 const VERSION_BYTES = 64;
-const KEEP_HISTORY = 'Do not compact the history, because the restore reads it. Add space or raise the limit ' +
-  '(“metcd quota set” for a prefix), and retry before the history expires (history.retain).';
+const KEEP_HISTORY = 'Do not compact the history, because the restore reads it. Add memory or disk space, or raise the limit ' +
+  '(“metcd quota set” for a prefix, a restart of each member for limits.max_store_bytes), and retry. ' +
+  'The history expires (history.retain), so first download a snapshot in the view Cluster. “metcd snapshot restore” can read the keys from it.';
 
 /** @typedef {{prefix: string, per_child: boolean, bytes: number, max_bytes: number, largest_child?: object}} Quota */
 

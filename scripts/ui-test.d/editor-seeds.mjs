@@ -20,7 +20,7 @@ const EXPIRIES = [{ kind: 'never', seconds: '60' }, { kind: 'ttl', seconds: '600
 
 const stringOf = bytes => Buffer.from(bytes).toString('latin1');
 const bytesOf = string => Uint8Array.from(Buffer.from(string, 'latin1'));
-const queryOf = ({ kind, seconds, lease }) => ({ never: '', ttl: `?ttl=${seconds}s`, lease: `?lease=${lease}` })[kind];
+const queryOf = ({ kind, seconds, lease }) => ({ unset: 'unset', never: '', ttl: `?ttl=${seconds}s`, lease: `?lease=${lease}` })[kind];
 
 /** Returns a function that selects a pseudorandom element of an array. */
 function seeded(seed) {
@@ -198,7 +198,8 @@ class Session {
       const merged = this.offeredMerge();
       this.input(() => this.editor.merge(), () => {
         if (merged === undefined) return;
-        this.expected.value = merged;
+        if (merged === stringOf(theirs.bytes)) this.expected.value = merged;
+        else this.enter(merged);
         this.agree(theirs);
       });
     },
@@ -240,6 +241,7 @@ class Session {
     this.offeredMerge();
     const available = [shown.value, ...state.replaced.map(({ bytes }) => stringOf(bytes))];
     for (const value of this.entered) assert.ok(available.includes(value), `the input ${JSON.stringify(value)} vanished`);
+    if (this.mode !== 'restore' && this.entered.size === 0) assert.deepEqual(state.replaced, [], 'an edit without input');
     if (state.phase === 'saved') {
       assert.deepEqual(this.written, shown);
     } else if (shown.key !== this.initial.key || [...this.entered].some(value => value !== this.initial.value)) {
@@ -257,7 +259,8 @@ class Session {
     }
     while (this.pending.length > 0) await this.step(this.pick(['complete', 'complete', 'type', 'save', 'upload']));
     const source = this.mode === 'restore' ? this.old : this.agreed;
-    const expiry = this.agreed?.expiry ?? source?.expiry;
+    const needsChoice = !this.agreed && source && source.expiry.kind !== 'never';
+    const expiry = needsChoice ? { kind: 'unset' } : this.agreed?.expiry;
     this.initial = { key, value: stringOf(source?.bytes ?? []), expiry: expiry ? queryOf(expiry) : '' };
     this.expected = { ...this.initial };
   }
@@ -269,9 +272,11 @@ class Session {
     // A successful save ends the session, so most sessions postpone it.
     const firstSave = this.pick([0, STEPS / 2, STEPS - 20]);
     const mix = [...weighted, 'type', 'concurrentWrite', ...Array(this.pick([4, 16])).fill('complete')];
+    const ending = ['complete', 'complete', 'keepMine', 'save'];
     for (let steps = 0; this.editor.state.phase !== 'saved'; steps++) {
       assert.ok(steps < STEPS + 1000, 'the editor can no longer save');
-      const action = this.pick(steps < STEPS ? mix : ['complete', 'complete', 'keepMine', 'save']);
+      const action = this.pick(steps < STEPS ? mix : ending);
+      if (steps === STEPS && this.expected.expiry === 'unset') ending.push('chooseExpiry');
       await this.step(action === 'save' && steps < firstSave ? 'complete' : action);
       this.check();
     }
@@ -290,7 +295,7 @@ const BUGS = [
   ['only one replaced value', 'replaced.unshift(previous)', 'replaced.splice(0, 1, previous)'],
   ['a conflict resets the chosen expiry', 'base: theirs,', 'base: theirs, chosenExpiry: undefined,'],
   ['a deleted key becomes permanent', 'theirs.expiry : this.state.inheritedExpiry', 'theirs.expiry : NEVER'],
-  ['a restored key becomes permanent', ' ?? source?.expiry', ''],
+  ['a restored key becomes permanent', "this.expiry.kind === 'unset'", 'false'],
   ['one idempotency key for two values', ' && sameBytes(a.bytes, b.bytes)', ''],
   ['replaced values are left without a question', ' || replaced.length > 0', ''],
   ['mixed line endings are converted', "text.replaceAll('\\n', lineEnd) !== stored", 'false'],

@@ -3,9 +3,11 @@
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 
-import { arrives, button, grant, load, metcd, open, put, read, send, shows } from './helpers.mjs';
+import { arrives, button, grant, load, logIn, metcd, open, put, read, send, shows, startWithUsers } from './helpers.mjs';
 import { until } from './members.mjs';
 
+/** Excludes the text for screen readers, which can still have an earlier result. */
+const notifications = page => page.locator('.notifications');
 const report = page => page.locator('.report');
 const count = (member, prefix) => Number(metcd(member, 'ls', prefix, '--count'));
 
@@ -84,7 +86,7 @@ export const undo = {
       assert.equal(count(member, prefix), 0);
       metcd(member, 'quota', 'set', ...quota, limit);
       await button(page, 'Undo again').click();
-      await shows(page.locator('.notifications'), 'Restored 250 of 250 keys.');
+      await shows(notifications(page), 'Restored 250 of 250 keys.');
       assert.equal(count(member, prefix), 250);
     }
   },
@@ -101,7 +103,7 @@ export const undo = {
     metcd(member, 'quota', 'set', 'app/', perChild, '--per-child');
     metcd(member, 'quota', 'set', 'a', total);
     await button(page, 'Undo again').click();
-    await shows(page, 'Restored 2 of 2 keys.');
+    await shows(notifications(page), 'Restored 2 of 2 keys.');
   },
 
   /** The browser asks before it abandons a deletion. A rejected deletion shows its error, and offers no Undo. */
@@ -129,12 +131,12 @@ export const undo = {
     for (const prefix of ['teams/small/', 'teams/own/']) {
       await deleteFolder(page, member, prefix);
       await button(page, 'Undo').click();
-      await shows(page.locator('.notifications'), 'Restored 1 of 1 key.');
+      await shows(notifications(page), 'Restored 1 of 1 key.');
       assert.equal(count(member, prefix), 1);
     }
   },
 
-  /** Undo does not fill the store for other clients. After a compaction, it refers to the backup. */
+  /** Undo does not fill the store for other clients. The values that it has read survive a compaction. */
   async undoAtStoreLimit({ page, alone }) {
     const member = await alone('limits.max_store_bytes=400KiB');
     await load(member, 'app/', 250, 'x'.repeat(1000));
@@ -148,7 +150,7 @@ export const undo = {
     member.start();
     await member.ready();
     await button(page, 'Undo again').click();
-    await shows(page, 'Restored 250 of 250 keys.');
+    await shows(notifications(page), 'Restored 250 of 250 keys.');
     await put(member, 'bystander', 'accepted');
 
     await deleteFolder(page, member, 'app/');
@@ -160,7 +162,42 @@ export const undo = {
     await button(page.getByRole('dialog'), 'Compact').click();
     await shows(page, 'History compacted');
     await button(page, 'Undo again').click();
+    await shows(notifications(page), 'Restored 250 of 250 keys.');
+    assert.equal(count(member, 'app/'), 250);
+  },
+
+  /** Undo outlasts other notifications. After a compaction, the advised snapshot has the keys at the displayed revision. */
+  async undoAfterCompaction({ page, alone }) {
+    const member = await alone();
+    await load(member, 'app/', 250, 'old');
+    await deleteFolder(page, member, 'app/');
+    const [, revision] = (await notifications(page).getByText('Deleted 250 of 250').textContent()).match(/revision (\d+)/);
+    await page.evaluate(async () => (await import('/ui/dom.js')).notify('A later notification'));
+    await open(page, member, '#/cluster');
+    const [snapshot] = await Promise.all([page.waitForEvent('download'), button(page, 'Download snapshot').press('Enter')]);
+    metcd(member, 'compact', (await put(member, 'later', '')).headers.get('metcd-revision'));
+    await button(page, 'Undo').click();
     await shows(report(page), /failed after 0 of 250 keys.*Use a backup/);
+    metcd(member, 'snapshot', 'restore', await snapshot.path(), '--into', member.url, '--prefix', 'app/', '--revision', revision);
+    assert.equal(count(member, 'app/'), 250);
+  },
+
+  /** Undo does not trust a member that still lists the deleted keys. A logout removes the report. */
+  async undoOnLaggingMember({ page, alone }) {
+    const { member, root, as } = await startWithUsers(alone);
+    const stale = await (await as(root, 'GET', '/v1/kv?prefix=greet')).json();
+    await open(page, member, '');
+    await logIn(page);
+    await deleteFolder(page, member, 'greet');
+    await shows(page, 'Deleted 1 of 1 key.');
+    await page.route(/\/v1\/kv\?prefix=greet/, route => {
+      const isLocal = route.request().url().includes('serializable');
+      return route.fulfill(isLocal ? { json: stale } : { status: 504, json: { code: 'timeout' } });
+    });
+    await button(page, 'Undo').click();
+    await button(report(page), 'Undo again').waitFor();
+    await button(page, 'Log out').click();
+    await report(page).waitFor({ state: 'detached' });
   },
 
   /** A quota that the user cannot list stops Undo. The printed command restores the rest. */
@@ -193,7 +230,7 @@ export const undo = {
     await shows(report(page), /restore of app\/ failed after 100 of 200 keys.*Bad Gateway/);
     metcd(member, 'del', 'app/0');
     await button(page, 'Undo again').click();
-    await shows(page, 'Restored 200 of 200 keys.');
+    await shows(notifications(page), 'Restored 200 of 200 keys.');
     assert.equal(count(member, 'app/'), 249);
   },
 
@@ -207,11 +244,11 @@ export const undo = {
     await button(page, 'Undo').click();
     await shows(report(page), /Partly restored app\/: 9 of 10 keys.*size limit.*app\/0/);
     await button(page, 'Undo again').click();
-    await shows(page, 'Restored 10 of 10 keys.');
+    await shows(notifications(page), 'Restored 10 of 10 keys.');
     for (const [at, value] of values.entries()) assert.equal((await read(member, `app/${at}`)).value, value);
   },
 
-  /** The Undo of one key keeps its lease. If the lease is gone, the user must select an expiry. */
+  /** The Undo of one key that had a lease requires the user to select an expiry. */
   async undoLeasedKey({ page, alone }) {
     const member = await alone();
     const lease = await grant(member);
@@ -222,6 +259,10 @@ export const undo = {
       await button(page.getByRole('dialog'), 'Delete').click();
       await page.getByRole('link', { name: 'Undo' }).click();
       await button(page, 'Save as a new key').click();
+      await shows(page, 'Not saved: select an option under “Expires”');
+      assert.equal(await read(member, key), undefined);
+      await page.getByRole('combobox', { name: 'Expires' }).selectOption('lease');
+      await button(page, 'Save as a new key').click();
     }
     await deleteAndUndo('registration', `?lease=${lease}`);
     await arrives(page, /#\/value\//);
@@ -230,6 +271,7 @@ export const undo = {
     await deleteAndUndo('ttl', '?ttl=1h');
     await shows(page, /Not saved: .*Select another option under “Expires”/);
     await page.getByRole('combobox', { name: 'Expires' }).selectOption('ttl');
+    assert.equal(await page.getByLabel('Seconds', { exact: true }).inputValue(), '');
     await page.getByLabel('Seconds', { exact: true }).fill('3600');
     await button(page, 'Save as a new key').click();
     await arrives(page, /#\/value\//);

@@ -244,6 +244,7 @@ pub(crate) async fn run(session: &Session, args: &ImportArgs) -> Result<(), CliE
             created,
             overwritten,
             unchanged,
+            ..
         } = &preview.counts;
         let mut json = import.lost.with(json!(preview.counts));
         json["dry_run"] = true.into();

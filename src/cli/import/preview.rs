@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::batch::{Batch, Change, KeyResult, Write};
 use super::space::Space;
 use crate::cli::client::Session;
-use crate::cli::io::output::{Format, argument};
+use crate::cli::io::output::{Format, argument, warn};
 use crate::cli::{CliError, print};
 
 const CONCURRENT_READS: usize = 16;
@@ -51,6 +51,8 @@ pub(super) struct Counts {
     pub(super) created: u64,
     pub(super) overwritten: u64,
     pub(super) unchanged: u64,
+    /// The overwritten keys that lose their lease.
+    detached: u64,
 }
 
 /// Takes the place of the writer in a dry run of an import.
@@ -111,6 +113,10 @@ impl Preview {
         if old == new && !new.has_lease {
             self.counts.unchanged += 1;
             return Ok(());
+        }
+        if old.has_lease && !new.has_lease {
+            self.counts.detached += 1;
+            warn(&format!("warning: {} would lose its lease, and never expire", argument(&write.key)));
         }
         self.counts.overwritten += 1;
         Effect::Overwrite.print(&self.session, &write.key)

@@ -73,6 +73,8 @@ impl Shortage {
         let (cause, advice) = detail.rsplit_once(": ").unwrap_or((detail, "add space"));
         let can_compaction_help = advice.contains("compact");
         let remedy = match can_compaction_help {
+            true if advice.contains("add memory") => "add memory",
+            true if advice.contains("enlarge the disk") => "enlarge the disk",
             true => "add space or raise the limit (for a prefix, with metcd quota set)",
             false => advice,
         };
@@ -119,7 +121,10 @@ impl Space {
         // The status is local, so it follows a linearizable read. Otherwise it could lack a compaction.
         match session.client.member_status().await {
             Ok(status) => {
-                space.rejection = status.writes_refused;
+                // The limit of the store has a more precise remedy.
+                if status.store.max_bytes == 0 || status.store.bytes < status.store.max_bytes {
+                    space.rejection = status.writes_refused;
+                }
                 if status.store.max_bytes > 0 {
                     space.limits.push(Limit {
                         scope: Scope::Store,
@@ -156,16 +161,29 @@ impl Space {
         }
     }
 
-    pub(in crate::cli) async fn shortage(&self, session: &Session) -> Option<Shortage> {
-        if !self.has_puts {
-            return None;
+    /// Like `metcd put`, a single write can take the store beyond its limit.
+    pub(in crate::cli) fn add_only_put(&mut self, key: &[u8], value: &[u8]) {
+        self.add(key, Some(value));
+        for limit in &mut self.limits {
+            if limit.scope == Scope::Store && limit.used_bytes < limit.max_bytes {
+                limit.growth.values_mut().for_each(|growth| growth.needed_bytes = 0);
+            }
         }
+    }
+
+    /// Returns the limits that prevent the writes. Without one, warns of the limits that will reject later puts.
+    pub(in crate::cli) async fn shortage(&self, session: &Session) -> Option<Shortage> {
         let mut found = Vec::new();
         for limit in &self.limits {
             found.extend(self.shortage_of(limit, session).await);
         }
-        let exceeded = found.into_iter().reduce(Shortage::and);
-        exceeded.or_else(|| self.rejection.as_deref().map(Shortage::of_rejection))
+        if self.has_puts {
+            found.extend(self.rejection.as_deref().map(Shortage::of_rejection));
+        }
+        if found.is_empty() {
+            self.limits.iter().for_each(Limit::warn_if_filled);
+        }
+        found.into_iter().reduce(Shortage::and)
     }
 
     async fn shortage_of(&self, limit: &Limit, session: &Session) -> Option<Shortage> {
@@ -216,6 +234,24 @@ impl Limit {
             // A store at its limit rejects the puts of all clients.
             Scope::Store => used_bytes + growth.needed_bytes < self.max_bytes,
             Scope::Prefix | Scope::EachChild => used_bytes + growth.needed_bytes <= self.max_bytes,
+        }
+    }
+
+    fn warn_if_filled(&self) {
+        let name = match self.scope {
+            Scope::Store => "limits.max_store_bytes".to_owned(),
+            Scope::Prefix => format!("the quota of {}", argument(&self.prefix)),
+            // `used_bytes` can belong to another child.
+            Scope::EachChild => return,
+        };
+        if self
+            .growth
+            .values()
+            .any(|growth| self.used_bytes + growth.total_bytes >= self.max_bytes)
+        {
+            warn(&format!(
+                "warning: after these changes, {name} rejects puts until it is raised or the history expires"
+            ));
         }
     }
 
@@ -270,5 +306,16 @@ impl Limit {
         let separator = if self.prefix.starts_with(b"-") { " --" } else { "" };
         let prefix = argument(&self.prefix);
         format!("run `metcd{flags} quota set{scope}{separator} {prefix} {max}` as an administrator")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_memory_needs_memory_instead_of_a_higher_limit() {
+        let shortage = Shortage::of_rejection("the store has filled the memory: delete keys and compact the history, or add memory");
+        assert_eq!(shortage.remedy, "add memory");
     }
 }

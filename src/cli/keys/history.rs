@@ -248,16 +248,17 @@ pub(crate) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
     };
     let now = at(session, key, None).await?;
     let typed = session.key_as_typed(key);
-    let mut space = Space::read(session).await;
-    space.add(key, Some(&old.value));
-    if let Some(shortage) = space.shortage(session).await {
-        return Err(no_space::for_key(&shortage));
-    }
     let is_unchanged = now.as_ref().is_some_and(|now| now.value == old.value && now.lease.is_none());
     if is_unchanged {
         output::warn(&format!(
-            "warning: {typed} already has the value of revision {revision}, so nothing is restored: to undo a change, use the revision before it"
+            "warning: {typed} already has the value of revision {revision}, so nothing is restored by writing it again. To undo a change, \
+             use the revision before it"
         ));
+    }
+    let mut space = Space::read(session).await;
+    space.add_only_put(key, &old.value);
+    if let Some(shortage) = space.shortage(session).await {
+        return Err(no_space::for_key(session, &args.online, revision, &shortage));
     }
     let had_lease = old.lease.is_some() || now.as_ref().is_some_and(|now| now.lease.is_some());
     if args.online.dry_run {
@@ -280,7 +281,7 @@ pub(crate) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
     };
     let put = session.client.put_with(key, old.value, &options).await;
     let put = put.map_err(|error| match Shortage::of_error(&error) {
-        Some(shortage) => no_space::for_key(&shortage),
+        Some(shortage) => no_space::for_key(session, &args.online, revision, &shortage),
         None => error.into(),
     })?;
     if had_lease {

@@ -74,8 +74,13 @@ pub(in crate::cli) fn print_restore_hint(session: &Session, prefix: &[u8], optio
         "to undo this before the next compaction: metcd restore {options} {keys}{}",
         session.flags
     );
+    print_for(prefix, &text);
+}
+
+/// Prints a part of an undo hint.
+pub(in crate::cli) fn print_for(prefix: &[u8], text: &str) {
     match prefix.is_empty() {
-        true => warn(&text),
-        false => hint(&text),
+        true => warn(text),
+        false => hint(text),
     }
 }

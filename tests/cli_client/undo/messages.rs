@@ -42,7 +42,11 @@ fn dry_runs_distinguish_create_overwrite_and_delete() {
     let input = format!("{file}ttl=1\napp/a=2\n");
     let done = server.metcd_with(&["import", "--format=env", "--dry-run"], input.as_bytes());
     let lines = "create app/a\noverwrite app/b\noverwrite ttl\noverwrite app/a\n";
-    assert_output(&done, &format!("{lines}dry run: 1 created, 3 overwritten, 1 unchanged\n"), "");
+    assert_output(
+        &done,
+        &format!("{lines}dry run: 1 created, 3 overwritten, 1 unchanged\n"),
+        "ttl would lose its lease",
+    );
     let export = server.ok(&["export", "app/"]);
     let truncated = server.metcd_with(&["import", "--dry-run"], export.lines().next().unwrap().as_bytes());
     assert!(
@@ -122,6 +126,7 @@ fn a_restore_of_all_keys_asks_on_a_terminal_and_its_undo_command_works() {
         let shown = terminal.end();
         if flag == "--yes" || response == "y\r" {
             assert_eq!(values(&server), "a=1 b=1 ");
+            assert!(shown.contains("also reverts later writes"), "{shown}");
             let (_, undo) = shown.split_once("next compaction: ").expect(&shown);
             succeeds(&mut as_printed(undo.lines().next().unwrap(), dir.path()));
         }

@@ -73,6 +73,7 @@ fn the_advised_quotas_suffice_for_the_restore_and_for_other_writers() {
     prepare(&server, &["quota set app/ 100KiB --per-child", "quota set app/a/0 150KiB"]);
     let error = rejected(&server, &["restore", &good.flag]);
     assert!(!error.contains("Alternatively"), "a compaction would not suffice: {error}");
+    assert!(error.contains("history.retain") && error.contains("snapshot save"), "{error}");
     follow(&error, &[]);
     assert_result(&restore(&["restore", &good.flag], &server.url, &[]), 0, &[("written", 150)], "");
     assert!(values(&server) == good.values);
@@ -100,7 +101,7 @@ fn a_restore_can_use_the_last_byte_of_each_kind_of_quota() {
         // A repetition and a deletion need no space.
         assert_result(&restore(&["restore", &good.flag], &server.url, &[]), 0, &[("written", 0)], "");
         let result = restore(&["restore", "--revision=5"], &server.url, &["--delete-new"]);
-        assert_result(&result, 0, &[("deleted", 10)], "");
+        assert_result(&result, 0, &[("deleted", 10)], if quota == "app/a/" { "rejects puts" } else { "" });
     }
 }
 
@@ -197,4 +198,24 @@ fn an_import_from_the_history_is_not_advised_to_compact_its_source() {
     follow(&preview.stderr, &[("METCD_ENDPOINTS", &server.url)]);
     imports(&server, &[], export, 60);
     assert!(values(&server) == good.values);
+}
+
+#[test]
+fn a_single_value_can_fill_the_store_and_a_repetition_keeps_its_moment() {
+    let server = Server::start_with(&["--set=limits.max_store_bytes=1MiB"]);
+    assert_eq!(server.metcd_with(&["put", "a", "-"], &vec![b'v'; 600_000]).code, 0);
+    server.ok(&["del", "a"]);
+    let done = server.metcd(&["restore", "a", "--revision=2"]);
+    assert!(
+        done.code == 0 && done.stderr.contains("max_store_bytes rejects puts"),
+        "{}",
+        done.stderr
+    );
+    assert_eq!(server.ok(&["get", "a"]).len(), 600_000);
+    let done = server.metcd(&["restore", "a", "--at=0s"]);
+    assert!(
+        done.code == 1 && done.stderr.contains("again with --revision 4 instead of --at"),
+        "{}",
+        done.stderr
+    );
 }

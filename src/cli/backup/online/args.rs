@@ -51,6 +51,14 @@ impl OnlineArgs {
         self.at.is_some_and(|at| at.is_relative)
     }
 
+    /// Returns the instruction for another attempt that selects the same state.
+    pub(super) fn repetition(&self, revision: u64) -> String {
+        match self.has_relative_time() {
+            true => format!("run it again with --revision {revision} instead of --at"),
+            false => "run it again".to_owned(),
+        }
+    }
+
     /// The same command can later select a moment after the accident.
     pub(in crate::cli) fn note_relative_time(&self, revision: u64) {
         if let Some(at) = self.at

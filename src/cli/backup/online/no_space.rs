@@ -2,19 +2,40 @@
 //!
 //! The server advises a writer to compact the history. That would delete the values that a restore from the history needs.
 
+use super::args::OnlineArgs;
 use super::cluster::Cluster;
 use super::plan::OldKeys;
 use crate::cli::CliError;
+use crate::cli::client::Session;
 use crate::cli::client::args::prefix_flag;
 use crate::cli::import::space::Shortage;
 use crate::cli::io::output::argument;
 
 pub(super) const NOTHING_WRITTEN: &str = "Nothing was written";
-const KEEP_HISTORY: &str = "Do not compact the history, because the restore reads it";
 
-pub(in crate::cli) fn for_key(Shortage { cause, remedy, .. }: &Shortage) -> CliError {
+/// A restart or an administrator can take longer than the history lasts.
+fn keep_history(session: &Session, revision: u64) -> String {
+    format!(
+        "Do not compact the history, because the restore reads it. It also expires (history.retain), so before a delay, keep a copy with \
+         `metcd{} snapshot save FILE`, or export the keys with --revision {revision}",
+        session.flags
+    )
+}
+
+fn make_space(shortage: &Shortage, args: &OnlineArgs, revision: u64) -> String {
+    format!(
+        "To make space for the restore, {}, then {}",
+        shortage.remedy,
+        args.repetition(revision)
+    )
+}
+
+pub(in crate::cli) fn for_key(session: &Session, args: &OnlineArgs, revision: u64, shortage: &Shortage) -> CliError {
     CliError::Failed(format!(
-        "{cause}. {NOTHING_WRITTEN}. {KEEP_HISTORY}. First {remedy}, then repeat the restore"
+        "{}. {NOTHING_WRITTEN}. {}. {}",
+        shortage.cause,
+        keep_history(session, revision),
+        make_space(shortage, args, revision)
     ))
 }
 
@@ -22,9 +43,9 @@ pub(in crate::cli) fn for_key(Shortage { cause, remedy, .. }: &Shortage) -> CliE
 pub(super) fn for_prefix(cluster: &Cluster<'_>, old: &OldKeys, shortage: &Shortage, so_far: &str) -> CliError {
     let mut sentences = vec![shortage.cause.clone(), so_far.to_owned()];
     if old.is_from_history {
-        sentences.push(KEEP_HISTORY.to_owned());
+        sentences.push(keep_history(&cluster.session, old.revision));
     }
-    sentences.push(format!("First {}, then repeat the restore", shortage.remedy));
+    sentences.push(make_space(shortage, cluster.args, old.revision));
     if shortage.can_compaction_help {
         sentences.push(match old.is_from_history {
             true => through_snapshot(cluster, old.revision),

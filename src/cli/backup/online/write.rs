@@ -15,15 +15,16 @@ use crate::cli::io::output::{argument, warn};
 use crate::cli::keys::undo;
 use crate::client::Range;
 
-const NOT_ATOMIC: &str = "note: this restore is not atomic: clients see each of its transactions. After an interruption, run it again";
+const NOT_ATOMIC: &str = "note: this restore is not atomic: clients see each of its transactions";
 
 /// Restores the prefix, and prints the result. `current` is the result of [`Cluster::copy_current_keys`].
 pub(in crate::cli::backup) fn run(cluster: &Cluster<'_>, mut old: OldKeys, mut current: KeyCopy) -> Result<(), CliError> {
     let session = &cluster.session;
     cluster.args.note_relative_time(old.revision);
+    let again = cluster.args.repetition(old.revision);
     let expected = rehearse(cluster, &mut old, &mut current)?;
     if expected.has_changes() {
-        warn(NOT_ATOMIC);
+        warn(&format!("{NOT_ATOMIC}. After an interruption, {again}"));
     } else {
         warn_of_no_change(cluster, &expected);
     }
@@ -46,10 +47,14 @@ pub(in crate::cli::backup) fn run(cluster: &Cluster<'_>, mut old: OldKeys, mut c
     summary.print_notes(session, old.is_from_history);
     if summary.has_changes() {
         let deletion = if summary.created > 0 { " --delete-new" } else { "" };
+        undo::print_for(
+            cluster.prefix,
+            "note: the following command also reverts later writes of other clients, and restores no lease, so try it with --dry-run",
+        );
         undo::print_restore_hint(session, cluster.prefix, &format!("--revision {}{deletion}", cluster.start_revision));
     }
     if result.is_err() && cluster.interrupt.check().is_err() {
-        warn(&format!("interrupted: {}. Run the command again for the rest", summary.so_far()));
+        warn(&format!("interrupted: {}. To complete the restore, {again}", summary.so_far()));
     }
     result?;
     summary.show(session)
@@ -125,7 +130,8 @@ fn write(cluster: &Cluster<'_>, plan: &mut Plan<'_>) -> Result<(), CliError> {
         }
         let error = CliError::from(failure.error);
         return Err(CliError::Failed(format!(
-            "{error}: the {stopped}. Correct the cause, and run the command again for the rest"
+            "{error}: the {stopped}. Correct the cause, and {}",
+            cluster.args.repetition(plan.old.revision)
         )));
     }
     Ok(())

@@ -9,8 +9,8 @@ const MIN_BYTES_BETWEEN: u64 = 128 << 20;
 /// The same if the log holds little but large live values. A snapshot would free no space. It would only halve the restart time,
 /// which is a few seconds at this size.
 const LIVE_BYTES_BETWEEN: u64 = 1 << 30;
-/// The mean entry size that such a log needs. That many bytes of smaller entries are slow to replay.
-const MIN_LIVE_ENTRY_BYTES: u64 = 4 << 10;
+/// The number of entries up to which that applies, unless a count is configured. Many smaller entries are slow to replay.
+const MAX_LIVE_ENTRIES: u64 = 250_000;
 /// [`MIN_BYTES_BETWEEN`] for a witness. Its snapshot is tiny, and its disk is often small.
 const WITNESS_BYTES_BETWEEN: u64 = 32 << 20;
 /// Minimum interval between optional checkpoints, for example on a nearly full disk. Ten times the duration of the last checkpoint is used
@@ -153,8 +153,8 @@ impl CheckpointSchedule {
         // The state counts 64 bytes per version and the original size of a value, so small or compressed values outgrow their entries.
         let grown = since.state_bytes.saturating_sub(held);
         let is_live = grown >= since.log_bytes / 8 * 7 && grown <= since.log_bytes + since.log_bytes / 64;
-        let has_large_entries = since.log_bytes / since.entries >= MIN_LIVE_ENTRY_BYTES;
-        let bytes_between = if is_live && has_large_entries {
+        let is_short = since.entries <= MAX_LIVE_ENTRIES || self.snapshot_entries < UNLIMITED_ENTRIES;
+        let bytes_between = if is_live && is_short {
             self.live_bytes_between
         } else {
             self.min_bytes_between
@@ -398,7 +398,7 @@ mod tests {
         assert!(is_due(1024, 1025));
         assert!(is_due(128, 100), "a part of the log is compacted history");
         assert!(is_due(128, 150), "small values are slow to replay");
-        let small_entries = since(100_000, 128 * MIB, 128 * MIB);
+        let small_entries = since(300_000, 128 * MIB, 128 * MIB);
         assert!(CheckpointSchedule::new(u64::MAX, 0).is_due(small_entries, false, 0));
     }
 

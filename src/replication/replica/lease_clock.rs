@@ -17,10 +17,8 @@ use crate::state::reader::LeaseInfo;
 
 /// The part of the TTL after which a renewal is missed. A holder that sends it after half the TTL needs time to reach the leader.
 const MISSED_AFTER_PERCENT: u64 = 60;
-/// The total time for which renewals can wait for the withdrawal of kept records. A client that renews in turn falls behind by that much.
-const MAX_WAITED_MS: u64 = 1_000;
-/// The part of the time in which such waits do not count.
-const TOLERATED_WAIT_PERCENT: u64 = 10;
+/// The part of the time without a waiting renewal that is subtracted from the waits of a class.
+const FORGIVEN_PERCENT: u64 = 50;
 /// Maximum number of kept records of one class that become extensible per tick.
 const RELEASED_PER_TICK: usize = 2_000;
 
@@ -64,6 +62,14 @@ struct Class {
     is_owned: bool,
     /// The binary logarithm of the TTL.
     magnitude: u32,
+}
+
+impl Class {
+    /// Returns the total time for which renewals can wait for the withdrawal of kept records: 2 to 3 % of the TTL. A client that renews
+    /// in turn falls behind by that much.
+    fn max_waited_ms(self) -> u64 {
+        (1 << self.magnitude) / 32
+    }
 }
 
 /// An expiry that the replicated state has, or that a proposal can still add.
@@ -132,8 +138,8 @@ pub struct LeaseClock {
     extensible: BTreeSet<(u64, u64)>,
     /// (class, ID) of the leases with a kept record.
     kept: BTreeSet<(Class, u64)>,
-    /// The recent time for which renewals have waited for the withdrawal of kept records, up to [`MAX_WAITED_MS`].
-    waited_ms: u64,
+    /// The recent time for which renewals have waited for the withdrawal of kept records.
+    waited_ms: BTreeMap<Class, u64>,
     /// One TTL after the last late renewal. Its client can renew other leases late until then.
     late_holder_until_ms: u64,
     /// The leases whose record needs a withdrawal.
@@ -313,21 +319,27 @@ impl LeaseClock {
     /// renewals count as late, and the kept records of their classes become extensible.
     pub(super) fn limit_waits(&mut self, waiting: impl Iterator<Item = u64>, tick_ms: u64, now_ms: u64) {
         let classes: BTreeSet<Class> = waiting.filter_map(|id| self.record_of(id)?.kept).collect();
-        if classes.is_empty() {
-            self.waited_ms = self.waited_ms.saturating_sub(tick_ms * TOLERATED_WAIT_PERCENT / 100);
-            return;
-        }
-        self.waited_ms = (self.waited_ms + tick_ms).min(MAX_WAITED_MS);
-        if self.waited_ms < MAX_WAITED_MS {
-            return;
+        for (class, waited_ms) in &mut self.waited_ms {
+            if !classes.contains(class) {
+                *waited_ms = waited_ms.saturating_sub(tick_ms * FORGIVEN_PERCENT / 100);
+            }
         }
         for class in classes {
+            let waited_ms = self.waited_ms.entry(class).or_default();
+            *waited_ms = (*waited_ms + tick_ms).min(class.max_waited_ms());
+            if *waited_ms < class.max_waited_ms() {
+                continue;
+            }
             let similar = self.kept.range((class, 0)..=(class, u64::MAX)).take(RELEASED_PER_TICK);
             for id in similar.map(|(_, id)| *id).collect::<Vec<u64>>() {
                 self.update(id, |lease| {
                     if let Some(record) = &mut lease.record {
                         record.kept = None;
                         record.is_extensible = true;
+                    }
+                    // Otherwise the next record could be a kept one again.
+                    if lease.missed_ms <= now_ms {
+                        lease.missed_ms = 0;
                     }
                 });
                 self.note_waiting_renewal(id, now_ms);
@@ -389,6 +401,11 @@ impl LeaseClock {
             self.note_record(id, Record::new(covers_until_ms, false));
             self.unwanted.insert(id);
         }
+    }
+
+    /// Makes the lease [unrenewed](Self::unrenewed) at `at_ms`, unless a renewal arrives.
+    pub(super) fn expect_renewal(&mut self, id: u64, at_ms: u64) {
+        self.update(id, |lease| lease.missed_ms = at_ms);
     }
 
     /// Notes that the requested withdrawals must not wait for the next tick.

@@ -110,16 +110,14 @@ impl Leases {
 
 impl<F> Replica<F> {
     pub(super) fn note_lease_changes(&mut self, changes: Vec<LeaseChange>) {
-        let mut postponed = Vec::new();
         for change in changes {
             self.leases.clock.handle(change, self.now_ms);
             if let LeaseChange::Granted { id, ttl_ms: ttl_ms @ 1.. } = change
                 && self.leases.clock.contains(id)
             {
-                postponed.extend(self.note_grant_record(id, ttl_ms));
+                self.note_grant_record(id, ttl_ms);
             }
         }
-        self.propose_expiries(postponed);
         for renewal in std::mem::take(&mut self.leases.ending) {
             self.renew(renewal);
         }

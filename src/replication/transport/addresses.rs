@@ -8,10 +8,10 @@ use reqwest::Url;
 use super::error::url_of;
 use super::sender::Turn;
 
-/// Error code for a request to a member whose address a new member has taken over.
-pub(super) const RECEIVER_REPLACED: &str = "receiver_replaced";
 /// Error codes that indicate a different server at the peer's address.
-pub(super) const WRONG_SERVER_CODES: [&str; 3] = ["wrong_receiver", RECEIVER_REPLACED, "cluster_mismatch"];
+pub(super) const WRONG_SERVER_CODES: [&str; 2] = ["wrong_receiver", "cluster_mismatch"];
+/// Ends the detail of a `wrong_receiver` that needs no operator. With another code, an older sender would not try its next address.
+pub(super) const SUCCESSION: &str = "a new member has this address";
 
 /// The addresses of one peer. The current address is used until it fails.
 pub(super) struct PeerAddresses(Mutex<Inner>);

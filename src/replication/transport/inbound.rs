@@ -24,7 +24,7 @@ use serde_json::json;
 
 use super::{
     Busy, Identity, OUTDATED, PeerRejection, PeerService, SenderIdentity, Transport, TransportLimits,
-    addresses::RECEIVER_REPLACED,
+    addresses::SUCCESSION,
     checksum::{self, Corrupted},
     duplex::{self, Frame, FrameError},
     ride,
@@ -346,15 +346,12 @@ impl Inner {
         if addressing.to == self.identity.member {
             return Ok(());
         }
-        if self.service.may_succeed(addressing.to) {
-            let detail = format!("member {} now has the address of member {}", self.identity.member, addressing.to);
-            let code = RECEIVER_REPLACED;
-            return self.note(addressing, PeerRejection { code, detail });
-        }
-        let detail = format!(
-            "this is member {}, not {}: a peer URL is wrong",
-            self.identity.member, addressing.to
-        );
+        let cause = if self.service.may_succeed(addressing.to) {
+            SUCCESSION
+        } else {
+            "a peer URL is wrong"
+        };
+        let detail = format!("this is member {}, not {}: {cause}", self.identity.member, addressing.to);
         self.note(
             addressing,
             PeerRejection {

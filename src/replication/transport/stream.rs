@@ -19,7 +19,7 @@ use tokio::time::sleep_until;
 
 use super::{
     MEMBER_REMOVED, PeerEvents, TransportLimits,
-    addresses::{RECEIVER_REPLACED, WRONG_SERVER_CODES},
+    addresses::{SUCCESSION, WRONG_SERVER_CODES},
     duplex::{Duplex, DuplexEvent},
     http::Client,
     link::{Destination, Link},
@@ -387,7 +387,7 @@ impl RejectionLog {
         // A removed member learns from these rejections when it can stop.
         if code == MEMBER_REMOVED || code == LEAVING {
             tracing::info!(peer, code, detail, "request of a removed member was rejected");
-        } else if code == UNKNOWN || code == RECEIVER_REPLACED {
+        } else if code == UNKNOWN || detail.ends_with(SUCCESSION) {
             // Until a member has learned of a replacement, it rejects the new member and sends to the old one.
             tracing::info!(peer, code, detail, "request between peers was rejected");
         } else {

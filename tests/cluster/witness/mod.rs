@@ -222,3 +222,25 @@ async fn lost_member_is_replaced_only_by_a_member_with_its_role() {
     let manual = json!({ "peer_url": "http://127.0.0.1:1", "witness": true });
     assert_error(&cluster.call(Method::POST, 1, "/members", Some(manual)).await, 400, "metcd witness");
 }
+
+#[tokio::test]
+#[ignore = "extended: a removal and a recovery"]
+async fn removed_data_member_can_be_recovered() {
+    let mut cluster = start_pair(Setup::default()).await;
+    assert!(cluster.put(2, "key", "value").await.unwrap().is_success());
+    eventually("the removal", SOON, async || {
+        matches!(crate::membership::remove(&cluster, 1, 2).await.0, 200 | 404).then_some(())
+    })
+    .await;
+    cluster.node(2).ended(SOON).await;
+    cluster.nodes.iter_mut().for_each(|node| node.kill());
+    let node = cluster.node(2);
+    let mut recover = program(METCD);
+    recover.args(["recover", "--force-new-cluster", "--data-dir"]).arg(&node.data_dir);
+    let output = recover.output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    node.start();
+    cluster.ready(2).await;
+    assert_eq!(cluster.get(2, "key").await, (200, "value".to_owned()));
+    assert!(cluster.put(2, "key", "new").await.unwrap().is_success());
+}

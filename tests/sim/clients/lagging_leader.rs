@@ -148,3 +148,37 @@ fn concurrent_removals_keep_the_quorum() {
     assert_eq!(trial.reader(leader).removed().len(), 1);
     assert!(trial.world.write_through(&[leader]));
 }
+
+/// The one outage that the simulation tolerates. Until its apply of the removal, the leader commits with the removed member and the witness.
+#[test]
+fn removed_member_has_all_entries_if_the_witness_outruns_the_last_copy() {
+    const WITNESS: usize = 2;
+    let mut trial = Trial::new(3, true);
+    trial.world.plan.snapshot_entries = 5;
+    trial.world.plan.keep_entries = 0;
+    trial.world.hold(WITNESS);
+    trial.world.release(WITNESS);
+    trial.pass(5 * SECOND);
+    let leader = trial.world.leader().unwrap();
+    let removed = 1 - leader;
+    let id = removed as u64 + 1;
+    assert!(!trial.world.is_last_copy_outrun());
+    trial.world.oracle.removals.insert(id);
+    trial.administer(leader, LeaderRequest::Remove { id, force: false });
+    trial.world.machines[leader].impaired.is_disk_hung = true;
+    trial
+        .world
+        .wait_for("the removal", |world| world.has_voters(removed, &[leader, WITNESS]));
+    for _ in 0..20 {
+        trial.world.probe(leader, SECOND);
+        trial.pass(50 * MS);
+    }
+    trial.world.kill(leader, 0);
+    trial.world.stall_storage(false);
+    trial.world.release(leader);
+    trial.pass(10 * SECOND);
+    assert!(trial.world.is_last_copy_outrun());
+    assert!(trial.world.last_index(removed) >= trial.world.oracle.raft.committed_index());
+    trial.world.abandon_requests();
+    trial.world.oracle.check_end().unwrap();
+}

@@ -30,6 +30,8 @@ use crate::state::reader::LeaseInfo;
 const RECORDED_PER_TICK: usize = 2_000;
 /// From this TTL, a punctual holder has time for one commit, and a restart of the TTL would be the greater harm.
 const LONG_TTL_MS: u64 = 60_000;
+/// Time after a slow grant in which its first renewal needs no commit. etcd's Go client waits only 5 s for that response.
+const FIRST_RENEWAL_MS: u64 = 2_000;
 /// Time for a holder to find a new leader and renew, in election timeouts.
 const GRACE_ELECTIONS: u64 = 5;
 /// The time that a new leader adds to each record. 0.4.0 adds half of its election timeout, which is the same by default.
@@ -122,29 +124,26 @@ impl<F> Replica<F> {
         }
     }
 
-    /// Notes the record that a grant has written. Returns a later record if the caller must propose one.
-    pub(super) fn note_grant_record(&mut self, id: u64, ttl_ms: u64) -> Option<LeaseExpiry> {
+    /// Notes the record that a grant has written.
+    pub(super) fn note_grant_record(&mut self, id: u64, ttl_ms: u64) {
         if self.reader.feature_level() < level::RECORDED_LEASE_EXPIRY {
-            return None;
+            return;
         }
         // Without a record in the state, a proposal for an earlier lease with this ID can still add one.
         let ends_ms = self.reader.lease_expiry(id).unwrap_or(0);
         let covers_until_ms = self.covers_until(ends_ms, ttl_ms);
         let cluster_ms = self.core.stamp().0;
-        if ttl_ms >= LONG_TTL_MS
-            && ends_ms != 0
-            && self.runs_lease_clock()
+        if is_kept_record(ends_ms, ttl_ms)
+            // After a slow commit, the record is too early for a client that counts the TTL from the response.
+            && cluster_ms <= covers_until_ms
             // A withdrawal for an earlier lease with this ID would remove the record unnoticed.
             && !self.leases.withdrawals.values().any(|ids| ids.contains(&id))
             && let Some(lease) = self.reader.lease(id)
         {
-            self.leases.clock.note_record(id, Record::kept(covers_until_ms, &lease));
-            if cluster_ms <= covers_until_ms && is_kept_record(ends_ms, ttl_ms) {
-                return None;
-            }
-            // The commit was slow, and its client counts the TTL from the response. Or the time looks like another kind by chance.
-            let ends_ms = Some(Kind::Final.recorded_time(cluster_ms.saturating_add(ttl_ms), ttl_ms));
-            return Some(LeaseExpiry { id, ends_ms });
+            return self.leases.clock.note_record(id, Record::kept(covers_until_ms, &lease));
+        }
+        if ttl_ms >= LONG_TTL_MS {
+            self.leases.clock.expect_renewal(id, self.now_ms + FIRST_RENEWAL_MS);
         }
         self.leases.clock.note_premature_record(id, covers_until_ms);
         // The grants of one tick share a withdrawal, unless a slow commit has used up a part of the covered time.
@@ -152,7 +151,6 @@ impl<F> Replica<F> {
         if cluster_ms.saturating_sub(granted_ms) > self.options.tick_ms {
             self.leases.clock.hurry_withdrawal();
         }
-        None
     }
 
     /// Withdraws the unwanted records and writes the missing ones. Called on every tick.
@@ -176,16 +174,25 @@ impl<F> Replica<F> {
         let settled_ms = self.leases.delay.settled_ms(self.now_ms);
         let mut changes = Vec::new();
         for lease in self.leases.clock.unrenewed(RECORDED_PER_TICK, settled_ms) {
-            let kind = if self.leases.clock.has_late_holder(self.now_ms) {
+            let left_ms = lease.ends_ms.saturating_sub(self.now_ms).min(lease.ttl_ms);
+            // Only the record of a slow grant is written this early.
+            let is_kept = lease.ttl_ms >= LONG_TTL_MS && !lease.may_be_punctual && left_ms > lease.ttl_ms / 2;
+            let kind = if is_kept {
+                Kind::Final
+            } else if self.leases.clock.has_late_holder(self.now_ms) {
                 Kind::Extended
             } else if lease.may_be_punctual {
                 Kind::Provisional
             } else {
                 Kind::Final
             };
-            let left_ms = lease.ends_ms.saturating_sub(self.now_ms).min(lease.ttl_ms);
             let ends_ms = kind.recorded_time(cluster_ms.saturating_add(left_ms), lease.ttl_ms);
-            let record = Record::new(self.covers_until(ends_ms, lease.ttl_ms), kind != Kind::Extended);
+            let covers_until_ms = self.covers_until(ends_ms, lease.ttl_ms);
+            let record = if is_kept && let Some(info) = self.reader.lease(lease.id) {
+                Record::kept(covers_until_ms, &info)
+            } else {
+                Record::new(covers_until_ms, kind != Kind::Extended)
+            };
             self.leases.clock.note_record(lease.id, record);
             changes.push(LeaseExpiry {
                 id: lease.id,
@@ -196,7 +203,7 @@ impl<F> Replica<F> {
     }
 
     /// Returns the sequence number of the proposal, unless there are no changes.
-    pub(super) fn propose_expiries(&mut self, leases: Vec<LeaseExpiry>) -> Option<u64> {
+    fn propose_expiries(&mut self, leases: Vec<LeaseExpiry>) -> Option<u64> {
         if leases.is_empty() {
             return None;
         }

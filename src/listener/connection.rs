@@ -212,6 +212,7 @@ async fn serve_http<S: HttpService>(
         remote: client,
         stats: shared.stats.clone(),
         secure: matches!(socket, Either::Right(_)).then_some(OverTls),
+        can_be_downgraded,
     };
     let io = Watched::new(socket, activity.clone(), &shared.limits);
     let connection = http.serve_connection(TokioIo::new(io), service);
@@ -228,6 +229,7 @@ struct Tracked<S> {
     exposes_remote: bool,
     stats: Arc<ServeStats>,
     secure: Option<OverTls>,
+    can_be_downgraded: bool,
 }
 
 /// gRPC requests have no body timeout here, because a stream can be idle for days.
@@ -255,6 +257,9 @@ impl<S: HttpService> hyper::service::Service<Request<Incoming>> for Tracked<S> {
         }
         if let Some(secure) = self.secure {
             request.extensions_mut().insert(secure);
+        }
+        if self.can_be_downgraded && request.version() != Version::HTTP_2 {
+            request.extensions_mut().insert(hold::Downgraded);
         }
         TrackedFuture {
             inner: Oneshot::new(self.inner.clone(), request),

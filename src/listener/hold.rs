@@ -21,6 +21,10 @@ const PREFACE_START: &[u8; 3] = b"PRI";
 /// The unread preface keeps a socket readable, so a disconnect can only be polled.
 const DISCONNECT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Request extension for a TLS connection whose client may have got HTTP/1.1 only because of the hold.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Downgraded;
+
 /// Whether a listener delays HTTP/2 connections. By default it does not.
 #[derive(Debug, Default)]
 pub(crate) struct Http2Hold(watch::Sender<bool>);

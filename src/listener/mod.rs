@@ -76,6 +76,7 @@ pub(crate) use budget::{Admission, Charge, ResponseBudget, SMALL_BYTES, charge_c
 pub use connection::HttpService;
 pub use connection::{Background, OverTls, WriteTimeout};
 use connection::{ConnectionPermit, Protocol, run_connection};
+pub(crate) use hold::Downgraded;
 use io::TCP_USER_TIMEOUT;
 use limits::background_turns;
 pub use limits::{OpenFiles, ServeLimits};

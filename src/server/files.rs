@@ -1,6 +1,6 @@
 //! Validates the files that a configuration refers to.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -9,7 +9,7 @@ use super::reload::Schedule;
 use super::{ServerError, backup_destination, certificate, first_admin, join, peer_tls};
 use crate::config::Config;
 use crate::tls::{
-    Description, describe_ca_pem, describe_pem, describe_server_pem, expired_lists, unsupported_by_peers, unsupported_in_ca_file,
+    Description, describe_ca_pem, describe_pem, describe_server_pem, expired_lists, unsupported_in_ca_file, unsupported_in_chain,
 };
 
 /// Returns an error for each unusable file.
@@ -41,6 +41,11 @@ pub fn certificate_warnings(config: &Config) -> Vec<String> {
     warnings.extend(flaws("tls.peer.cert", &config.tls_peer.cert, describe_pem));
     warnings.extend(flaws("cluster.join_ca", &config.cluster.join_ca, describe_ca_pem));
     warnings.extend(trust_warnings(config));
+    warnings.extend(unsupported_peer_chains(config));
+    // The CA of the clients has usually issued the certificate of the server too.
+    if let (Some(cert), Some(ca)) = (&config.tls_client.cert, &config.tls_client.ca) {
+        warnings.extend(unsupported_chain("tls.client.cert", cert, ca));
+    }
     warnings
 }
 
@@ -48,13 +53,28 @@ pub fn certificate_warnings(config: &Config) -> Vec<String> {
 pub(crate) fn unsupported_certificates(config: &Config) -> Vec<String> {
     // The certificates of the clients are unknown, so each feature of their CA counts.
     let mut found = flaws("tls.client.ca", &config.tls_client.ca, unsupported_in_ca_file);
-    let read = |file: &PathBuf| std::fs::read(file).unwrap_or_default();
-    if let (Some(cert), Some(ca)) = (&config.tls_peer.cert, &config.tls_peer.ca)
-        && let Some(cause) = unsupported_by_peers(&read(cert), &read(ca))
-    {
-        found.push(format!("tls.peer.cert: the peers would reject {}, because {cause}", cert.display()));
-    }
+    found.extend(unsupported_peer_chains(config));
     found
+}
+
+fn unsupported_peer_chains(config: &Config) -> impl Iterator<Item = String> {
+    let separate = config.as_etcd.as_ref().and_then(|etcd| etcd.peer_client.as_ref());
+    let chains = [
+        ("tls.peer.cert", config.tls_peer.cert.as_ref()),
+        ("--peer-client-cert-file", separate.map(|(cert, _key)| cert)),
+    ];
+    chains
+        .into_iter()
+        .filter_map(|(key, cert)| unsupported_chain(key, cert?, config.tls_peer.ca.as_ref()?))
+}
+
+fn unsupported_chain(key: &str, cert: &Path, ca: &Path) -> Option<String> {
+    // `problems` reports unreadable files.
+    let cause = unsupported_in_chain(&std::fs::read(cert).ok()?, &std::fs::read(ca).ok()?)?;
+    Some(format!(
+        "{key}: members and the command line reject {}, because {cause}",
+        cert.display()
+    ))
 }
 
 /// Returns the problems of the CA files and the revocation lists.

@@ -3,15 +3,14 @@
 use std::net::IpAddr;
 
 use time::OffsetDateTime;
-use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use tokio_rustls::rustls::server::ParsedCertificate;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 use x509_parser::x509::X509Version;
 
 use super::anchors::{Anchors, can_sign, parse};
+use super::chain::verify_name;
 use super::pem::leading_certificates;
 use super::time::now;
 use super::trust::verify_server;
@@ -66,8 +65,8 @@ pub(crate) fn unsupported_in_ca_file(pem: &[u8]) -> Vec<Description> {
     all.iter().filter_map(|certificate| parse(certificate).ok()).map(describe).collect()
 }
 
-/// Returns the unsupported feature for which a peer with this CA file would reject the chain. Both arguments are PEM.
-pub(crate) fn unsupported_by_peers(chain: &[u8], ca: &[u8]) -> Option<Unsupported> {
+/// Returns the unsupported feature for which a verifier with this CA file would reject the chain. Both arguments are PEM.
+pub(crate) fn unsupported_in_chain(chain: &[u8], ca: &[u8]) -> Option<Unsupported> {
     let anchors = Anchors::new(leading_certificates(ca)).ok()?;
     let chain = leading_certificates(chain);
     let (leaf, intermediates) = chain.split_first()?;
@@ -91,9 +90,7 @@ pub fn describe_server_pem(pem: &[u8], host: &str) -> Vec<Description> {
     if server.names.is_empty() {
         // `describe` does not require names of a CA, and `openssl req -x509` marks self-signed server certificates as CAs.
         server.flaws.extend(server.is_ca.then(|| NO_NAMES.to_owned()));
-    } else if let (Ok(parsed), Ok(name)) = (ParsedCertificate::try_from(certificate), ServerName::try_from(host))
-        && verify_server_name(&parsed, &name).is_err()
-    {
+    } else if ServerName::try_from(host).is_ok_and(|name| verify_name(certificate, &name).is_err()) {
         server.flaws.push(format!(
             "it is not valid for the advertised host {host}, only for {}",
             server.names.join(", ")

@@ -28,7 +28,7 @@ pub use policy::{Policy, cipher_suites};
 
 pub use connect::{Connection, Connector, Socket, secure};
 pub use describe::{Description, describe, describe_ca_pem, describe_pem, describe_server_pem};
-pub(crate) use describe::{unsupported_by_peers, unsupported_in_ca_file};
+pub(crate) use describe::{unsupported_in_ca_file, unsupported_in_chain};
 pub use files::{CertError, CertFiles, Contents, Usable};
 pub use issue::{Authority, IssueError, Issued, SERVER_DAYS, self_signed};
 pub use peer::{PeerFiles, PeerKeyError, PeerKeys, Verification};

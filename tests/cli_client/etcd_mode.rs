@@ -373,6 +373,9 @@ fn member_without_its_peers_serves_http_and_delays_the_handshake_of_grpc() {
             socket.set_nonblocking(false).unwrap();
         }
         assert!(get("/livez").contains("connection: close"));
+        let call = format!("{url}/etcdserverpb.Watch/Watch");
+        let through_proxy = curl(dir, &["-i", "--no-fail", "-Hcontent-type: application/grpc", "-d", "", &call]).unwrap();
+        assert!(through_proxy.starts_with("HTTP/1.1 503"), "{through_proxy}");
 
         let _peer = peer.start(dir);
         for (_, frames) in &mut connections {

@@ -80,6 +80,7 @@ impl Files {
         for flag in ["cert-file=own.pem", "key-file=own.key", "trusted-ca-file=ca.pem"] {
             command.args([format!("--{flag}"), format!("--peer-{flag}")]);
         }
+        command.args(["--peer-client-cert-file=own.pem", "--peer-client-key-file=own.key"]);
         run(command.current_dir(&self.0), b"")
     }
 
@@ -374,7 +375,11 @@ fn unsupported_name_constraint_is_named_with_a_working_remedy() {
         files.create("ca", EC, "ca", &format!("{supported},{constraint}"));
         files.create("own", EC, "ca", names);
         let text = files.check_as_etcd().text();
-        for start in ["problem: tls.client.ca", "problem: tls.peer.cert"] {
+        for start in [
+            "problem: tls.client.ca",
+            "problem: tls.peer.cert",
+            "problem: --peer-client-cert-file",
+        ] {
             assert!(text.lines().any(|line| line.starts_with(start) && line.contains(&cause)), "{text}");
         }
         let (_running, ports) = files.serve(1);
@@ -392,6 +397,11 @@ fn unsupported_name_constraint_is_named_with_a_working_remedy() {
     let (_running, ports) = files.serve(1);
     assert_eq!(files.is_accepted("outside", ports), [false; 2]);
     files.expect_log("CA:TRUE, which is not supported below a CA with name constraints");
+    files.configure("outside", "ca.pem", "");
+    let (_, text) = files.check();
+    for key in ["tls.client.cert", "tls.peer.cert"] {
+        assert!(text.lines().any(|line| line.contains(key) && line.contains("CA:TRUE")), "{text}");
+    }
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! The `grpc.health.v1` service. As in etcd, the whole server (the empty name) is `SERVING` while the process runs, so that a liveness
 //! probe does not restart all members after a quorum loss. The service [`READINESS`] has the result of `/readyz`.
+//! With etcd's command line, no call arrives before the member has joined its cluster.
 
 use std::time::Duration;
 

@@ -17,8 +17,8 @@ use crate::state::watch::{Changes, PrevValues, WatchFilter, WatchMark, Watcher};
 
 /// Time for the read barrier of an idle watch. It outlasts an election. Clients expect a message within 15 s.
 const CURRENT_WITHIN: Duration = Duration::from_secs(3);
-/// Interval at which [`Watch::confirm_with_leader`] checks that the member still has a leader.
-const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Delay before [`Watch::confirm_with_leader`] repeats a failed read barrier.
+const BARRIER_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// A requested watch that has not read the store yet.
 pub struct NewWatch {
@@ -147,27 +147,21 @@ impl Watch {
         self.permit.access().confirm(&self.caller, Request::Range(&self.span))
     }
 
-    /// Like [`confirm`](Self::confirm), after this member has applied each earlier revocation. Without a leader, the local state decides,
-    /// as it does for a serializable read.
+    /// Like [`confirm`](Self::confirm), after this member has applied each earlier revocation. Outlasts a quorum loss.
     pub(crate) async fn confirm_with_leader(&self) -> Result<(), FailedRequest> {
-        let api = &self.permit.api;
-        let caught_up = async {
-            // A member that is stopping or quarantined reports that in the next read.
-            while let Err(failed) = api.0.access.catch_up(Instant::now() + api.0.config.limits.max_timeout).await
-                && matches!(failed.rejection, RequestError::Unavailable(Unavailable::Timeout(_)))
-            {}
-        };
-        let isolated = async {
-            while api.is_led() {
-                sleep(LEADER_CHECK_INTERVAL).await;
+        use Unavailable::{NoLeader, NotReady, Timeout};
+        let access = self.permit.access();
+        loop {
+            let caught_up = tokio::select! {
+                caught_up = access.catch_up(Instant::now() + self.permit.api.0.config.limits.max_timeout) => caught_up,
+                () = access.shutting_down() => Err(Unavailable::ShuttingDown.into()),
+            };
+            let Err(failed) = caught_up else { return self.confirm() };
+            if !matches!(failed.rejection, RequestError::Unavailable(NoLeader | NotReady(_) | Timeout(_))) {
+                return Err(failed);
             }
-        };
-        tokio::select! {
-            () = caught_up => {}
-            () = isolated => {}
-            () = api.0.access.shutting_down() => {}
+            sleep(BARRIER_RETRY_DELAY).await;
         }
-        self.confirm()
     }
 
     /// Like [`next`](Self::next), but `None` also means that this member is current. An isolated or stalled member has no events

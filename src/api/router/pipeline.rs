@@ -32,7 +32,7 @@ use crate::api::http::watch::{NotStarted, START_WITHIN};
 use crate::api::http::{credentials, problem, respond};
 use crate::api::{Caller, ClaimedUser, etcd};
 use crate::config::Config;
-use crate::listener::Remote;
+use crate::listener::{Downgraded, Remote};
 use crate::telemetry::ACCESS_TARGET;
 
 /// The response to a request that is being served.
@@ -145,6 +145,10 @@ impl Pipeline {
 
     /// Responds to the requests that need no handler or cannot have one yet. For all others, authenticates the caller and calls the handler.
     async fn dispatch(self: &Arc<Self>, exchange: &Exchange<'_>, target: Result<Target, ApiError>, body: RequestBody) -> Reply {
+        // gRPC clients take 503 as `UNAVAILABLE`, and the other errors of an HTTP route as final.
+        if is_downgraded_grpc(&exchange.parts) {
+            return Err(self.startup.not_ready());
+        }
         let target = target?;
         let route = target.route;
         let parts = &exchange.parts;
@@ -351,6 +355,12 @@ impl Pipeline {
         }
         response
     }
+}
+
+/// Returns whether a proxy has forwarded a gRPC call over HTTP/1.1, which a starting member has selected.
+fn is_downgraded_grpc(parts: &Parts) -> bool {
+    let is_grpc = |content_type: &HeaderValue| content_type.as_bytes().starts_with(b"application/grpc");
+    parts.extensions.get::<Downgraded>().is_some() && parts.headers.get(header::CONTENT_TYPE).is_some_and(is_grpc)
 }
 
 /// Returns whether the request can create users or enable authentication. Client addresses are needed from then on.

@@ -71,8 +71,11 @@ async fn new_watch_on_an_isolated_member_keeps_the_others() {
     let mut client = connect(&mut cluster, Some(&guest));
     cluster.links.isolate(1, &[2, 3]);
     let stream = client.open(WATCH);
-    client.send(stream, WATCH_HISTORY_OF_A);
-    assert_eq!([(); 2].map(|()| next(&mut client, stream)), ["created", "events"]);
+    let history = client.open(WATCH);
+    for (stream, request) in [(stream, WATCH_A), (history, WATCH_HISTORY_OF_A)] {
+        client.send(stream, request);
+        assert_eq!(next(&mut client, stream), "created");
+    }
 
     // Member 1 does not know this permission, and must not reject the watch.
     administer(
@@ -90,8 +93,11 @@ async fn new_watch_on_an_isolated_member_keeps_the_others() {
     let other = client.open(WATCH);
     client.send(other, WATCH_B);
     assert_eq!(client.wait(other, |_| false).status, UNAVAILABLE);
+    // The member could have missed a revocation.
+    client.expect_messages(history, 0);
 
     cluster.links.heal();
+    assert_eq!(next(&mut client, history), "events");
     assert_eq!(next(&mut client, stream), "created");
     administer(&cluster, 2, &root, "kv/put", json!({ "key": "YQ==" })).await;
     assert_eq!(next(&mut client, stream), "events");

@@ -65,6 +65,9 @@ var requests = map[string]string{
 // endless calls stay open on a healthy member.
 var endless = []string{"Watch", "LeaseKeepAlive", "Lock", "Campaign", "Observe"}
 
+// local calls need no quorum, or have a request that is rejected without one.
+var local = []string{"Status", "Hash", "HashKV", "Snapshot", "Defragment", "Downgrade", "MemberAdd"}
+
 // methods has each method of etcd's API, by its name without the service.
 var methods = func() map[string]protoreflect.MethodDescriptor {
 	all := map[string]protoreflect.MethodDescriptor{}

@@ -40,8 +40,6 @@ var differences = []struct{ pattern, reason string }{
 	{`no quorum, LeaseLeases: continues, etcd: served`, "the list of leases is linearizable"},
 	{`no quorum, (LeaseTimeToLive|Member(Remove|Promote|Update)): (served|continues), etcd: `,
 		"a leader can respond from its own state until it notices the quorum loss, and either member can be the leader"},
-	{`no quorum, (Status|Hash|HashKV|Snapshot|Defragment|Downgrade|MemberAdd|AuthDisable): continues, etcd: served`,
-		"a concurrent call has put a change of users into the log, which delays all later calls"},
 	{`no quorum, Alarm: served, etcd: continues`, "alarms are not in the log"},
 	{`Observe: continues, etcd: OK`, "etcd ends the stream without an error if its read times out"},
 	{`full store, Proclaim: served, etcd: Unknown: .*space exceeded`, "a caller that does not lead causes no write"},
@@ -85,6 +83,12 @@ func (r *run) cross(ctx context.Context, conn *grpc.ClientConn, condition string
 		time.AfterFunc(patience, cancel)
 		calls.Wait()
 	}
+}
+
+func (r *run) hasOutcomes(condition string, names []string) bool {
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	return !slices.ContainsFunc(names, func(name string) bool { return r.outcomes[cell{condition, name}] == "" })
 }
 
 func atOnce(string) {}
@@ -183,7 +187,12 @@ func (r *run) observe(t *testing.T, server string, withAuth bool) {
 	subject.start()
 	ctx, conn = subject.session(withAuth)
 	peer.stop(syscall.SIGKILL)
-	r.cross(ctx, conn, "no quorum", atOnce)()
+	r.cross(ctx, conn, "no quorum", func(name string) {
+		// An unconfirmed change of users delays all later calls, also those that need no quorum.
+		for methods[name].Parent().Name() == "Auth" && !r.hasOutcomes("no quorum", local) {
+			time.Sleep(20 * time.Millisecond)
+		}
+	})()
 
 	opened.Add(len(methods))
 	wait = r.cross(ctx, conn, "stopping without a quorum", func(string) { opened.Done() })

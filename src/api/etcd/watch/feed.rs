@@ -17,7 +17,7 @@ pub(super) enum Attempt {
         watch: Box<Watch>,
         revision: u64,
     },
-    /// The permission is unknown until this member has caught up with a leader.
+    /// This member must first catch up with a leader.
     Undecided(RequestError),
     Failed(RequestError),
 }
@@ -36,7 +36,7 @@ pub(super) async fn open(handlers: Handlers, filter: WatchFilter, from: Option<u
         return not_admitted(failed.rejection);
     }
     let opened = open_locally(&handlers, &call.read(true), filter, from).await;
-    opened.unwrap_or_else(|failed| Attempt::Failed(failed.rejection))
+    opened.unwrap_or_else(|failed| not_admitted(failed.rejection))
 }
 
 fn not_admitted(rejection: RequestError) -> Attempt {

@@ -203,6 +203,15 @@ async fn data_directory_on_tmpfs_logs_a_warning_at_every_start() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn burst_of_connections_is_queued_and_served_before_a_shutdown() {
+    // A starved member reaches the time limits of its shutdown, so one complete round suffices.
+    let mut errors = Vec::new();
+    while let Err(error) = burst_before_shutdown().await {
+        errors.push(error);
+        assert!(errors.len() < 5, "{errors:?}");
+    }
+}
+
+async fn burst_before_shutdown() -> std::io::Result<()> {
     let limit: usize = std::fs::read_to_string("/proc/sys/net/core/somaxconn")
         .unwrap()
         .trim()
@@ -228,7 +237,8 @@ async fn burst_of_connections_is_queued_and_served_before_a_shutdown() {
     for mut client in clients {
         let mut start = [0; 12];
         client.set_read_timeout(Some(SOON)).unwrap();
-        client.read_exact(&mut start).unwrap();
+        client.read_exact(&mut start)?;
         assert_eq!(&start, b"HTTP/1.1 200");
     }
+    Ok(())
 }

@@ -209,7 +209,7 @@ configuration! {
         sync: bool, default true, Bool;
     }
     store: StoreConfig in "store" {
-        /// Storage backend of the key-value store. Cannot be changed for an existing data directory.
+        /// Storage backend of the key-value store. Another explicit value changes the store of an existing member at its start.
         /// "memory" is rebuilt from the snapshot and the log at each start, "sled" only after a crash.
         /// "rocksdb" requires a build with `--features rocksdb`.
         backend: StoreBackend, default "memory", Choice(StoreBackend::NAMES);

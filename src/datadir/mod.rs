@@ -79,7 +79,7 @@ pub enum DataDirError {
     #[error("data directory {path} is in use by {holder}: stop that process, or choose another --data-dir")]
     InUse { path: String, holder: String },
     /// The directory contains unrelated files.
-    #[error("{path} is not a metcd data directory: it contains {found} and no identity.toml: choose another --data-dir, or empty this one")]
+    #[error("{path} is not a metcd data directory: it contains {found} and no identity.toml: choose another --data-dir")]
     Foreign { path: String, found: String },
     /// etcd has the current data.
     #[error(

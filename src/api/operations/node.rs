@@ -404,7 +404,10 @@ impl Node {
             return Some(Unavailable::Quarantined(reason).to_string());
         }
         let Some(leader) = self.shared.leader() else {
-            return Some("no leader is known".into());
+            return Some(match self.shared.unreached.rejections.lasting() {
+                Some(rejection) => format!("no leader is known, and {rejection}"),
+                None => "no leader is known".into(),
+            });
         };
         if self.shared.is_witness && (!view.is_led || view.role == Role::Leader) {
             return Some("this witness has no contact with a leader that stores data".into());

@@ -399,7 +399,8 @@ fn what_next(dir: &Path, new: &BTreeMap<u64, Member>, there: &BTreeMap<u64, Memb
     let endpoints = running.values().map(Member::client_url).collect::<Vec<_>>().join(",");
     let environment = format!("export METCD_ENDPOINTS={endpoints} METCD_CACERT={dir}/ca.pem METCD_TOKEN=$(cat {dir}/{ROOT_TOKEN})");
     if there.is_empty() {
-        text += &format!("Copy each directory to its machine and start the member:  metcd serve --config member{id}/metcd.toml\n");
+        text += "Copy each directory to its machine. With the package, install its files in /etc/metcd and start the service.\n";
+        text += &format!("Without a service, start the member:  metcd serve --config member{id}/metcd.toml\n");
         text += &format!("Then:  curl -K {dir}/curlrc {endpoint}/hello -XPUT -d world\n  or:  {environment}\n");
         text += &format!("Store {dir}/ca-key.pem offline: this key can impersonate any member. {dir}/{ROOT_TOKEN} gives full access.\n");
     } else {

@@ -98,7 +98,7 @@ const GROUPS: &[Group] = &[
     (Ignored("metcd always uses pre-vote and checks each membership change"), &[
         ("pre-vote", Bool), ("strict-reconfig-check", Bool), ("initial-election-tick-advance", Bool), ("max-learners", Number),
     ]),
-    (Ignored("metcd has no lease checkpoints: a restart or a leader change resets each TTL"), &[
+    (Ignored("metcd has no lease checkpoints: a restart or a leader change can reset the TTL of a short or renewed lease"), &[
         ("enable-lease-checkpoint", Bool), ("enable-lease-checkpoint-persist", Bool),
     ]),
     (Ignored("metcd has no downgrade mode"), &[("downgrade-check-time", Duration)]),

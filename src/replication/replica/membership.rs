@@ -466,7 +466,7 @@ impl<F> Replica<F> {
         if rest.is_empty() {
             return Poll::Ready(Err(conflict(
                 ConflictCode::UnsafeChange,
-                format!("member {id} is the last voter: add another voter first, or stop the member and delete its data directory"),
+                format!("member {id} is the last voter: add another voter first. To end the cluster, stop the member"),
             )));
         }
         if removal.force || !voters.contains(&id) {
@@ -486,7 +486,7 @@ impl<F> Replica<F> {
         }
         let detail = format!(
             "only {alive} of the {} remaining voters are reachable and {needed} are needed for a quorum. Override with \
-             `?force=true` or --force",
+             `?force=true` or --force, which stops the cluster until enough voters return",
             rest.len()
         );
         Poll::Ready(Err(conflict(ConflictCode::UnsafeChange, detail)))

@@ -393,7 +393,8 @@ fn verify<B: Backend>(backend: &B, meta: &Meta) -> Result<(), WalError> {
 pub(crate) fn lost(what: String) -> WalError {
     WalError::Lost(format!(
         "{what}. This member may have lost votes or acknowledged entries, so it must not continue under its id: remove it from \
-         the cluster, empty its data directory and let it join under a new id"
+         the cluster, move its data directory away and let it join under a new id. If the cluster has no quorum without this \
+         member, keep the directory and see docs/disaster-recovery.md"
     ))
 }
 

@@ -90,6 +90,7 @@ pub(super) fn replica_options(
     data_dir: &DataDir,
     store_survives_crashes: bool,
 ) -> replica::Options {
+    let limits = super::memory::raft_settings(config);
     replica::Options {
         id: identity.member,
         boot: identity.boot,
@@ -98,8 +99,8 @@ pub(super) fn replica_options(
         tick_ms: config.raft.tick.as_millis() as u64,
         heartbeat_ticks: config.raft.heartbeat_ticks,
         election_ticks: config.raft.election_ticks as u64,
-        snapshot_entries: config.raft.snapshot_entries,
-        keep_entries: config.raft.keep_entries,
+        snapshot_entries: limits.snapshot_entries,
+        keep_entries: limits.keep_entries,
         offer_ticks: OFFER_TICKS,
         store_survives_crashes,
         applies_unsynced: config.store.backend == crate::config::StoreBackend::Memory,

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use super::auth::{Auth, AuthMeta};
 use super::error::StateError;
 use super::mvcc::counts::Counts;
+use super::mvcc::list_memory::ListMemory;
 use super::mvcc::row::RowEvent;
 use super::tables::divergence::Reports;
 use super::tables::idempotency;
@@ -34,8 +35,7 @@ pub(super) struct StateShared {
     /// The same object as `store`.
     pub(super) monitor: Arc<Monitored>,
     pub(super) counts: Counts,
-    /// The memory for the keys of one read.
-    pub(super) max_list_bytes: AtomicU64,
+    pub(super) list_memory: ListMemory,
     revision: AtomicU64,
     compacted_revision: AtomicU64,
     /// See [`MetaRecord::oldest_changes`].
@@ -102,7 +102,7 @@ impl StateShared {
             store: monitor.clone(),
             monitor,
             counts,
-            max_list_bytes: AtomicU64::new(u64::MAX),
+            list_memory: ListMemory::new(u64::MAX),
             revision: AtomicU64::new(meta.revision),
             compacted_revision: AtomicU64::new(meta.compacted_revision),
             oldest_changes: AtomicU64::new(meta.oldest_changes()),

@@ -9,13 +9,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::config::{Config, StoreBackend};
+use crate::config::{Config, RaftConfig, StoreBackend};
 use crate::replication::raft_loop::{MemoryUse, NodeShared};
 use headroom::{Headroom, Usage};
 use system::Limit;
 
 /// Memory per byte of the store, as in docs/sizing.md.
 const FACTOR: u64 = 2;
+const SMALL_MEMORY: u64 = 1 << 30;
 const DEFAULT_QUOTA: u64 = 4 << 30;
 /// The limit of a running container can change.
 const READ_LIMIT_AFTER: Duration = Duration::from_secs(1);
@@ -31,6 +32,26 @@ pub(super) fn warn_of_large_quota(config: &Config) {
     {
         tracing::warn!("{problem}");
     }
+}
+
+/// Returns the settings of Raft for the memory of this member.
+pub(super) fn raft_settings(config: &Config) -> RaftConfig {
+    raft_settings_within(config, system::limit(Path::new("/")).map_or(u64::MAX, |limit| limit.memory))
+}
+
+/// Without counts, a log of small entries takes up to 80 MB more, which a small member needs for its store.
+fn raft_settings_within(config: &Config, memory: u64) -> RaftConfig {
+    let (mut raft, default) = (config.raft.clone(), Config::default().raft);
+    if memory >= SMALL_MEMORY || config.node.witness {
+        return raft;
+    }
+    if raft.snapshot_entries == default.snapshot_entries {
+        raft.snapshot_entries = 100_000;
+    }
+    if raft.keep_entries == default.keep_entries {
+        raft.keep_entries = 10_000;
+    }
+    raft
 }
 
 /// A quota of 0 is unlimited.
@@ -147,6 +168,15 @@ mod tests {
             with_swap: memory,
             is_of_group,
         }
+    }
+
+    #[test]
+    fn small_member_counts_the_entries_of_its_log() {
+        let mut config = Config::default();
+        config.raft.keep_entries = 50_000;
+        assert_eq!(raft_settings_within(&config, GIB), config.raft);
+        let small = raft_settings_within(&config, GIB / 4);
+        assert_eq!((small.snapshot_entries, small.keep_entries), (100_000, 50_000));
     }
 
     #[test]

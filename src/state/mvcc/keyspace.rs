@@ -11,12 +11,13 @@ use bytes::Bytes;
 use super::counts::Counts;
 use super::key::IndexSpan;
 use super::kv::{self, AsOf, Hit};
+use super::list_memory::ListMemory;
 use super::row::{Row, Version, is_compressed, key_value, missing_row, share};
 use crate::state::error::StateError;
 use crate::state::log::command::{KeySpan, RevisionFilter, SortBy};
 use crate::state::log::outcome::KeyValue;
 use crate::state::work;
-use crate::storage::store::{KvStore, StoreError};
+use crate::storage::store::KvStore;
 
 /// Keys per step of a full scan.
 const STEP: usize = 1000;
@@ -61,7 +62,7 @@ pub(in crate::state) struct Keyspace<'a> {
     /// Reports progress during a long scan.
     pub(in crate::state) pulse: &'a dyn Fn(),
     /// The memory for sorting and filtering. Apply has no limit, because its results must not depend on the member.
-    pub(in crate::state) max_bytes: u64,
+    pub(in crate::state) memory: Option<&'a ListMemory>,
 }
 
 /// Filter, order and limit of a range read.
@@ -198,7 +199,7 @@ impl<'a> Keyspace<'a> {
     fn choose_among_all(&self, span: &KeySpan, choice: &Choice) -> Result<Chosen, StateError> {
         let (mut keys, mut count, mut more) = (Vec::new(), 0, false);
         let mut rest = span.clone();
-        let mut bytes = 0;
+        let (mut bytes, mut share) = (0, self.memory.map(ListMemory::share));
         loop {
             let step = self.list(&rest, false, STEP)?;
             let is_last = step.len() < STEP;
@@ -210,11 +211,8 @@ impl<'a> Keyspace<'a> {
             let known = keys.len();
             keys.extend(step.into_iter().filter(wanted));
             bytes += choice.memory_of(&keys[known..]);
-            if bytes > self.max_bytes {
-                return Err(StateError::Store(StoreError::Io {
-                    what: "selecting keys".into(),
-                    source: std::io::ErrorKind::OutOfMemory.into(),
-                }));
+            if let Some(share) = &mut share {
+                share.grow_to(bytes)?;
             }
             if is_last || keys.len() / 2 > choice.limit.max(STEP) {
                 self.sort(&mut keys, choice)?;

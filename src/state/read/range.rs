@@ -142,7 +142,7 @@ impl StateReader {
             changed,
             decompressed,
             pulse: &|| {},
-            max_bytes: self.max_list_bytes(),
+            memory: Some(&self.shared.list_memory),
         }
     }
 }

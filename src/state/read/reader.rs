@@ -373,13 +373,13 @@ impl StateReader {
         self.shared.with(|published| published.meta.forgotten_bytes)
     }
 
-    /// The memory for the keys of one read. A sorted or filtered list fails if it needs more.
+    /// The memory for the keys of reads. A sorted or filtered list fails if it needs more.
     pub(crate) fn max_list_bytes(&self) -> u64 {
-        self.shared.max_list_bytes.load(Ordering::Relaxed)
+        self.shared.list_memory.max_bytes.load(Ordering::Relaxed)
     }
 
     pub(crate) fn set_max_list_bytes(&self, bytes: u64) {
-        self.shared.max_list_bytes.store(bytes, Ordering::Relaxed);
+        self.shared.list_memory.max_bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// Whether the engine has reported corruption or an I/O error to a reader.

@@ -18,6 +18,7 @@ impl StoreError {
     pub(crate) fn is_fault_of_disk(&self) -> bool {
         match self {
             StoreError::Corrupt(_) => true,
+            StoreError::Io { source, .. } if source.kind() == std::io::ErrorKind::OutOfMemory => false,
             StoreError::Io { source, .. } => !SHORTAGES.iter().any(|text| source.to_string().contains(text)),
             StoreError::Engine(_) | StoreError::Refused(_) => false,
         }

@@ -214,14 +214,14 @@ fn the_only_member_with_unusable_data_is_restored_from_a_snapshot() {
 fn the_last_voter_is_removed_after_a_member_with_another_engine_has_joined() {
     let [mut old] = Machine::cluster(&[]);
     old.stop();
-    old.flags.push("--store=sled".to_owned());
+    old.flags.push("--wal=raft-engine".to_owned());
     old.fails_to_start("add a new member with an empty directory and remove this member");
     old.flags.pop();
     old.start();
     old.serves();
     assert!(old.metcd("member remove 1").stderr.contains("add another voter first"));
     let mut new = Machine::new();
-    new.join(&old, 2, &["--store=sled"]);
+    new.join(&old, 2, &["--wal=raft-engine"]);
     new.remove_member(1);
     old.empty_directory();
     new.serves();

@@ -312,12 +312,14 @@ async fn small_disk_warns_and_recovers_after_half_of_the_keys_are_deleted() {
         (status_of_put(&cluster, "k").await? == 201).then_some(())
     })
     .await;
+    // The log retains 64 MiB of the 108 MiB that are deleted.
+    let expected_bytes = disk.free_bytes() + (24 << 20);
     let (status, deleted) = cluster.call(Method::DELETE, 1, "/v1/kv?prefix=0/", None).await;
     assert_eq!(status, 200, "{deleted}");
     let compact = json!({ "revision": deleted["revision"] });
     assert_eq!(cluster.call(Method::POST, 1, "/v1/compact", Some(compact)).await.0, 200);
     eventually("the space of the deleted values", 3 * SOON, async || {
-        (disk.free_bytes() > (MEGABYTES / 2) << 20).then_some(())
+        (disk.free_bytes() > expected_bytes).then_some(())
     })
     .await;
     cluster.node(1).kill();

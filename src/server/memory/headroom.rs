@@ -45,7 +45,7 @@ impl Usage {
         self.used_for_store() + self.reserve() / 8 > self.limit
     }
 
-    /// Returns the memory for deletions and the keys of lists. `growth` is that of a full store since its last compaction.
+    /// Returns the memory for deletions. `growth` is that of a full store since its last compaction.
     pub(super) fn for_requests(self, growth: Option<u64>) -> u64 {
         let free = self.limit.saturating_sub(self.used_for_store());
         match growth {
@@ -53,8 +53,13 @@ impl Usage {
             Some(growth) => free
                 .saturating_sub(self.reserve() / 2)
                 .max(MIN_REQUEST_BYTES.saturating_sub(growth)),
-            None => free.max(MIN_REQUEST_BYTES),
+            None => free.saturating_sub(self.reserve() / 4).max(MIN_REQUEST_BYTES),
         }
+    }
+
+    /// Returns the memory for the keys of lists. The allocator keeps it for a while, also after a rejection, and other requests need the rest.
+    pub(super) fn for_lists(self) -> u64 {
+        self.limit.saturating_sub(self.used_for_store() + self.reserve() / 2)
     }
 
     /// Returns a time in which writes cannot take the free memory.
@@ -162,7 +167,8 @@ mod tests {
             used: used << 20,
             store: 170 << 20,
         };
-        assert_eq!(usage(200).for_requests(None), 56 << 20);
+        assert_eq!(usage(200).for_requests(None), 40 << 20);
+        assert_eq!(usage(200).for_lists(), 24 << 20);
         assert_eq!(usage(210).for_requests(Some(9 << 20)), 14 << 20);
         assert_eq!(usage(230).for_requests(Some(9 << 20)), 0);
         assert!(!usage(230).is_critical() && usage(250).is_critical());

@@ -47,18 +47,12 @@ impl Usage {
 
     /// Returns the memory for deletions. `growth` is that of a full store since its last compaction.
     pub(super) fn for_requests(self, growth: Option<u64>) -> u64 {
-        let free = self.limit.saturating_sub(self.used_for_store());
-        match growth {
-            // The peers apply the same deletions, and can have less free memory.
-            Some(growth) => free
-                .saturating_sub(self.reserve() / 2)
-                .max(MIN_REQUEST_BYTES.saturating_sub(growth)),
-            None => free.saturating_sub(self.reserve() / 4).max(MIN_REQUEST_BYTES),
-        }
+        self.spare().max(MIN_REQUEST_BYTES.saturating_sub(growth.unwrap_or(0)))
     }
 
-    /// Returns the memory for the keys of lists. The allocator keeps it for a while, also after a rejection, and other requests need the rest.
-    pub(super) fn for_lists(self) -> u64 {
+    /// Returns the memory for large requests. Half of the reserve stays free: the allocator keeps freed memory for a while, and the peers
+    /// that apply the same deletion can have less.
+    pub(super) fn spare(self) -> u64 {
         self.limit.saturating_sub(self.used_for_store() + self.reserve() / 2)
     }
 
@@ -167,8 +161,7 @@ mod tests {
             used: used << 20,
             store: 170 << 20,
         };
-        assert_eq!(usage(200).for_requests(None), 40 << 20);
-        assert_eq!(usage(200).for_lists(), 24 << 20);
+        assert_eq!(usage(200).for_requests(None), 24 << 20);
         assert_eq!(usage(210).for_requests(Some(9 << 20)), 14 << 20);
         assert_eq!(usage(230).for_requests(Some(9 << 20)), 0);
         assert!(!usage(230).is_critical() && usage(250).is_critical());

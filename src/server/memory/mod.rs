@@ -143,7 +143,7 @@ pub(super) async fn watch(config: Arc<Config>, shared: Arc<NodeShared>) {
         }
         let growth = is_full.then(|| usage.store.saturating_sub(full_bytes));
         if can_reject {
-            shared.reader.set_max_list_bytes(usage.for_lists());
+            shared.reader.set_max_list_bytes(usage.spare());
         }
         shared.quota.set_memory(MemoryUse {
             is_critical: usage.is_critical(),

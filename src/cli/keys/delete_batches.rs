@@ -8,8 +8,8 @@ use crate::state::command::KeySpan;
 /// Keys per request: the largest page of a list.
 const BATCH: u64 = 10_000;
 
-/// A member without memory for this many keys needs a compaction. Smaller batches would only use up its reserve.
-const SMALL_BATCH: u64 = 200;
+/// Keys per request while the member lacks memory, which the list of each batch also needs. If this fails too, it needs a compaction.
+const SMALL_BATCH: u64 = 500;
 
 fn lacks_memory(error: &ClientError) -> bool {
     error.problem().is_some_and(|problem| problem.code == "quota_exceeded")
@@ -78,7 +78,7 @@ async fn delete_all(session: &Session, prefix: &[u8], count: &mut dyn FnMut(&Del
                 }
             }
             Err(error) if is_too_large(&error) && batch > 1 => batch /= 2,
-            Err(error) if lacks_memory(&error) && batch > SMALL_BATCH => batch /= 2,
+            Err(error) if lacks_memory(&error) && batch > SMALL_BATCH => batch = SMALL_BATCH,
             Err(error) => return Err(error),
         }
     }

@@ -32,6 +32,8 @@ pub async fn fill(cluster: &Cluster, numbers: Range<u32>, value: &str) {
 fn store_files(cluster: &mut Cluster) -> Vec<String> {
     let entries = std::fs::read_dir(cluster.node(1).data_dir.join("store")).unwrap();
     let mut names = Vec::from_iter(entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()));
+    // A running RocksDB store replaces STORE at each checkpoint.
+    names.retain(|name| name != "STORE.tmp");
     names.sort();
     names
 }

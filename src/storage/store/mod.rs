@@ -17,6 +17,7 @@ mod open;
 mod rocksdb;
 mod scratch;
 mod sled;
+mod tagged;
 
 #[cfg(test)]
 mod conformance;

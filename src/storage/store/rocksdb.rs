@@ -15,7 +15,7 @@
 mod range_cache;
 mod sweeper;
 
-use std::{ops::Bound, path::Path, sync::Arc};
+use std::{path::Path, sync::Arc};
 
 use parking_lot::{Mutex, RwLock};
 use rocksdb::{
@@ -23,10 +23,11 @@ use rocksdb::{
     SliceTransform, WriteOptions,
 };
 
-use self::range_cache::{Change, RangeCache};
+use self::range_cache::RangeCache;
 use self::sweeper::{FEW_TOMBSTONES, Sweeper, passed_tombstones};
 use super::files::{StoreDir, io_error};
-use super::{KeyRange, KvStore, Op, Order, StoreError, Table, Visitor, WriteBatch, check_keys};
+use super::tagged::{Change, lower_bound, tagged, upper_bound};
+use super::{KeyRange, KvStore, Order, StoreError, Table, Visitor, WriteBatch, check_keys};
 
 const BLOCK_CACHE_BYTES: usize = 64 << 20;
 /// Four shards instead of the default 64 of 1 MiB. An unpartitioned filter written by an earlier release fills half of such a small shard
@@ -258,7 +259,9 @@ impl KvStore for RocksDbStore {
 
     fn write(&self, batch: WriteBatch) -> Result<(), StoreError> {
         check_keys(&batch)?;
-        let mut changes = Vec::from_iter(batch.ops.iter().map(change_of));
+        self.sweeper.note_deletes(&batch);
+        let stores_number = batch.ops.iter().any(|op| op.table() == Table::Meta);
+        let mut changes = Vec::from_iter(batch.ops.into_iter().map(Change::from));
         // The memtable starts each search at the previous key. The sort is stable, so the last change of a key still wins.
         changes.sort_by(|a, b| a.key.cmp(&b.key));
         let mut encoded = rocksdb::WriteBatch::default();
@@ -268,8 +271,6 @@ impl KvStore for RocksDbStore {
                 None => encoded.delete(key),
             }
         }
-        self.sweeper.note_deletes(&batch);
-        let stores_number = batch.ops.iter().any(|op| op.table() == Table::Meta);
         self.cache.write(changes, || self.write_numbered(encoded, stores_number))
     }
 
@@ -304,46 +305,6 @@ impl KvStore for RocksDbStore {
     }
 }
 
-fn change_of(op: &Op) -> Change {
-    match op {
-        Op::Put { table, key, value } => Change {
-            key: tagged(*table, key),
-            value: Some(value.clone()),
-        },
-        Op::Delete { table, key } => Change {
-            key: tagged(*table, key),
-            value: None,
-        },
-    }
-}
-
-fn tagged(table: Table, key: &[u8]) -> Vec<u8> {
-    [&[table as u8], key].concat()
-}
-
-/// Returns the smallest engine key greater than `key`.
-fn behind(table: Table, key: &[u8]) -> Vec<u8> {
-    [&[table as u8], key, &[0]].concat()
-}
-
-/// Returns the inclusive lower bound as an engine key.
-fn lower_bound(table: Table, low: Bound<&[u8]>) -> Vec<u8> {
-    match low {
-        Bound::Included(key) => tagged(table, key),
-        Bound::Excluded(key) => behind(table, key),
-        Bound::Unbounded => tagged(table, &[]),
-    }
-}
-
-/// Returns the exclusive upper bound as an engine key.
-fn upper_bound(table: Table, high: Bound<&[u8]>) -> Vec<u8> {
-    match high {
-        Bound::Included(key) => behind(table, key),
-        Bound::Excluded(key) => tagged(table, key),
-        Bound::Unbounded => vec![table as u8 + 1],
-    }
-}
-
 fn failed(error: rocksdb::Error) -> StoreError {
     if error.kind() == rocksdb::ErrorKind::Corruption {
         StoreError::Corrupt(format!("rocksdb: {error}"))
@@ -359,7 +320,7 @@ fn failed(error: rocksdb::Error) -> StoreError {
 
 #[cfg(test)]
 mod tests {
-    use std::ops::ControlFlow;
+    use std::ops::{Bound, ControlFlow};
 
     use super::*;
 

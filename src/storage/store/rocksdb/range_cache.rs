@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use parking_lot::{RwLock, RwLockUpgradableReadGuard};
 
+use crate::storage::store::tagged::Change;
 use crate::storage::store::{Order, StoreError, Visitor};
 
 /// The limit of the copies, which is sufficient for about 40,000 versions of short keys.
@@ -27,13 +28,6 @@ const PATIENCE: Duration = Duration::from_millis(1);
 
 /// A range of engine keys.
 pub(super) type Span = Range<Vec<u8>>;
-
-/// The new value of an engine key, or its deletion.
-#[derive(Clone)]
-pub(super) struct Change {
-    pub(super) key: Vec<u8>,
-    pub(super) value: Option<Arc<[u8]>>,
-}
 
 impl Change {
     pub(super) fn bytes(&self) -> usize {

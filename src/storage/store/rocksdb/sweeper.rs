@@ -16,8 +16,9 @@ use parking_lot::{Mutex, RwLock};
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 use rocksdb::{BottommostLevelCompaction, CompactOptions, DB};
 
-use super::range_cache::{Change, MAX_BYTES, RangeCache, Span};
+use super::range_cache::{MAX_BYTES, RangeCache, Span};
 use crate::storage::disk;
+use crate::storage::store::tagged::Change;
 use crate::storage::store::{Op, Table, WriteBatch};
 
 /// A scan can pass this many tombstones, and one per record, without counting as slow.

@@ -1,6 +1,9 @@
 //! Tests of the safeguards around sled.
 
+use std::ops::{Bound, ControlFlow, RangeBounds};
+
 use super::*;
+use crate::testing::random::Random;
 
 fn write(store: &SledStore, keys: std::ops::Range<u64>, key_len: usize, value_len: usize) {
     for i in keys {
@@ -76,7 +79,7 @@ fn close_unescaped(dir: &Path, is_corrupted: bool) -> Vec<Vec<u8>> {
     let keys = Vec::from_iter((0..400_u64).map(|n| [&[(n / 40) as u8][..], &(u64::MAX - 39 + n % 40).to_be_bytes()].concat()));
     let db = &store.engine.read().db;
     for key in &keys {
-        let tree_key = head_key(Table::Revision, key);
+        let tree_key = tagged(Table::Revision, key);
         let mut sealed = seal(&tree_key, 0, &[&9_u32.to_le_bytes(), key]);
         sealed[0] ^= u8::from(is_corrupted && *key == keys[300]);
         db.insert(tree_key, sealed).unwrap();
@@ -202,4 +205,85 @@ fn nothing_is_written_after_the_close() {
     assert!(store.write(batch).is_err() && store.clear().is_err());
     drop(store);
     assert_eq!(records(&open(dir.path())), 1);
+}
+
+/// The conformance tests rarely fill the buffer.
+#[test]
+fn buffer_packs_and_chunks_agree_with_a_model() {
+    const TABLES: [Table; 2] = [Table::Index, Table::Revision];
+    let any_key = |random: &mut Random| Vec::from_iter((0..random.below(7)).map(|_| [0, 1, 0xff][random.below(3) as usize]));
+    for (seed, max_buffered_bytes) in [(1, 0), (2, 3_000), (3, 40_000)] {
+        let mut random = Random(seed);
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(dir.path());
+        store.writer.lock().max_buffered_bytes = max_buffered_bytes;
+        let mut model = BTreeMap::new();
+        for round in 0..200 {
+            let mut batch = WriteBatch::default();
+            // The store grows and shrinks in turn.
+            let deletes_of_ten = [1, 8][round / 50 % 2];
+            for _ in 0..random.below(60) {
+                let table = TABLES[random.below(2) as usize];
+                let key = any_key(&mut random);
+                if random.below(10) < deletes_of_ten {
+                    model.remove(&(table, key.clone()));
+                    batch.delete(table, key);
+                    continue;
+                }
+                let long = [2_000, CHUNK_BYTES - 5, CHUNK_BYTES, CHUNK_BYTES + 1, 3 * CHUNK_BYTES];
+                let bytes = long.get(random.below(80) as usize).copied().unwrap_or(random.below(40) as usize);
+                let value = vec![random.draw() as u8; bytes];
+                model.insert((table, key.clone()), value.clone());
+                batch.put(table, key, value);
+            }
+            store.write(batch).unwrap();
+            for (table, order) in TABLES.into_iter().flat_map(|table| [(table, Order::Asc), (table, Order::Desc)]) {
+                let keys = [any_key(&mut random), any_key(&mut random)];
+                let expected = model.get(&(table, keys[0].clone())).map(Vec::as_slice);
+                assert_eq!(
+                    store.get(table, &keys[0]).unwrap().as_deref(),
+                    expected,
+                    "seed {seed}, round {round}"
+                );
+                let mut bound = |key| [Bound::Included(key), Bound::Excluded(key), Bound::Unbounded][random.below(3) as usize];
+                let range = (bound(&keys[0][..]), bound(&keys[1][..]));
+                let in_range = model.iter().filter(|((of, key), _)| *of == table && range.contains(&&key[..]));
+                let mut expected = Vec::from_iter(in_range.map(|((_, key), value)| (key.clone(), value.clone())));
+                if order == Order::Desc {
+                    expected.reverse();
+                }
+                let limit = [1, 20, usize::MAX][round % 3];
+                expected.truncate(limit);
+                let mut found = Vec::new();
+                let visit = &mut |key: &[u8], value: &[u8]| {
+                    found.push((key.to_vec(), value.to_vec()));
+                    if found.len() < limit {
+                        ControlFlow::Continue(())
+                    } else {
+                        ControlFlow::Break(())
+                    }
+                };
+                store.scan(table, range, order, visit).unwrap();
+                assert!(found == expected, "seed {seed}, round {round}, {range:?} {order:?}");
+            }
+        }
+        let ops = model.into_keys().map(|(table, key)| Op::Delete { table, key }).collect();
+        store.write(WriteBatch { ops }).unwrap();
+        assert!(store.buffer.read().is_empty() && store.engine.read().db.is_empty(), "seed {seed}");
+    }
+}
+
+#[test]
+fn small_records_share_entries_unless_the_store_has_the_old_format() {
+    for (is_old, expected) in [(false, 100..120), (true, 1_600..1_602)] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(dir.path());
+        store.engine.write().has_escaped_keys = !is_old;
+        store.writer.lock().max_buffered_bytes = 50_000;
+        write(&store, 0..1_600, 12, 100);
+        assert!(store.buffer.read().len() < 250);
+        store.close().unwrap();
+        let entries = store.engine.read().db.len();
+        assert!(expected.contains(&entries), "{entries}");
+    }
 }

@@ -1,9 +1,11 @@
 //! Forward scans of the history.
 
 use std::ops::{Bound, ControlFlow};
+use std::sync::Arc;
 
-use super::key::{row_key, split_row_key};
-use super::row::Row;
+use super::key::{ROW_KEY_LEN, row_key, split_row_key};
+use super::kv::{break_if, row_of};
+use super::row::{Row, Version, missing_row};
 use crate::state::error::StateError;
 use crate::storage::store::{KvStore, Order, Table};
 
@@ -12,6 +14,12 @@ const STEP_ROWS: usize = 1000;
 const STEP_BYTES: usize = 256 << 10;
 /// Cost model: reading a row costs one index key, plus one for each multiple of this size.
 const BYTES_PER_KEY: u64 = 256;
+/// A lookup in an engine on disk costs about as much as a scan of this many small rows.
+const ROWS_PER_LOOKUP: u64 = 8;
+/// Fewer lookups are faster than the start of a scan.
+const MIN_RUN: usize = 4;
+/// The copy of a larger value costs more than its lookup.
+const SMALL_VALUE_BYTES: u64 = 2048;
 
 pub(in crate::state) fn corrupt_row_key() -> StateError {
     StateError::Corrupt("a key of the history cannot be decoded".into())
@@ -55,6 +63,63 @@ pub(in crate::state) fn walk(
             (is_whole, _) => return Ok(is_whole),
         }
     }
+}
+
+/// Returns the rows of different versions. An engine on disk reads them in its own order, and neighbors with one scan.
+pub(in crate::state) fn rows_of(store: &dyn KvStore, versions: &[&Version]) -> Result<Vec<Arc<[u8]>>, StateError> {
+    let mut rows = vec![None; versions.len()];
+    let mut wanted = Vec::from_iter(versions.iter().zip(&mut rows).map(|(version, row)| Wanted { version, row }));
+    let is_on_disk = store.keeps_records();
+    if is_on_disk {
+        wanted.sort_unstable_by_key(|wanted| (wanted.version.revision, wanted.version.position));
+    }
+    for run in wanted.chunk_by_mut(|a, b| is_on_disk && are_neighbors(a.version, b.version)) {
+        if run.len() >= MIN_RUN {
+            scan_run(store, run);
+        }
+        for Wanted { version, row } in run.iter_mut().filter(|wanted| wanted.row.is_none()) {
+            **row = Some(row_of(store, version)?.ok_or_else(|| missing_row(version))?);
+        }
+    }
+    Ok(rows.into_iter().flatten().collect())
+}
+
+struct Wanted<'a> {
+    version: &'a Version,
+    row: &'a mut Option<Arc<[u8]>>,
+}
+
+impl Wanted<'_> {
+    fn key(&self) -> [u8; ROW_KEY_LEN] {
+        row_key(self.version.revision, self.version.position)
+    }
+}
+
+fn are_neighbors(a: &Version, b: &Version) -> bool {
+    let min_distance = match b.revision - a.revision {
+        0 => u64::from(b.position - a.position),
+        revisions => revisions + u64::from(b.position),
+    };
+    min_distance <= ROWS_PER_LOOKUP && a.value_len.max(b.value_len) <= SMALL_VALUE_BYTES
+}
+
+/// Fills the first rows of a run. It stops if the rows in between are too many or too large.
+fn scan_run(store: &dyn KvStore, run: &mut [Wanted<'_>]) {
+    let [first, last] = [&run[0], &run[run.len() - 1]].map(Wanted::key);
+    let range = (Bound::Included(&first[..]), Bound::Included(&last[..]));
+    let mut rest = run.iter_mut().peekable();
+    let mut skipped = 0;
+    // An error can concern the row of another key. Otherwise, the lookup reports it.
+    let _ = store.scan(Table::Revision, range, Order::Asc, &mut |key, record| {
+        match rest.next_if(|wanted| wanted.key() == key) {
+            Some(wanted) => {
+                *wanted.row = Some(record.into());
+                skipped = 0;
+            }
+            None => skipped += 1 + record.len() as u64 / SMALL_VALUE_BYTES,
+        }
+        break_if(skipped > ROWS_PER_LOOKUP || rest.peek().is_none())
+    });
 }
 
 /// Returns the leader's wall-clock time at an uncompacted revision, if the history has it.

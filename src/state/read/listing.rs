@@ -304,15 +304,11 @@ impl Listing {
     }
 
     fn load_first(&self, reader: &StateReader, keys: usize) -> Result<Vec<KeyValue>, ReadError> {
-        let mut kvs = Vec::with_capacity(keys);
-        for hit in self.hits.range(..keys) {
-            kvs.push(if self.query.keys_only {
-                hit.version.without_value(hit.key.clone().into())
-            } else {
-                reader.load_version(&hit.version)?
-            });
+        let hits = self.hits.range(..keys);
+        if self.query.keys_only {
+            return Ok(hits.map(|hit| hit.version.without_value(hit.key.clone().into())).collect());
         }
-        Ok(kvs)
+        reader.load_values(hits)
     }
 
     /// Reads the keys of one chunk from the index.

@@ -5,8 +5,9 @@ use crate::state::error::{ReadError, StateError};
 use crate::state::log::command::{KeySpan, RevisionFilter, SortBy, Txn};
 use crate::state::log::outcome::{CommandError, KeyValue, Success, TxnResult};
 use crate::state::mvcc::keyspace::{Changed, Decompressed, Keyspace};
-use crate::state::mvcc::kv::{self, Hit};
-use crate::state::mvcc::row::{Version, key_value, missing_row, share};
+use crate::state::mvcc::kv::Hit;
+use crate::state::mvcc::row::{key_value, share};
+use crate::state::mvcc::rows::rows_of;
 use crate::state::mvcc::txn::{self, Bounds, Puts, Stop};
 
 /// Parameters of a range read.
@@ -118,20 +119,19 @@ impl StateReader {
     }
 
     pub(in crate::state) fn load(&self, hits: Vec<Hit>, keys_only: bool) -> Result<Vec<KeyValue>, ReadError> {
-        let mut kvs = Vec::with_capacity(hits.len());
-        for Hit { key, version } in hits {
-            kvs.push(if keys_only {
-                version.without_value(key.into())
-            } else {
-                self.load_version(&version)?
-            });
+        if keys_only {
+            return Ok(hits.into_iter().map(|hit| hit.version.without_value(hit.key.into())).collect());
         }
-        Ok(kvs)
+        self.load_values(hits.iter())
     }
 
-    pub(super) fn load_version(&self, version: &Version) -> Result<KeyValue, ReadError> {
-        let row = kv::row_of(&*self.shared.store, version)?.ok_or_else(|| missing_row(version))?;
-        Ok(key_value(version.revision, &share(row))?)
+    pub(super) fn load_values<'a>(&self, hits: impl Iterator<Item = &'a Hit>) -> Result<Vec<KeyValue>, ReadError> {
+        let versions = Vec::from_iter(hits.map(|hit| &hit.version));
+        let mut kvs = Vec::with_capacity(versions.len());
+        for (row, version) in rows_of(&*self.shared.store, &versions)?.into_iter().zip(&versions) {
+            kvs.push(key_value(version.revision, &share(row))?);
+        }
+        Ok(kvs)
     }
 
     pub(super) fn keys_at<'a>(&'a self, at: u64, (changed, decompressed): &'a (Changed, Decompressed)) -> Keyspace<'a> {

@@ -22,6 +22,7 @@ use std::{
     borrow::Cow,
     collections::BTreeMap,
     fs::{self, File},
+    ops::{Bound, ControlFlow},
     os::unix::fs::MetadataExt,
     path::Path,
     sync::{
@@ -37,7 +38,7 @@ use self::escape::{escape, unescape};
 use self::write::Writer;
 use super::files::{CleanClose, StoreDir, disk_bytes, io_error, sync_dir};
 use super::tagged::{lower_bound, tagged, upper_bound};
-use super::{KeyRange, KvStore, Op, Order, StoreError, Table, Visitor, WriteBatch, check_keys};
+use super::{ATOMIC_SCAN_RECORDS, KeyRange, KvStore, Op, Order, StoreError, Table, Visitor, WriteBatch, check_keys};
 use crate::storage::{disk, engines};
 use crate::telemetry::Progress;
 
@@ -315,12 +316,28 @@ impl KvStore for SledStore {
     }
 
     fn scan(&self, table: Table, range: KeyRange<'_>, order: Order, visit: Visitor<'_>) -> Result<(), StoreError> {
-        let span = lower_bound(table, range.0)..upper_bound(table, range.1);
-        if span.is_empty() {
-            return Ok(());
-        }
+        let mut rest = lower_bound(table, range.0)..upper_bound(table, range.1);
         let engine = self.engine.read();
-        engine.scan(&self.buffer.read(), &span.start[..]..&span.end[..], order, visit)
+        // A long scan releases the lock in between, because further readers queue behind a waiting writer.
+        while !rest.is_empty() {
+            let mut count = 0;
+            let mut last = None;
+            engine.scan(&self.buffer.read(), &rest.start[..]..&rest.end[..], order, &mut |key, value| {
+                visit(key, value)?;
+                count += 1;
+                if count < ATOMIC_SCAN_RECORDS {
+                    return ControlFlow::Continue(());
+                }
+                last = Some(key.to_vec());
+                ControlFlow::Break(())
+            })?;
+            let Some(last) = last else { break };
+            match order {
+                Order::Asc => rest.start = lower_bound(table, Bound::Excluded(&last)),
+                Order::Desc => rest.end = upper_bound(table, Bound::Excluded(&last)),
+            }
+        }
+        Ok(())
     }
 
     fn write(&self, batch: WriteBatch) -> Result<(), StoreError> {

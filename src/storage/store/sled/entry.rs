@@ -31,6 +31,8 @@ const PACK: u32 = u32::MAX;
 const RECORD_HEADER: usize = 4;
 /// A change rewrites its whole pack, so larger packs would slow random writes to the index.
 const MAX_PACKED: usize = 16;
+/// sled reads a whole leaf from the disk, so larger packs would slow random reads of the history.
+const PACK_BYTES: usize = 2048;
 
 /// A tagged key and its value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,9 +42,9 @@ pub(super) struct Record<'a> {
 }
 
 impl Record<'_> {
-    /// Returns the part of [`CHUNK_BYTES`] that the record occupies in a pack.
+    /// Returns the part of [`PACK_BYTES`] that the record occupies in a pack.
     fn weight(&self) -> usize {
-        (RECORD_HEADER + self.key.len() + self.value.len()).clamp(CHUNK_BYTES / MAX_PACKED, CHUNK_BYTES)
+        (RECORD_HEADER + self.key.len() + self.value.len()).clamp(PACK_BYTES / MAX_PACKED, PACK_BYTES)
     }
 }
 
@@ -96,11 +98,11 @@ fn unpack(mut bytes: &[u8]) -> Option<Vec<Record<'_>>> {
 /// Divides sorted records among entries of similar size, so that the next change of an entry does not split it again.
 pub(super) fn divide<'a>(records: &'a [Record<'a>]) -> Vec<&'a [Record<'a>]> {
     let total: usize = records.iter().map(Record::weight).sum();
-    let target = total / total.div_ceil(CHUNK_BYTES).max(1);
+    let target = total / total.div_ceil(PACK_BYTES).max(1);
     let mut weight = 0;
     let shares_entry = |previous: &Record<'_>, next: &Record<'_>| {
         weight += previous.weight();
-        let fits = weight < target && weight + next.weight() <= CHUNK_BYTES;
+        let fits = weight < target && weight + next.weight() <= PACK_BYTES;
         if !fits {
             weight = 0;
         }
@@ -115,7 +117,7 @@ pub(super) fn encode(tree_key: &[u8], batch: u64, records: &[Record<'_>]) -> Vec
         let total = (value.len() as u32).to_le_bytes();
         return seal(tree_key, batch, &[&total, &value[..value.len().min(CHUNK_BYTES)]]);
     }
-    let mut packed = Vec::with_capacity(CHUNK_BYTES);
+    let mut packed = Vec::with_capacity(PACK_BYTES);
     for Record { key, value } in records {
         packed.extend_from_slice(&(key.len() as u16).to_le_bytes());
         packed.extend_from_slice(&(value.len() as u16).to_le_bytes());

@@ -1,6 +1,6 @@
 //! Tests of the safeguards around sled.
 
-use std::ops::{Bound, ControlFlow, RangeBounds};
+use std::ops::RangeBounds;
 
 use super::*;
 use crate::testing::random::Random;
@@ -207,7 +207,6 @@ fn nothing_is_written_after_the_close() {
     assert_eq!(records(&open(dir.path())), 1);
 }
 
-/// The conformance tests rarely fill the buffer.
 #[test]
 fn buffer_packs_and_chunks_agree_with_a_model() {
     const TABLES: [Table; 2] = [Table::Index, Table::Revision];
@@ -230,7 +229,14 @@ fn buffer_packs_and_chunks_agree_with_a_model() {
                     batch.delete(table, key);
                     continue;
                 }
-                let long = [2_000, CHUNK_BYTES - 5, CHUNK_BYTES, CHUNK_BYTES + 1, 3 * CHUNK_BYTES];
+                let long = [
+                    2_000,
+                    CHUNK_BYTES - 5,
+                    CHUNK_BYTES,
+                    CHUNK_BYTES + 1,
+                    3 * CHUNK_BYTES,
+                    20 * CHUNK_BYTES,
+                ];
                 let bytes = long.get(random.below(80) as usize).copied().unwrap_or(random.below(40) as usize);
                 let value = vec![random.draw() as u8; bytes];
                 model.insert((table, key.clone()), value.clone());
@@ -247,7 +253,9 @@ fn buffer_packs_and_chunks_agree_with_a_model() {
                 );
                 let mut bound = |key| [Bound::Included(key), Bound::Excluded(key), Bound::Unbounded][random.below(3) as usize];
                 let range = (bound(&keys[0][..]), bound(&keys[1][..]));
-                let in_range = model.iter().filter(|((of, key), _)| *of == table && range.contains(&&key[..]));
+                let in_range = model
+                    .iter()
+                    .filter(|((of, key), _)| *of == table && RangeBounds::<[u8]>::contains(&range, &key[..]));
                 let mut expected = Vec::from_iter(in_range.map(|((_, key), value)| (key.clone(), value.clone())));
                 if order == Order::Desc {
                     expected.reverse();

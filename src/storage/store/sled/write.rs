@@ -16,9 +16,12 @@ use super::{Buffer, Engine, SEGMENT_BYTES, failed};
 use crate::storage::store::tagged::Change;
 use crate::storage::store::{StoreError, WriteBatch};
 
-const MAX_BUFFERED_BYTES: usize = 8 << 20;
+/// The records of a unit test must reach the tree.
+const MAX_BUFFERED_BYTES: usize = if cfg!(test) { 8 << 10 } else { 8 << 20 };
 /// The memory of a buffered change in addition to its bytes.
 const CHANGE_OVERHEAD_BYTES: usize = 96;
+/// sled splits a leaf with more entries.
+const LEAF_ENTRIES: usize = 16;
 /// The changes for which readers wait.
 const STEP: usize = 64;
 /// The changes between two waits for sled's writes. If these writes occupy all seven threads of sled, a queued truncation never runs, and
@@ -116,10 +119,7 @@ impl Writer {
     /// Moves sorted changes from the buffer into the tree.
     fn store(&mut self, engine: &Engine, buffer: &RwLock<Buffer>, changes: &[Change]) -> Result<(), StoreError> {
         for Change { key, value } in changes {
-            for (n, part) in value.as_deref().unwrap_or_default().chunks(CHUNK_BYTES).enumerate().skip(1) {
-                let chunk_key = chunk_key(key, n);
-                self.set(engine, &chunk_key, Some(seal(&chunk_key, self.newest_batch, &[part])))?;
-            }
+            self.write_chunks(engine, key, value.as_deref().unwrap_or_default())?;
         }
         // Readers then need not wait for the disk.
         if self.unflushed_bytes >= MAX_UNFLUSHED_BYTES {
@@ -141,6 +141,21 @@ impl Writer {
             for n in numbers {
                 self.set(engine, &chunk_key(key, n), None)?;
             }
+        }
+        Ok(())
+    }
+
+    fn write_chunks(&mut self, engine: &Engine, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
+        let count = chunk_count(value.len());
+        // The split of a leaf rewrites its entries, which would triple the writes. So the leaves split while their entries are empty.
+        if count > LEAF_ENTRIES {
+            for n in 1..=count {
+                self.set(engine, &chunk_key(key, n), Some(Vec::new()))?;
+            }
+        }
+        for (n, part) in value.chunks(CHUNK_BYTES).enumerate().skip(1) {
+            let chunk_key = chunk_key(key, n);
+            self.set(engine, &chunk_key, Some(seal(&chunk_key, self.newest_batch, &[part])))?;
         }
         Ok(())
     }

@@ -578,6 +578,12 @@ fn cluster_sled_memory_loses_nothing_in_a_power_cut() {
 }
 
 #[test]
+#[ignore = "release: optional engines"]
+fn cluster_sled_changing_loses_nothing_in_a_power_cut() {
+    survives("cluster-sled-changing");
+}
+
+#[test]
 #[ignore = "release: an optional engine"]
 fn cluster_raft_engine_sled_loses_nothing_in_a_power_cut() {
     survives("cluster-raft-engine-sled");

@@ -22,6 +22,14 @@ const WRITES_AT_ONCE: u64 = 6;
 /// Time limit for three members to become ready on a slow disk.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
+/// With this name as their store, the members restart with the next store after each operation.
+const CHANGING: &str = "changing";
+/// The cycle has each direction.
+const CHANGES: &[&str] = match cfg!(feature = "rocksdb") {
+    true => &["memory", "sled", "rocksdb", "memory", "rocksdb", "sled"],
+    false => &["memory", "sled"],
+};
+
 /// Parses the WAL and store engine from a name such as `cluster-sled-memory`. Returns `None` for other workloads.
 pub fn engines(name: &str) -> Option<(&str, &str)> {
     name.strip_prefix("cluster-")?.rsplit_once('-')
@@ -45,6 +53,8 @@ fn value(seed: u64, op: u64, key: u64) -> Vec<u8> {
 struct Cluster {
     children: Vec<Option<Child>>,
     ports: Vec<u16>,
+    /// The position in [`CHANGES`].
+    turn: u64,
 }
 
 impl Drop for Cluster {
@@ -75,11 +85,12 @@ fn ports(dir: &Path) -> Vec<u16> {
 
 impl Cluster {
     /// Starts all members except `but`.
-    fn start(name: &str, dir: &Path, sync: bool, but: Option<usize>) -> Cluster {
+    fn start(name: &str, dir: &Path, sync: bool, but: Option<usize>, turn: u64) -> Cluster {
         let ports = ports(dir);
         let mut cluster = Cluster {
             children: (0..MEMBERS).map(|_| None).collect(),
             ports,
+            turn,
         };
         for at in (0..MEMBERS).filter(|at| Some(*at) != but) {
             cluster.start_member(name, dir, sync, at);
@@ -89,6 +100,11 @@ impl Cluster {
 
     fn start_member(&mut self, name: &str, dir: &Path, sync: bool, at: usize) {
         let (wal, store) = engines(name).unwrap();
+        let store = if store == CHANGING {
+            CHANGES[(self.turn as usize + 2 * at) % CHANGES.len()]
+        } else {
+            store
+        };
         let ports = &self.ports;
         // The previous process may still hold the ports.
         let begun = Instant::now();
@@ -182,7 +198,7 @@ fn request_with(port: u16, method: &str, target: &str, more: &str, body: &[u8]) 
 /// Runs a cluster in `dir` and prints each acknowledged operation until the process is killed.
 pub fn append(name: &str, dir: &Path, seed: u64, sync: bool) {
     fs::create_dir_all(dir).unwrap();
-    let mut cluster = Cluster::start(name, dir, sync, None);
+    let mut cluster = Cluster::start(name, dir, sync, None, 0);
     cluster.ready(dir).unwrap();
     // Resume by repeating the newest operation found in any value, because the power failure may have interrupted it. Repeating its
     // completed writes is harmless.
@@ -196,6 +212,11 @@ pub fn append(name: &str, dir: &Path, seed: u64, sync: bool) {
         });
         println!("acknowledged {op}");
         std::io::stdout().flush().unwrap();
+        if name.ends_with(CHANGING) {
+            drop(cluster);
+            cluster = Cluster::start(name, dir, sync, None, op);
+            cluster.ready(dir).unwrap();
+        }
     }
 }
 
@@ -226,7 +247,7 @@ fn op_of(value: &[u8]) -> Option<u64> {
 pub fn verify(name: &str, dir: &Path, seed: u64, acknowledged: u64) -> String {
     // Start only two members. Any majority must have all data, and the third member could mask a loss.
     let absent = acknowledged as usize % MEMBERS;
-    let mut cluster = Cluster::start(name, dir, true, Some(absent));
+    let mut cluster = Cluster::start(name, dir, true, Some(absent), acknowledged);
     if let Err(why) = cluster.ready(dir) {
         return format!("refused: {why}");
     }

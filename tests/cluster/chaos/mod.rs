@@ -131,7 +131,8 @@ async fn chaos() {
     let number = parameter("METCD_CHAOS_SEED", 1);
     let initial_members = parameter("METCD_CHAOS_NODES", 3);
     let setup = Setup::of(initial_members).secured(parameter("METCD_CHAOS_SECURE", 0) > 0);
-    chaos_of(seconds, number, setup, &[]).await;
+    let store = std::env::var("METCD_CHAOS_STORE").map_or(setup.store, |store| store.leak());
+    chaos_of(seconds, number, Setup { store, ..setup }, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -172,7 +173,10 @@ async fn become_a_user(cluster: &mut Cluster) {
 async fn chaos_of(seconds: u64, number: u64, setup: Setup, kinds: &[&str]) -> Faults {
     let (initial_members, is_secured) = (setup.founders, setup.secured);
     let secure = if is_secured { " --secure" } else { "" };
-    println!("scripts/chaos --seconds {seconds} --seed {number} --nodes {initial_members}{secure}");
+    println!(
+        "scripts/chaos --seconds {seconds} --seed {number} --nodes {initial_members} --store {}{secure}",
+        setup.store
+    );
     let setup = setup.proxied().set("raft.snapshot_entries=500").set("raft.keep_entries=100");
     let (backups, setup) = match std::env::var("METCD_CHAOS_BACKUP").ok().filter(|kind| !kind.is_empty()) {
         Some(kind) => {

@@ -301,10 +301,7 @@ impl Session {
             let id = self.created(wanted, self.handlers.api.revision());
             self.canceled(id, compacted_revision, "");
         } else if let RequestError::State(CommandError::Auth(_)) = rejection {
-            // The response status does not show this rejection. The HTTP layer already audits anonymous callers.
-            if self.handlers.caller != Caller::Anonymous {
-                self.handlers.audit_rejection("etcdserverpb.Watch/Watch");
-            }
+            self.audit(&rejection);
             // If the credentials were never valid, the client would send them again without end.
             if self.was_accepted
                 && let Some(status) = error::outdated_credentials(&rejection, self.began_without_auth)
@@ -315,6 +312,13 @@ impl Session {
             }
         } else {
             self.end_with(error::of(rejection));
+        }
+    }
+
+    /// The response status does not show a denied watch. The HTTP layer already audits anonymous callers.
+    fn audit(&self, rejection: &RequestError) {
+        if matches!(rejection, RequestError::State(CommandError::Auth(_))) && self.handlers.caller != Caller::Anonymous {
+            self.handlers.audit_rejection("etcdserverpb.Watch/Watch");
         }
     }
 
@@ -402,6 +406,10 @@ impl Session {
             Update::Changes(changes) => {
                 let Some(open) = self.open.get(&id) else { return };
                 message::push(&mut self.messages, &self.handlers, id, &changes, open.fragment);
+            }
+            Update::NotConfirmed(rejection) => {
+                self.audit(&rejection);
+                return self.fail(id, rejection);
             }
             Update::Refused(rejection) => return self.fail(id, rejection),
         }

@@ -114,4 +114,9 @@ async fn new_watch_on_a_lagging_member_gets_no_event_after_a_revocation() {
     client.send(stream, WATCH_HISTORY_OF_A);
     let mut messages = std::iter::repeat_with(|| next(&mut client, stream));
     assert_eq!(messages.find(|kind| *kind != "created"), Some("canceled"));
+    let is_audit = |line: &str| line.contains("Watch/Watch") && line.contains("refused");
+    crate::harness::eventually("the audit record", crate::harness::SOON, async || {
+        cluster.node(1).log_text().lines().any(is_audit).then_some(())
+    })
+    .await;
 }

@@ -72,6 +72,8 @@ pub(super) enum Update {
     /// The progress interval passed without events. All events up to this revision were delivered.
     Progress(u64),
     Changes(Changes),
+    /// The state of the leader does not admit the new watch.
+    NotConfirmed(RequestError),
     Refused(RequestError),
 }
 
@@ -113,7 +115,7 @@ impl Feed {
             confirmed = self.watch.confirm_with_leader() => confirmed,
         };
         if let Err(failed) = confirmed {
-            self.update = Update::Refused(failed.rejection);
+            self.update = Update::NotConfirmed(failed.rejection);
         }
         Some(self)
     }

@@ -218,7 +218,7 @@ fn open_state(store: &Arc<dyn KvStore>, data_dir: &DataDir, check: Check<'_>) ->
     let loaded = if !store.keeps_records() {
         snapshot::fill_checked(&file, store.as_ref(), check).map(drop)
     } else if !store.survives_crashes() {
-        snapshot::verify_file(&file).and_then(|_| snapshot::fill_checked(&file, store.as_ref(), check).map(drop))
+        snapshot::verify_checked(&file, check).and_then(|()| snapshot::fill_checked(&file, store.as_ref(), check).map(drop))
     } else if data_dir.unbound()?.is_some() {
         // The first start of a restored member needs the file again.
         snapshot::install(&file, store.as_ref()).map(drop)

@@ -71,6 +71,15 @@ pub fn fill(path: &Path, store: &dyn KvStore) -> Result<SnapshotMeta, SnapshotEr
 /// Called between the steps of a long task, which ends with its first error.
 pub(crate) type Check<'a> = &'a mut dyn FnMut() -> std::io::Result<()>;
 
+/// Like [`verify_file`], with a check after each chunk.
+pub(crate) fn verify_checked(path: &Path, check: Check<'_>) -> Result<(), SnapshotError> {
+    let mut reader = open_for(path, "verifying the snapshot")?;
+    while reader.next_chunk(&mut |_, _, _| {})? {
+        check().map_err(io_error("verifying", path))?;
+    }
+    Ok(())
+}
+
 /// Like [`fill`], with a check before each chunk.
 pub(crate) fn fill_checked(path: &Path, store: &dyn KvStore, check: Check<'_>) -> Result<SnapshotMeta, SnapshotError> {
     let mut reader = open_for(path, "loading the snapshot")?;

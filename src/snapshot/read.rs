@@ -113,7 +113,7 @@ impl<R: Read> SnapshotReader<R> {
     }
 
     /// Calls `visit` for each record of the next chunk. Returns `false` at the end.
-    fn next_chunk(&mut self, visit: &mut Visit<'_>) -> Result<bool, SnapshotError> {
+    pub(super) fn next_chunk(&mut self, visit: &mut Visit<'_>) -> Result<bool, SnapshotError> {
         if self.is_finished {
             return Ok(false);
         }

@@ -10,6 +10,7 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -26,6 +27,8 @@ pub(crate) const SMALL_BYTES: u64 = 64 << 10;
 const LARGE_BYTES: u64 = 4 << 20;
 /// Memory above the budget. The smaller an allocation is, the more of it can be in use.
 const RESERVE_BYTES: u64 = 192 << 20;
+/// The budget and the reserve of a member without free memory.
+const MIN_BYTES: u64 = 4 << 20;
 /// The state of gzip for one response.
 const COMPRESSOR_BYTES: u64 = 384 << 10;
 /// The budget is blocked if no waiting request has got memory for this time. Clients that share a narrow link release some in between.
@@ -55,7 +58,7 @@ pub(crate) fn charge_compression(body_bytes: Option<u64>) -> bool {
         return true;
     };
     let budget = &charge.0.budget;
-    let has_room = budget.totals.lock().used_bytes() < budget.max_bytes;
+    let has_room = budget.totals.lock().used_bytes() < budget.limits().max_bytes;
     if has_room {
         charge.0.update(|usage| {
             usage.compressor = COMPRESSOR_BYTES;
@@ -101,7 +104,7 @@ impl Totals {
         }
     }
 
-    fn has_room(&self, bytes: u64, max_bytes: u64) -> bool {
+    fn has_room(&self, bytes: u64, Limits { max_bytes, reserve_bytes }: Limits) -> bool {
         // Without data on its way to a client, a wait would never end.
         if bytes <= SMALL_BYTES || self.used_bytes() == self.kept_bytes {
             return true;
@@ -111,46 +114,64 @@ impl Totals {
         }
         // The last large response and the results of writes can exceed the budget. That must not take the reserve from smaller ones.
         let used_bytes = self.large_bytes.min(max_bytes) + self.other_bytes;
-        used_bytes < max_bytes + RESERVE_BYTES * (LARGE_BYTES - bytes) / LARGE_BYTES
+        used_bytes < max_bytes + reserve_bytes * (LARGE_BYTES - bytes) / LARGE_BYTES
     }
 
-    fn wake_first(&self, max_bytes: u64) {
+    fn wake_first(&self, limits: Limits) {
         if let Some((rank, waiter)) = self.waiting.first_key_value()
-            && self.has_room(rank.bytes, max_bytes)
+            && self.has_room(rank.bytes, limits)
         {
             waiter.notify_one();
         }
     }
 }
 
+#[derive(Clone, Copy)]
+struct Limits {
+    max_bytes: u64,
+    reserve_bytes: u64,
+}
+
 #[derive(Debug)]
 pub(crate) struct ResponseBudget {
     max_bytes: u64,
+    /// The memory that the store leaves for large requests.
+    free_bytes: Arc<AtomicU64>,
     totals: Mutex<Totals>,
 }
 
 impl ResponseBudget {
-    pub(crate) fn new(max_bytes: u64) -> Arc<ResponseBudget> {
+    pub(crate) fn new(max_bytes: u64, free_bytes: Arc<AtomicU64>) -> Arc<ResponseBudget> {
         Arc::new(ResponseBudget {
             max_bytes,
+            free_bytes,
             totals: Mutex::default(),
         })
     }
 
+    /// The budget and the reserve together fit into the free memory.
+    fn limits(&self) -> Limits {
+        let half = (self.free_bytes.load(Ordering::Relaxed) / 2).max(MIN_BYTES);
+        Limits {
+            max_bytes: self.max_bytes.min(half),
+            reserve_bytes: RESERVE_BYTES.min(half),
+        }
+    }
+
     /// Returns whether a response can allocate `bytes` now. Each thread that allocates can exceed the limit once.
     pub(crate) fn has_room(&self, bytes: u64) -> bool {
-        bytes <= SMALL_BYTES || self.totals.lock().has_room(bytes, self.max_bytes)
+        bytes <= SMALL_BYTES || self.totals.lock().has_room(bytes, self.limits())
     }
 
     /// Returns whether responses must save memory at the cost of their speed.
     pub(crate) fn is_scarce(&self) -> bool {
         let totals = self.totals.lock();
-        !totals.waiting.is_empty() || totals.used_bytes() > self.max_bytes / 4 * 3
+        !totals.waiting.is_empty() || totals.used_bytes() > self.limits().max_bytes / 4 * 3
     }
 
     /// Returns the memory that responses can use to save work.
     pub(crate) fn spare_bytes(&self) -> u64 {
-        (self.max_bytes / 2).saturating_sub(self.totals.lock().used_bytes())
+        (self.limits().max_bytes / 2).saturating_sub(self.totals.lock().used_bytes())
     }
 
     /// Waits until there is room for `bytes`. The next request waits until the result is dropped, so that it sees the new charge.
@@ -185,7 +206,7 @@ impl ResponseBudget {
             return false;
         }
         let now = Instant::now();
-        if totals.has_room(rank.bytes, self.max_bytes) {
+        if totals.has_room(rank.bytes, self.limits()) {
             totals.admitted_at = Some(now);
             return true;
         }
@@ -199,15 +220,16 @@ impl ResponseBudget {
     /// Returns whether the memory of a stuck response is needed.
     fn needs(&self, bytes: u64) -> bool {
         let totals = self.totals.lock();
+        let limits = self.limits();
         // If the data of large responses has the memory, the end of a paused list would help nobody.
-        if bytes < LARGE_BYTES && totals.other_bytes + totals.kept_bytes <= self.max_bytes / 4 * 3 {
+        if bytes < LARGE_BYTES && totals.other_bytes + totals.kept_bytes <= limits.max_bytes / 4 * 3 {
             return false;
         }
         // The time covers one check of each response, so that all stuck clients are aborted together.
         let is_blocked = totals.blocked_at.is_some_and(|at| at.elapsed() < 2 * CHECK_INTERVAL);
         // Small allocations and the results of writes do not wait, so they can overdraw the budget without a waiting request. A single
         // response can have any size.
-        is_blocked || totals.used_bytes().saturating_sub(bytes) > self.max_bytes + RESERVE_BYTES
+        is_blocked || totals.used_bytes().saturating_sub(bytes) > limits.max_bytes + limits.reserve_bytes
     }
 
     /// Returns an empty charge for a new response.
@@ -235,7 +257,7 @@ impl Drop for Admission {
     fn drop(&mut self) {
         let mut totals = self.budget.totals.lock();
         totals.waiting.remove(&self.rank);
-        totals.wake_first(self.budget.max_bytes);
+        totals.wake_first(self.budget.limits());
     }
 }
 
@@ -286,7 +308,7 @@ impl Account {
         *totals.sum_for(before) -= before.bytes();
         *totals.sum_for(*usage) += usage.bytes();
         totals.kept_bytes = totals.kept_bytes - before.kept_bytes() + usage.kept_bytes();
-        totals.wake_first(self.budget.max_bytes);
+        totals.wake_first(self.budget.limits());
     }
 
     fn has_unsent_data(&self) -> bool {
@@ -434,7 +456,7 @@ mod tests {
 
     #[test]
     fn larger_responses_leave_room_for_smaller_ones() {
-        let budget = ResponseBudget::new(MAX_BYTES);
+        let budget = ResponseBudget::new(MAX_BYTES, Arc::new(u64::MAX.into()));
         let mut held = vec![charged(&budget, 10 * MAX_BYTES)];
         assert!(!budget.has_room(LARGE_BYTES));
         for bytes in [2 << 20, 1 << 20, 200_000, 100_000] {
@@ -451,7 +473,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_large_waiter_delays_only_later_large_requests() {
-        let budget = ResponseBudget::new(MAX_BYTES);
+        let budget = ResponseBudget::new(MAX_BYTES, Arc::new(u64::MAX.into()));
         let held = charged(&budget, MAX_BYTES);
         let mut first = Box::pin(budget.wait_for_room(2 * LARGE_BYTES));
         let mut second = Box::pin(budget.wait_for_room(LARGE_BYTES));
@@ -466,7 +488,7 @@ mod tests {
 
     #[test]
     fn kept_keys_alone_block_no_request() {
-        let budget = ResponseBudget::new(MAX_BYTES);
+        let budget = ResponseBudget::new(MAX_BYTES, Arc::new(u64::MAX.into()));
         let charge = budget.charge();
         charge.keep_keys(2 * MAX_BYTES);
         assert!(budget.has_room(LARGE_BYTES));
@@ -478,7 +500,7 @@ mod tests {
 
     #[test]
     fn the_budget_is_blocked_only_while_no_waiting_request_gets_memory() {
-        let budget = ResponseBudget::new(MAX_BYTES);
+        let budget = ResponseBudget::new(MAX_BYTES, Arc::new(u64::MAX.into()));
         let _held = charged(&budget, MAX_BYTES);
         let waiting = budget.enqueue(LARGE_BYTES, Arc::default());
         let arrived = Instant::now() - BLOCKED_AFTER;
@@ -491,7 +513,7 @@ mod tests {
     #[test]
     fn a_huge_response_is_admitted_and_causes_no_abort() {
         const HUGE_BYTES: u64 = 2000 << 20;
-        let budget = ResponseBudget::new(MAX_BYTES);
+        let budget = ResponseBudget::new(MAX_BYTES, Arc::new(u64::MAX.into()));
         let list = charged(&budget, 1 << 20);
         assert!(budget.has_room(HUGE_BYTES));
         let huge = charged(&budget, HUGE_BYTES);
@@ -507,7 +529,7 @@ mod tests {
 
     #[test]
     fn a_client_that_waits_for_the_server_is_not_stuck() {
-        let charge = ResponseBudget::new(MAX_BYTES).charge();
+        let charge = ResponseBudget::new(MAX_BYTES, Arc::new(u64::MAX.into())).charge();
         charge.0.client.lock().read_at -= 2 * PATIENCE;
         assert!(charge.0.is_stuck());
         charge.note_poll(false);

@@ -17,7 +17,7 @@ pub(super) fn settings(config: &Config) {
             "data-dir" = %config.node.data_dir.display(),
             "quota-backend-bytes" = config.limits.max_store_bytes,
             "max-request-bytes" = config.etcd.max_request_bytes,
-            "snapshot-catchup-entries" = config.raft.keep_entries,
+            "snapshot-catchup-entries" = super::memory::raft_settings(config).keep_entries,
             "starting an etcd server"
         );
     }

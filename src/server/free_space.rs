@@ -64,6 +64,7 @@ pub async fn watch(config: Arc<Config>, shared: Arc<NodeShared>) {
             }
         };
         let min_free = space.min_free(config.limits.min_free_disk);
+        *shared.quota.free_disk_bytes.write() = Some(space.free.saturating_sub(min_free));
         if needs_snapshots {
             let live_bytes = live_bytes(&shared);
             if live_bytes > space.total / 8 {

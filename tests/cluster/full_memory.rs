@@ -13,6 +13,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use crate::harness::{Cluster, SOON, Setup, binary, eventually};
 use crate::noise::noise;
 use crate::program::program;
+use crate::small_disk::SmallDisk;
 use crate::stores::{fill, start_with, stop};
 
 /// A control group below that of this process.
@@ -85,6 +86,12 @@ async fn start(members: u64, mebibytes: u64) -> Option<Limited> {
     Some(Limited { cluster, _groups: groups })
 }
 
+fn run(cluster: &Cluster, args: &[&str]) -> std::process::Output {
+    let mut command = program(binary());
+    command.env("METCD_ENDPOINTS", cluster.url(1)).env("METCD_TIMEOUT", "60s");
+    command.args(args).output().unwrap()
+}
+
 async fn compact(cluster: &Cluster) {
     let revision = cluster.get_json(1, "/v1/hash").await.unwrap()["revision"].take();
     assert_eq!(
@@ -123,17 +130,15 @@ async fn full_members_survive_large_reads_and_the_advised_deletion() {
         assert_eq!(response.status(), expected, "{order}");
         response.bytes().await.unwrap();
     }
+    // A transaction that writes selects its keys on each member.
+    let sorted = json!({"request_range": {"key": "aw==", "range_end": "ay8wMDA2Ng==", "keys_only": true, "sort_target": "MOD"}});
+    let txn = json!({"success": [{"request_delete_range": {"key": "eA=="}}, sorted]});
+    let (status, error) = cluster.call(Method::POST, 1, "/v3/kv/txn", Some(txn)).await;
+    assert_eq!(status, 429, "{:.200}", error.to_string());
     let (status, error) = cluster.call(Method::DELETE, 1, "/v1/kv?start=k/&end=k/00066", None).await;
     assert!(status == 507 && error.to_string().contains("--batches"), "{status} {error}");
 
-    let run = |args: &[&str]| {
-        program(binary())
-            .args(args)
-            .env("METCD_ENDPOINTS", cluster.url(1))
-            .env("METCD_TIMEOUT", "60s")
-            .output()
-            .unwrap()
-    };
+    let run = |args: &[&str]| run(cluster, args);
     for round in 0.. {
         let output = run(&["del", "--prefix", "k/", "--batches"]);
         if output.status.success() {
@@ -158,6 +163,76 @@ async fn full_members_survive_large_reads_and_the_advised_deletion() {
     assert!(cluster.all(1, "k/").await.is_empty());
     cluster.same_content(&[1, 2, 3]).await;
     assert!((1..=3).all(|id| limited.cluster.node(id).is_running()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn full_member_survives_many_large_responses() {
+    let Some(limited) = start(1, 192).await else { return };
+    let cluster = &limited.cluster;
+    let value = noise(1_000_000);
+    for number in 0.. {
+        if !cluster.put(1, &format!("k/{number:04}"), &value).await.unwrap().is_success() {
+            break;
+        }
+    }
+    let sorted = json!({"request_range": {"key": "aw==", "range_end": "bA==", "limit": 1, "sort_target": "VALUE"}});
+    let txn = json!({"success": [{"request_delete_range": {"key": "eA=="}}, sorted]});
+    assert_eq!(cluster.call(Method::POST, 1, "/v3/kv/txn", Some(txn)).await.0, 429);
+    let txn = json!({"then": Vec::from_iter((0..5).map(|number| json!({"get": {"key": format!("k/{number:04}")}})))});
+    let read_slowly = async |_| {
+        let request = cluster.http.post(format!("{}/v1/txn", cluster.url(1))).json(&txn);
+        let response = request.timeout(4 * SOON).send().await.unwrap();
+        tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+        assert!(response.bytes().await.unwrap().len() > 5_000_000);
+    };
+    join_all((0..24).map(read_slowly)).await;
+}
+
+/// Expects that a restore of the deleted keys writes nothing.
+async fn expect_no_restore(cluster: &Cluster, restore: &[&str], remedy: &str) {
+    for flags in [&["--dry-run"][..], &[]] {
+        let error = String::from_utf8(run(cluster, &[restore, flags].concat()).stderr).unwrap();
+        assert!(error.contains(remedy), "{error}");
+        assert!(cluster.all(1, "k/").await.is_empty());
+    }
+    assert!(cluster.put(1, "bystander", "v").await.unwrap().is_success());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restore_that_exceeds_the_memory_writes_nothing() {
+    let Some(mut limited) = start(1, 256).await else { return };
+    let cluster = &mut limited.cluster;
+    fill(cluster, 0..105, &noise(1_000_000)).await;
+    assert!(run(cluster, &["del", "--prefix", "k/"]).status.success());
+    let restore = ["restore", "--prefix", "k/", "--revision", "106"];
+    expect_no_restore(cluster, &restore, "add memory").await;
+    stop(cluster, 1).await;
+    cluster.node(1).run_as(binary());
+    cluster.node(1).start();
+    cluster.ready(1).await;
+    assert!(run(cluster, &restore).status.success());
+    assert_eq!(cluster.get(1, "k/0104").await.0, 200);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restore_that_exceeds_the_disk_writes_nothing() {
+    let mut cluster = Cluster::prepare(Setup::of(1).set("limits.min_free_disk=64MiB")).await;
+    let Some(disk) = SmallDisk::mount(&mut cluster, 400) else { return };
+    cluster.node(1).start();
+    cluster.ready(1).await;
+    fill(&cluster, 0..30, &noise(1_000_000)).await;
+    assert!(run(&cluster, &["del", "--prefix", "k/"]).status.success());
+    disk.fill(84 << 20);
+    eventually("the measurement", SOON, async || {
+        (cluster.status(1).await["free_disk_bytes"].as_u64() < Some(25 << 20)).then_some(())
+    })
+    .await;
+    let restore = ["restore", "--prefix", "k/", "--revision", "31"];
+    expect_no_restore(&cluster, &restore, "free disk space").await;
+    fs::remove_file(cluster.node(1).data_dir.join(crate::small_disk::FILLER)).unwrap();
+    eventually("the restore", SOON, async || run(&cluster, &restore).status.success().then_some(())).await;
+    assert_eq!(cluster.get(1, "k/0029").await.0, 200);
+    cluster.node(1).kill();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

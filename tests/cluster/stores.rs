@@ -275,6 +275,7 @@ async fn member_with_a_corrupted_store_is_not_ready_and_does_not_lead() {
         eventually("the intact leader", SOON, async || (cluster.leader().await == 3).then_some(())).await;
         for id in [1, 2] {
             assert_eq!(cluster.get(id, "readyz").await.0, 503);
+            assert_eq!(cluster.get(id, "readyz/data_corruption").await.0, 503);
             let status = cluster.status(id).await;
             assert!(status["not_ready_reason"].as_str().unwrap().contains("replace"), "{status}");
             assert!(cluster.get(id, "metrics").await.1.contains("metcd_store_read_failed 1\n"));

@@ -108,6 +108,8 @@ pub(crate) async fn status(State(app): State<Arc<App>>, caller: Requester, Query
         },
         writes_refused: app.api.quota_error(),
         store_warning: app.api.store_warning(),
+        free_memory_bytes: app.api.free_memory_bytes(),
+        free_disk_bytes: app.api.free_disk_bytes(),
         exhausted_limits: describe_each(app.api.exhausted_limits()),
         wal: Wal {
             engine: node.wal_engine.to_owned(),

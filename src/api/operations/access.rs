@@ -170,10 +170,10 @@ impl Api {
 impl AuthorizedNode {
     pub(super) fn new(node: Node, config: &Config, awaits_auth: Option<Arc<AtomicBool>>) -> AuthorizedNode {
         AuthorizedNode {
+            scans: Scans::new(config.limits.max_store_bytes, node.reader().spare_memory()),
             node,
             passwords: Passwords::new(),
             activity: Activity::default(),
-            scans: Scans::new(config.limits.max_store_bytes),
             max_idempotency_entries: config.idempotency.max_entries,
             failed_proposals: AtomicU64::new(0),
             rejections: Rejections::default(),

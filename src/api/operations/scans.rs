@@ -5,6 +5,7 @@
 //! locks and elections from such ranges.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
@@ -104,7 +105,7 @@ pub(super) struct Scans {
 }
 
 impl Scans {
-    pub(super) fn new(max_store_bytes: u64) -> Scans {
+    pub(super) fn new(max_store_bytes: u64, free_bytes: Arc<AtomicU64>) -> Scans {
         let cores = std::thread::available_parallelism().map_or(1, usize::from).max(2);
         let max_bytes = match max_store_bytes {
             0 => MAX_BUDGET_BYTES,
@@ -115,7 +116,7 @@ impl Scans {
             short_threads: Arc::new(Semaphore::new(4 * cores)),
             chunk_threads: Arc::new(Semaphore::new(cores)),
             survey_threads: Arc::new(Semaphore::new(cores)),
-            budget: ResponseBudget::new(max_bytes),
+            budget: ResponseBudget::new(max_bytes, free_bytes),
         }
     }
 
@@ -283,7 +284,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_list_of_some_keys_does_not_wait_for_long_scans() {
-        let (scans, reader) = (Scans::new(0), state_with(4 * FEW_KEYS).reader());
+        let (scans, reader) = (Scans::new(0, Arc::default()), state_with(4 * FEW_KEYS).reader());
         scans.threads.forget_permits(usize::MAX);
         let deadline = Some(Instant::now() + Duration::from_secs(30));
         assert!(scans.turn(&reader, Threads::OfRange(&Arc::new(all())), deadline).await.is_ok());

@@ -50,6 +50,28 @@ impl Api {
         node.shared().quota.warning_for(node.reader().logical_bytes())
     }
 
+    /// Returns the memory by which the store can grow at most, if this member limits it.
+    pub(crate) fn free_memory_bytes(&self) -> Option<u64> {
+        let node = self.0.access.authorized_node(&Caller::Local, Request::Status).ok()?;
+        node.shared().quota.memory().for_store
+    }
+
+    /// Returns the disk space above `limits.min_free_disk`.
+    pub(crate) fn free_disk_bytes(&self) -> Option<u64> {
+        let node = self.0.access.authorized_node(&Caller::Local, Request::Status).ok()?;
+        *node.shared().quota.free_disk_bytes.read()
+    }
+
+    /// Fails if the store has failed a read, and clients have a better member.
+    pub(crate) fn check_store(&self) -> Result<(), FailedRequest> {
+        Ok(self
+            .0
+            .access
+            .authorized_node(&Caller::Local, Request::Status)?
+            .shared()
+            .check_store()?)
+    }
+
     /// Returns a revision and the quotas of the prefixes that the caller can read.
     pub async fn quotas(&self, context: &Context<'_>) -> Result<(u64, Vec<QuotaReport>), FailedRequest> {
         let access = &self.0.access;

@@ -1,16 +1,19 @@
-//! Predicts whether writes fit into `limits.max_store_bytes` and the quotas, by the rules of `state::read::quota`.
+//! Predicts whether writes fit into `limits.max_store_bytes` and the quotas, by the rules of `state::read::quota`, and into the
+//! memory and the disk.
 //!
-//! An unknown limit or usage never rejects a write. A user sees only the quotas of readable prefixes, and members do not publish their
-//! free memory or disk space. The writer must therefore still expect `quota_exceeded`.
+//! An unknown limit or usage never rejects a write. A user sees only the quotas of readable prefixes, and the need for memory and
+//! disk space is a lower bound. The writer must therefore still expect `quota_exceeded`.
 
 use std::collections::BTreeMap;
 
 use super::batch::Batch;
+use crate::api::http::ops::responses::Status;
 use crate::cli::admin::du;
 use crate::cli::client::Session;
 use crate::cli::io::output::{argument, size, warn};
 use crate::client::ClientError;
 use crate::config::units::format_size;
+use crate::state::compression::min_stored_len;
 use crate::state::usage::{UsageQuery, child_len};
 use crate::v1::usage::Usage;
 
@@ -54,7 +57,7 @@ pub(in crate::cli) struct Shortage {
     pub(in crate::cli) cause: String,
     /// An instruction that deletes nothing.
     pub(in crate::cli) remedy: String,
-    /// False if the writes are known not to fit after a compaction either.
+    /// False if the writes are known not to fit after a compaction either, or if the disk is the limit.
     pub(in crate::cli) can_compaction_help: bool,
 }
 
@@ -101,6 +104,10 @@ pub(in crate::cli) struct Space {
     /// The reason why the member already rejects puts.
     rejection: Option<String>,
     has_puts: bool,
+    free_memory_bytes: Option<u64>,
+    free_disk_bytes: Option<u64>,
+    /// The size of the puts after compression.
+    stored_bytes: u64,
 }
 
 impl Space {
@@ -119,17 +126,21 @@ impl Space {
             Err(error) => warn(&format!("warning: the quotas are not checked: {error}")),
         }
         // The status is local, so it follows a linearizable read. Otherwise it could lack a compaction.
-        match session.client.member_status().await {
+        let status = session.client.status().await.map_err(|error| error.to_string());
+        match status.and_then(|status| serde_json::from_value::<Status>(status).map_err(|error| error.to_string())) {
             Ok(status) => {
+                space.free_memory_bytes = status.free_memory_bytes;
+                space.free_disk_bytes = status.free_disk_bytes;
+                let max_bytes = status.store.max_bytes.unwrap_or(0);
                 // The limit of the store has a more precise remedy.
-                if status.store.max_bytes == 0 || status.store.bytes < status.store.max_bytes {
+                if max_bytes == 0 || status.store.bytes < max_bytes {
                     space.rejection = status.writes_refused;
                 }
-                if status.store.max_bytes > 0 {
+                if max_bytes > 0 {
                     space.limits.push(Limit {
                         scope: Scope::Store,
                         prefix: Vec::new(),
-                        max_bytes: status.store.max_bytes,
+                        max_bytes,
                         used_bytes: status.store.bytes,
                         growth: BTreeMap::new(),
                     });
@@ -151,6 +162,7 @@ impl Space {
     /// Adds a put, or without a value, a deletion.
     pub(in crate::cli) fn add(&mut self, key: &[u8], value: Option<&[u8]>) {
         self.has_puts |= value.is_some();
+        self.stored_bytes += value.map_or(0, |value| (key.len() + min_stored_len(value)) as u64 + VERSION_BYTES);
         for limit in self.limits.iter_mut().filter(|limit| key.starts_with(&limit.prefix)) {
             let counter = limit.counter_of(key).to_vec();
             let growth = limit.growth.entry(counter).or_default();
@@ -164,6 +176,7 @@ impl Space {
     /// Like `metcd put`, a single write can take the store beyond its limit.
     pub(in crate::cli) fn add_only_put(&mut self, key: &[u8], value: &[u8]) {
         self.add(key, Some(value));
+        self.stored_bytes = 0;
         for limit in &mut self.limits {
             if limit.scope == Scope::Store && limit.used_bytes < limit.max_bytes {
                 limit.growth.values_mut().for_each(|growth| growth.needed_bytes = 0);
@@ -180,10 +193,31 @@ impl Space {
         if self.has_puts {
             found.extend(self.rejection.as_deref().map(Shortage::of_rejection));
         }
+        if self.rejection.is_none() {
+            let of_memory = self.shortage_of_machine(self.free_memory_bytes, "memory", "add memory");
+            found.extend(of_memory.map(|shortage| Shortage {
+                can_compaction_help: true,
+                ..shortage
+            }));
+            found.extend(self.shortage_of_machine(self.free_disk_bytes, "disk space", "free disk space or enlarge the disk"));
+        }
         if found.is_empty() {
             self.limits.iter().for_each(Limit::warn_if_filled);
         }
         found.into_iter().reduce(Shortage::and)
+    }
+
+    fn shortage_of_machine(&self, free_bytes: Option<u64>, resource: &str, remedy: &str) -> Option<Shortage> {
+        let free_bytes = free_bytes.filter(|free_bytes| *free_bytes < self.stored_bytes)?;
+        Some(Shortage {
+            cause: format!(
+                "the writes need at least {} of {resource}, and the member has {} for them (quota_exceeded)",
+                size(self.stored_bytes),
+                size(free_bytes)
+            ),
+            remedy: remedy.to_owned(),
+            can_compaction_help: false,
+        })
     }
 
     async fn shortage_of(&self, limit: &Limit, session: &Session) -> Option<Shortage> {

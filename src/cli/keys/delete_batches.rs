@@ -9,7 +9,8 @@ use crate::state::command::KeySpan;
 const BATCH: u64 = 10_000;
 
 /// Keys per request while the member lacks memory, which the list of each batch also needs. If this fails too, it needs a compaction.
-const SMALL_BATCH: u64 = 500;
+/// After a compaction, a member has the memory for this many of the longest keys.
+const SMALL_BATCH: u64 = 190;
 
 fn lacks_memory(error: &ClientError) -> bool {
     error.problem().is_some_and(|problem| problem.code == "quota_exceeded")

@@ -1,11 +1,11 @@
-//! Rejects the one deletion for which the kernel would kill a member with the memory store.
+//! Rejects the one deletion or transaction for which the kernel would kill a member with the memory store.
 //!
 //! A deletion needs memory for all its keys at once. It also adds tombstones, and only the next compaction frees anything.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::{NodeShared, ProposeError};
-use crate::state::command::{Body, DeleteRange, KeySpan, Txn, TxnOp, TxnOpBody};
+use crate::state::command::{Body, DeleteRange, SortBy, Txn, TxnGet, TxnOp, TxnOpBody};
 use crate::state::lease::MAX_ATOMIC_KEYS;
 use crate::state::reader::RangeQuery;
 
@@ -16,10 +16,16 @@ const DELETED_KEY_COPIES: u64 = 5;
 const TOMBSTONE_BYTES: u64 = 100;
 /// Locks and leases need deletions up to this size, so these are rejected last.
 const SMALL_BYTES: u64 = 32 * DELETED_KEY_BYTES;
+/// The memory of a key that a transaction selects, without its bytes.
+const SELECTED_KEY_BYTES: u64 = 350;
+/// Gets up to this size are never rejected, because locks and elections need them.
+const SMALL_GET_BYTES: u64 = 1 << 20;
 /// A list that is read promptly survives a compaction, also on a full member.
 const MIN_RETAINED_BYTES: u64 = 4 << 20;
 /// The number of keys from which the length of all keys in a range is estimated.
 const SAMPLE_KEYS: usize = 16;
+/// The same for the values, whose sizes vary more.
+const SAMPLE_VALUES: usize = 1000;
 
 /// Counts the memory of a request until it is dropped, because the next measurement can come too late for concurrent requests.
 pub(crate) struct Reservation<'a> {
@@ -42,9 +48,12 @@ struct Keys {
 }
 
 impl NodeShared {
-    /// Reserves the memory for the keys that a command deletes.
+    /// Reserves the memory for the keys that a command deletes or selects.
     pub(crate) fn reserve_for_command(&self, body: &Body) -> Result<Reservation<'_>, ProposeError> {
         self.reserve(body).ok_or_else(|| {
+            if matches!(body, Body::Txn(txn) if self.has_large_get(txn)) {
+                return ProposeError::of_memory("the keys that the transaction selects: select fewer keys at once, or add memory");
+            }
             ProposeError::of_memory(&format!(
                 "the deletion, because deleted keys need memory until their compaction: delete fewer keys at once (`metcd del --prefix P \
                  --batches`). If that also fails, add memory, or discard all history with `metcd compact {}`",
@@ -102,17 +111,54 @@ impl NodeShared {
         let of_operation = |op: &TxnOp| match &op.body {
             Some(TxnOpBody::Delete(delete)) => self.bytes_to_delete(delete),
             Some(TxnOpBody::Txn(nested)) => self.bytes_of_transaction(nested),
-            Some(TxnOpBody::Put(_) | TxnOpBody::Get(_)) | None => 0,
+            Some(TxnOpBody::Get(get)) => self.bytes_to_select(get),
+            Some(TxnOpBody::Put(_)) | None => 0,
         };
         let of_branch = |branch: &[TxnOp]| branch.iter().map(of_operation).sum::<u64>();
         of_branch(&txn.then).max(of_branch(&txn.or_else))
+    }
+
+    fn has_large_get(&self, txn: &Txn) -> bool {
+        txn.then.iter().chain(&txn.or_else).any(|op| match &op.body {
+            Some(TxnOpBody::Get(get)) => self.bytes_to_select(get) > 0,
+            Some(TxnOpBody::Txn(nested)) => self.has_large_get(nested),
+            Some(TxnOpBody::Put(_) | TxnOpBody::Delete(_)) | None => false,
+        })
+    }
+
+    fn bytes_to_select(&self, get: &TxnGet) -> u64 {
+        let sorts_values = get.sort_by() == SortBy::Value;
+        // A sort collects twice its limit before it discards keys.
+        let max_keys = if get.is_unlimited || sorts_values {
+            u64::MAX
+        } else {
+            get.limit.saturating_mul(2)
+        };
+        if get.count_only || get.span.is_single() || max_keys <= SMALL_GET_BYTES / SELECTED_KEY_BYTES {
+            return 0;
+        }
+        let query = RangeQuery {
+            revision: get.revision,
+            ..RangeQuery::of(get.span.clone())
+        };
+        let keys = self.keys_in(query.clone());
+        let mut bytes = keys.count.min(max_keys) * (SELECTED_KEY_BYTES + keys.mean_length);
+        if sorts_values {
+            let sample = RangeQuery {
+                limit: SAMPLE_VALUES,
+                max_bytes: usize::MAX,
+                ..query
+            };
+            bytes += self.reader.memory_of(&sample).unwrap_or(0) * keys.count.div_ceil(SAMPLE_VALUES as u64);
+        }
+        if bytes > SMALL_GET_BYTES { bytes } else { 0 }
     }
 
     fn bytes_to_delete(&self, delete: &DeleteRange) -> u64 {
         if delete.span.is_single() {
             return DELETED_KEY_BYTES;
         }
-        let keys = self.keys_in(&delete.span);
+        let keys = self.keys_in(RangeQuery::of(delete.span.clone()));
         // Apply rejects this command with its own error.
         if delete.max_keys != 0 && keys.count > delete.max_keys {
             return 0;
@@ -121,12 +167,12 @@ impl NodeShared {
     }
 
     /// Returns no keys while a snapshot replaces the state.
-    fn keys_in(&self, span: &KeySpan) -> Keys {
+    fn keys_in(&self, query: RangeQuery) -> Keys {
         let query = RangeQuery {
             limit: SAMPLE_KEYS,
             keys_only: true,
             with_count: true,
-            ..RangeQuery::of(span.clone())
+            ..query
         };
         let Ok(page) = self.reader.range(&query) else {
             return Keys::default();

@@ -104,6 +104,8 @@ pub(crate) struct StorageQuota {
     pub(crate) max_store_bytes: u64,
     /// Error message while disk space is low.
     rejection: RwLock<Option<String>>,
+    /// The disk space above `limits.min_free_disk`, once it is measured.
+    pub(crate) free_disk_bytes: RwLock<Option<u64>>,
     memory: RwLock<MemoryUse>,
     /// The part of [`MemoryUse::for_requests`] that requests in flight have reserved.
     pub(super) reserved_bytes: AtomicU64,
@@ -120,6 +122,8 @@ pub(crate) struct MemoryUse {
     pub(crate) is_critical: bool,
     /// The memory that deletions can take. `None` if this member rejects none of them.
     pub(crate) for_requests: Option<u64>,
+    /// The growth of the store after which writes are rejected at the latest.
+    pub(crate) for_store: Option<u64>,
 }
 
 /// Metrics and progress counters of the worker threads.
@@ -225,6 +229,7 @@ impl NodeShared {
                 rejection: RwLock::new(None),
                 memory: RwLock::default(),
                 reserved_bytes: AtomicU64::new(0),
+                free_disk_bytes: RwLock::default(),
             },
             prefix_quotas: PrefixQuotas::default(),
             backup: OnceLock::new(),

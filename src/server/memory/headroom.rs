@@ -13,6 +13,8 @@ const MIN_RESERVE_BYTES: u64 = 64 << 20;
 const MAX_RESERVE_BYTES: u64 = 1 << 30;
 /// The memory of a busy member without keys: the log, its caches and the writes in flight.
 const BASE_BYTES: u64 = 128 << 20;
+/// The part that each member needs after some writes.
+const MIN_BASE_BYTES: u64 = 32 << 20;
 /// The memory that deletions always get between two compactions. Otherwise, a member could never leave its reserve.
 const MIN_REQUEST_BYTES: u64 = 4 << 20;
 /// No write load takes memory faster.
@@ -74,6 +76,12 @@ pub(super) struct Headroom {
 }
 
 impl Headroom {
+    /// Returns an upper bound of the growth until the store is full. Further memory in use can be gaps that new values fill.
+    pub(super) fn max_growth(&self, usage: Usage) -> u64 {
+        let unused = (usage.limit - usage.reserve() / 4 * 3).saturating_sub(usage.used.min(usage.store + MIN_BASE_BYTES));
+        unused.max(self.capacity.unwrap_or(0).saturating_sub(usage.store))
+    }
+
     /// Returns how full the store is, from 0 to [`FULL`].
     pub(super) fn percent_used(&mut self, usage: Usage) -> u64 {
         let Usage { limit, store, .. } = usage;
@@ -166,6 +174,18 @@ mod tests {
         assert_eq!(usage(230).for_requests(Some(9 << 20)), 0);
         assert!(!usage(230).is_critical() && usage(250).is_critical());
         assert_eq!(usage(250).for_requests(Some(0)), MIN_REQUEST_BYTES);
+    }
+
+    #[test]
+    fn peak_of_clients_does_not_lower_the_reported_growth() {
+        let mut headroom = Headroom::default();
+        let usage = Usage {
+            limit: 1024 << 20,
+            used: 900 << 20,
+            store: 520 << 20,
+        };
+        headroom.percent_used(usage);
+        assert_eq!(headroom.max_growth(usage), 376 << 20);
     }
 
     #[test]

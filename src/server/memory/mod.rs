@@ -148,6 +148,7 @@ pub(super) async fn watch(config: Arc<Config>, shared: Arc<NodeShared>) {
         shared.quota.set_memory(MemoryUse {
             is_critical: usage.is_critical(),
             for_requests: can_reject.then(|| usage.for_requests(growth)),
+            for_store: can_reject.then(|| headroom.max_growth(usage)),
             percent,
             limit_bytes: limit.with_swap,
             rejects_writes: can_reject && is_full,

@@ -101,6 +101,14 @@ fn compress_value(value: &[u8]) -> Option<Bytes> {
     (len <= value.len() - value.len() / 8).then(|| compressed.into())
 }
 
+/// Returns the smallest size that a value can have in the log and in the memory store.
+pub(crate) fn min_stored_len(value: &[u8]) -> usize {
+    if value.len() < MIN_BYTES || looks_random(value) {
+        return value.len();
+    }
+    compress_value(value).map_or(value.len(), |compressed| compressed.len())
+}
+
 /// Returns the command with its large values compressed. The result can need feature level 4.
 pub fn compress(command: &Command) -> Cow<'_, Command> {
     let has_promising_value = match &command.body {

@@ -22,7 +22,7 @@ use crate::storage::store::KvStore;
 /// Keys per step of a full scan.
 const STEP: usize = 1000;
 /// The memory of a selected key without its bytes, including the copies in the sort and in the listing.
-const CHOSEN_KEY_BYTES: u64 = 350;
+pub(super) const CHOSEN_KEY_BYTES: u64 = 350;
 
 /// The newest version of a key that a batch has written.
 pub(in crate::state) struct Pending {

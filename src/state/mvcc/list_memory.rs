@@ -1,17 +1,18 @@
 //! The memory that concurrent reads share for sorting and filtering keys.
 
 use std::io::ErrorKind;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::state::error::StateError;
 use crate::storage::store::StoreError;
 
-/// Large lists must not make the small ones of locks and elections fail.
-const SMALL_BYTES: u64 = 1 << 20;
+/// Large lists must not make the small ones of locks and elections fail. A list with the limit 1 keeps up to 3,000 keys.
+const SMALL_BYTES: u64 = 2 << 20;
 
 pub(in crate::state) struct ListMemory {
     /// The free memory at the last measurement.
-    pub(in crate::state) max_bytes: AtomicU64,
+    pub(in crate::state) max_bytes: Arc<AtomicU64>,
     used_bytes: AtomicU64,
 }
 
@@ -26,7 +27,7 @@ pub(super) struct Share<'a> {
 impl ListMemory {
     pub(in crate::state) fn new(max_bytes: u64) -> ListMemory {
         ListMemory {
-            max_bytes: AtomicU64::new(max_bytes),
+            max_bytes: Arc::new(AtomicU64::new(max_bytes)),
             used_bytes: AtomicU64::new(0),
         }
     }
@@ -70,9 +71,12 @@ mod tests {
         let memory = ListMemory::new(10 << 20);
         let mut first = memory.share();
         first.grow_to(10 << 20).unwrap();
-        let rejected = memory.share().grow_to(2 << 20);
+        let rejected = memory.share().grow_to(SMALL_BYTES + 1);
         assert!(matches!(rejected, Err(StateError::Store(error)) if !error.is_fault_of_disk()));
-        memory.share().grow_to(SMALL_BYTES).unwrap();
+        memory
+            .share()
+            .grow_to(3000 * (super::super::keyspace::CHOSEN_KEY_BYTES + 300))
+            .unwrap();
         drop(first);
         memory.share().grow_to(10 << 20).unwrap();
     }

@@ -378,6 +378,11 @@ impl StateReader {
         self.shared.list_memory.max_bytes.load(Ordering::Relaxed)
     }
 
+    /// Returns [`max_list_bytes`](Self::max_list_bytes) for a layer without a reader.
+    pub(crate) fn spare_memory(&self) -> Arc<std::sync::atomic::AtomicU64> {
+        self.shared.list_memory.max_bytes.clone()
+    }
+
     pub(crate) fn set_max_list_bytes(&self, bytes: u64) {
         self.shared.list_memory.max_bytes.store(bytes, Ordering::Relaxed);
     }

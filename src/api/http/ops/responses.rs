@@ -30,6 +30,10 @@ pub(crate) struct Status {
     pub store: Store,
     pub writes_refused: Option<String>,
     pub store_warning: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub free_memory_bytes: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub free_disk_bytes: Option<u64>,
     pub exhausted_limits: Vec<ExhaustedLimit>,
     pub wal: Wal,
     pub ready: bool,

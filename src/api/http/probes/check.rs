@@ -27,10 +27,10 @@ impl Check {
 
     pub(super) async fn run(self, api: &Api, status: &NodeStatus) -> Result<(), RequestError> {
         match self {
-            Check::DataCorruption => status
-                .quarantined
-                .clone()
-                .map_or(Ok(()), |reason| Err(RequestError::Unavailable(Unavailable::Quarantined(reason)))),
+            Check::DataCorruption => match &status.quarantined {
+                Some(reason) => Err(RequestError::Unavailable(Unavailable::Quarantined(reason.clone()))),
+                None => api.check_store().map_err(|failed| failed.rejection),
+            },
             Check::SerializableRead => api.ready_for_local_reads(),
             Check::LinearizableRead => api.works(status).await,
             Check::NonLearner if status.role == Role::Learner => Err(RequestError::not_ready("this member is a learner")),

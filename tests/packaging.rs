@@ -339,7 +339,7 @@ fn image_sources_exist_and_are_not_ignored() {
         let is_sent = source == "." || sent.iter().any(|sent| Path::new(source).starts_with(sent));
         assert!(is_sent, "{source} is in .dockerignore");
     }
-    for needed in ["Cargo.toml", "Cargo.lock", "src", "clients/rust", "config", "benches"] {
+    for needed in ["Cargo.toml", "Cargo.lock", "src", "clients/rust", "config"] {
         assert!(sent.contains(&needed), "the build reads {needed}");
     }
     let manifest: toml::Table = include_str!("../Cargo.toml").parse().expect("a manifest");

@@ -51,19 +51,17 @@ class Generator:
         self.read_line()
 
     def result(self) -> Result:
-        """Verifies the watches and leases. Prints the errors and returns the report."""
+        """Verifies the watches. Prints the errors and returns the report."""
         self.resume()
         result: Result = json.loads(self.read_line())
         for message, count in result["errors"].items():
             print(f"{self.server}: {count} times: {message}", file=sys.stderr)
-        if not result["leases"]:
-            del result["leases"], result["lost_leases"]
         return {**result, "gap_max_s": result["gaps"][0]["length_s"]}
 
 
 @contextmanager
 def prepared(cluster: Cluster, seconds: int, *arguments: str) -> Iterator[Generator]:
-    """Yields a generator that has created its keys, leases and watches."""
+    """Yields a generator that has created its keys and watches."""
     endpoints = ",".join(cluster.url(index) for index in range(cluster.nodes))
     command = [build(), f"-endpoints={endpoints}", f"-duration={seconds}s", *arguments]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:

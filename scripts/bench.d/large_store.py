@@ -14,7 +14,6 @@ from typing import Any
 
 import generator
 from clusters import Metcd, free_ports, get
-from flushes import written_bytes
 from generator import Result
 
 OBJECT_BYTES = 12_000
@@ -127,7 +126,7 @@ def join(cluster: LargeStore, load: Load) -> Result:
         cluster.start(1)
         seconds = wait_until(has_caught_up)
     result = {"join_s": seconds, "join_mb": cluster.peak_rss(1) / 1e6, "join_elections": cluster.status()["term"] - term}
-    result["join_written_gb"] = written_bytes(cluster, 1) / 1e9
+    result["join_written_gb"] = cluster.written_bytes(1) / 1e9
     result["join_disk_ratio"] = max(sizes) / disk_gb(cluster.path("data0"))
     cluster.kill(1)
     get(cluster.leader() + "/members/2", 30, method="DELETE")

@@ -81,5 +81,3 @@ WORKLOADS = {
     "matrix-renewals": Workload("Lease renewals", f"lease-keepalive {MANY} --total 40000"),
 }
 SCENARIOS = {name: (3, workload.run) for name, workload in WORKLOADS.items()}
-# The workloads that also run against the bare server.
-CONTROLLED = [f"matrix-{name}" for name in ("put", "put-1", "get", "get-1", "get-serializable", "watch-9000", "renewals")]

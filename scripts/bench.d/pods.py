@@ -5,7 +5,6 @@ import os
 import subprocess
 from functools import partial
 
-import flushes
 import generator
 from clusters import Cluster
 from generator import Result
@@ -25,7 +24,7 @@ def run(cluster: Cluster, _seconds: int, *, is_random: bool) -> Result:
         **json.loads(done.stdout),
         "cpu_s": cluster.usage()[0],
         "peak_mb": max(cluster.peak_rss(index) for index in members) / 1e6,
-        "written_mb": sum(flushes.written_bytes(cluster, index) for index in members) / cluster.nodes / 1e6,
+        "written_mb": sum(cluster.written_bytes(index) for index in members) / cluster.nodes / 1e6,
     }
 
 

@@ -2,7 +2,7 @@
 
 import http.client
 
-from clusters import Bare, Cluster, Etcd, Metcd, get
+from clusters import Cluster, Etcd, Metcd, get
 
 METRICS = {
     "metcd": 'metcd_snapshot_duration_seconds_count{kind="write"}',
@@ -36,8 +36,6 @@ class SnapshotCounter:
         self.counts = [self.read(index) for index in range(cluster.nodes)]
 
     def read(self, index: int) -> int:
-        if isinstance(self.cluster, Bare):
-            return 0
         metric = METRICS[self.cluster.name]
         for line in get(self.cluster.url(index) + "/metrics").decode().splitlines():
             if line.startswith(metric + " "):

@@ -13,8 +13,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import Any
 
-from users import removal
-
 KEYS = int(os.environ.get("USAGE_KEYS", "1000000"))
 PUTS = int(os.environ.get("USAGE_PUTS", "10000"))
 VALUE = "v" * 256
@@ -139,4 +137,4 @@ def instructions(cluster: Any, _seconds: int) -> Figures:
     return {"per_put": plain, "top_percent": 100 * (with_top / plain - 1), "quota_percent": 100 * (with_quota / plain - 1)}
 
 
-SCENARIOS = {"usage-du": (1, du), "usage-top": (1, top), "usage-instructions": (1, instructions), "users-removal": (1, removal)}
+SCENARIOS = {"usage-du": (1, du), "usage-top": (1, top), "usage-instructions": (1, instructions)}

@@ -6,8 +6,7 @@ import socket
 import time
 
 from clusters import Cluster, Etcd, Metcd, free_ports
-from flushes import require_strace
-from hosts import spawn
+from hosts import require, spawn
 from matrix import MANY, SMALL, Workload
 
 FLUSH_MICROSECONDS = 2000
@@ -60,7 +59,7 @@ def relay(listener: socket.socket, port: int, delay: float) -> None:
 
 class Apart(Cluster):
     def run(self, index: int, command: list[str]) -> None:
-        require_strace()
+        require(["strace"])
         public = self.peer_ports[index]
         own = next(port for port in free_ports(7) if port not in self.peer_ports + self.client_ports)
         spawn(relay, socket.create_server(("127.0.0.1", public)), own, self.options.round_trip / 2)

@@ -32,9 +32,7 @@ const (
 var (
 	endpoints = flag.String("endpoints", "", "client URLs of all members, separated by commas")
 	nodes     = flag.Int("nodes", 20000, "number of kubelets")
-	idle      = flag.Bool("idle", false, "send the 1.5 updates per second of an idle cluster and ignore -nodes")
 	duration  = flag.Duration("duration", time.Minute, "duration of the measurement")
-	leases    = flag.Int("leases", 0, "number of etcd leases to keep alive")
 	stdin     = bufio.NewScanner(os.Stdin)
 )
 
@@ -58,18 +56,11 @@ func run() error {
 		return err
 	}
 	schedule := kubelets(*nodes)
-	if *idle {
-		schedule = idleCluster()
-	}
 	setup, cancel := context.WithTimeout(context.Background(), setupTimeout)
 	defer cancel()
 	revision, err := schedule.create(setup, clients[0])
 	if err != nil {
 		return fmt.Errorf("cannot create the keys: %w", err)
-	}
-	held, err := holdLeases(setup, clients, *leases)
-	if err != nil {
-		return fmt.Errorf("cannot grant the leases: %w", err)
 	}
 	var watches []*watch
 	for _, client := range clients {
@@ -86,12 +77,8 @@ func run() error {
 	}
 
 	result := summarize(samples, *duration)
-	result.Leases = len(held)
 	checks, cancel := context.WithTimeout(context.Background(), setupTimeout)
 	defer cancel()
-	if result.LostLeases, err = countLost(checks, clients[0], held); err != nil {
-		return fmt.Errorf("cannot read the leases: %w", err)
-	}
 	if revision, err = currentRevision(checks, clients[0]); err != nil {
 		return fmt.Errorf("cannot read the last revision: %w", err)
 	}

@@ -19,8 +19,6 @@ var padding = strings.Repeat(`{"kind":"Lease","spec":{"holderIdentity":"node","l
 type object struct {
 	key  string
 	size int
-	// isEvent selects a new key for each write.
-	isEvent bool
 	// Mod revision of the last successful update.
 	revision atomic.Int64
 }
@@ -39,9 +37,6 @@ func sentAt(value []byte) time.Time {
 // update sends the transaction of the API server. A conflict occurs if an earlier update was applied although it returned an error.
 func (o *object) update(ctx context.Context, client *clientv3.Client) error {
 	key, expected := o.key, o.revision.Load()
-	if o.isEvent {
-		key, expected = fmt.Sprintf("%s.%x", key, time.Now().UnixNano()), 0
-	}
 	for {
 		unchanged := clientv3.Compare(clientv3.ModRevision(key), "=", expected)
 		response, err := client.Txn(ctx).If(unchanged).Then(clientv3.OpPut(key, o.value())).Else(clientv3.OpGet(key)).Commit()

@@ -23,8 +23,6 @@ type report struct {
 	MaxMs        float64        `json:"max_ms"`
 	WatchErrors  int            `json:"watch_errors"`
 	WatchDelayMs float64        `json:"watch_delay_max_ms"`
-	Leases       int            `json:"leases"`
-	LostLeases   int            `json:"lost_leases"`
 	Errors       map[string]int `json:"errors"`
 	Gaps         []gap          `json:"gaps"`
 	Buckets      []bucket       `json:"buckets"`

@@ -43,27 +43,15 @@ type sample struct {
 func kubelets(count int) *schedule {
 	s := &schedule{}
 	for node := range count {
-		s.add(&object{key: fmt.Sprintf("%sleases/kube-node-lease/worker-%d", prefix, node), size: 600}, cycle)
+		s.add(&object{key: fmt.Sprintf("%sleases/kube-node-lease/worker-%d", prefix, node), size: 600})
 	}
-	return s
-}
-
-// idleCluster has one kubelet, the leader elections of two controllers, and events.
-func idleCluster() *schedule {
-	s := kubelets(1)
-	for _, controller := range []string{"kube-scheduler", "kube-controller-manager"} {
-		s.add(&object{key: prefix + "leases/kube-system/" + controller, size: 500}, cycle/5)
-	}
-	s.add(&object{key: prefix + "events/default/worker-0", size: 1000, isEvent: true}, cycle/4)
 	return s
 }
 
 // add schedules an object at a random phase. Whole milliseconds limit the wake-ups of the generator.
-func (s *schedule) add(o *object, interval time.Duration) {
-	phase := time.Duration(random.Int64N(interval.Milliseconds())) * time.Millisecond
-	for offset := phase; offset < cycle; offset += interval {
-		s.updates = append(s.updates, update{offset, len(s.objects)})
-	}
+func (s *schedule) add(o *object) {
+	phase := time.Duration(random.Int64N(cycle.Milliseconds())) * time.Millisecond
+	s.updates = append(s.updates, update{phase, len(s.objects)})
 	s.objects = append(s.objects, o)
 }
 

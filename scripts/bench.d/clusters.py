@@ -12,6 +12,8 @@ import urllib.request
 from ports import free_ports
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.realpath(__file__))))
+# The values of `store.backend`, and their names in a heading.
+STORES = {"memory": "Memory", "rocksdb": "RocksDB", "sled": "sled"}
 TICKS = os.sysconf("SC_CLK_TCK")
 
 

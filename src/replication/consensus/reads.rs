@@ -6,7 +6,7 @@ use super::units::{LogIndex, Term, Tick};
 
 /// Number of unconfirmed batches of reads at which further reads wait for a confirmation or a timeout. More rounds would fill a
 /// narrow link, and delay the writes on it. Fewer would make independent reads wait on an idle link.
-const MAX_UNCONFIRMED: usize = 16;
+const MAX_UNCONFIRMED: usize = 8;
 
 /// ReadIndex state of this member.
 #[derive(Debug)]

@@ -16,6 +16,8 @@ const ROUND_TRIP: Micros = 100 * MS;
 /// Covers the links of the clients, the syncs and the handovers between threads.
 const LOCAL_WORK: Micros = ROUND_TRIP / 5;
 const REQUESTS: usize = 40;
+/// The documented bound, at which a read waits for an earlier round.
+const MAX_READ_ROUNDS: usize = 8;
 const TIMEOUT: Micros = 5 * SECOND;
 
 #[derive(Debug, Clone, Copy)]
@@ -125,7 +127,8 @@ impl Trial {
         let _watches = matches!(kind, Kind::Event).then(|| self.watch_on_all_members());
         let mut pending: Vec<(usize, Micros)> = Vec::new();
         while latencies.len() < REQUESTS {
-            if latencies.len() + pending.len() < REQUESTS && self.world.rng.chance(40) {
+            let is_at_bound = matches!(kind, Kind::Get | Kind::Renewal) && pending.len() == MAX_READ_ROUNDS;
+            if latencies.len() + pending.len() < REQUESTS && self.world.rng.chance(40) && !is_at_bound {
                 pending.push((self.send(kind, slot), self.world.now));
             }
             self.world.run_until(self.world.now + MS);

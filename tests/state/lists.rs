@@ -77,6 +77,39 @@ fn each_store_lists_keys_with_runs_of_extreme_bytes_in_both_directions() {
     }
 }
 
+#[test]
+fn each_store_lists_the_values_of_near_and_distant_revisions() {
+    for backend in BACKENDS {
+        let dir = tempfile::tempdir().unwrap();
+        let mut node = Node::of(open(backend, dir.path()).unwrap(), &[1]);
+        let mut random = StdRng::seed_from_u64(2);
+        let mut model = std::collections::BTreeMap::new();
+        for _ in 0..1500 {
+            let key = vec![b"aaaabbc"[random.random_range(0..7)], random.random()];
+            let length = if random.random_range(0..40) == 0 { 20_000 } else { 8 };
+            let value = Vec::from_iter((0..length).map(|_| random.random::<u8>()));
+            node.put(&key, &value).result.unwrap();
+            model.insert(key, value);
+        }
+        for prefix in [&b""[..], b"a", b"b", b"c"] {
+            let query = RangeQuery {
+                limit: usize::MAX,
+                max_bytes: usize::MAX,
+                ..RangeQuery::of(KeySpan::prefix(prefix))
+            };
+            let found = node.reader().range(&query).unwrap().kvs;
+            let expected = model
+                .iter()
+                .filter(|(key, _)| key.starts_with(prefix))
+                .map(|(key, value)| (&key[..], &value[..]));
+            assert!(
+                found.iter().map(|kv| (&kv.key[..], &kv.value[..])).eq(expected),
+                "{backend:?} {prefix:?}"
+            );
+        }
+    }
+}
+
 type Hook = Mutex<Option<Box<dyn FnMut() + Send>>>;
 
 /// Runs other work where an engine can release its lock.

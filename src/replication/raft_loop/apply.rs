@@ -133,12 +133,7 @@ impl ApplyThread {
                     break;
                 }
                 Err(RecvTimeoutError::Timeout) => {
-                    self.shared.metrics.apply_turns.begin();
-                    let begun = Instant::now();
-                    self.garbage = self.applier.state.collect_garbage(self.pacer.step())?;
-                    // The credit of the writes during a pin remains, so that the collection catches up afterwards.
-                    let has_more = self.garbage || self.applier.state.is_garbage_pinned();
-                    self.pacer.note_step(begun, Instant::now(), has_more);
+                    self.collect_garbage()?;
                     if !self.garbage {
                         self.reclaim_space()?;
                     }
@@ -162,6 +157,18 @@ impl ApplyThread {
         }
         queue.extend(work.try_iter());
         Ok(true)
+    }
+
+    fn collect_garbage(&mut self) -> Result<(), ApplyError> {
+        self.shared.metrics.apply_turns.begin();
+        let begun = Instant::now();
+        self.garbage = self.applier.state.collect_garbage(self.pacer.step())?;
+        if !self.garbage && self.applier.state.is_garbage_pinned() {
+            self.pacer.note_pinned(Instant::now());
+        } else {
+            self.pacer.note_step(begun, Instant::now(), self.garbage);
+        }
+        Ok(())
     }
 
     /// Syncs the store if the disk is nearly full. With writes rejected, RocksDB might otherwise never flush deletions and free their
@@ -224,6 +231,9 @@ impl ApplyThread {
         let committed = committed.unwrap_or(begun);
         let mut rest = &entries[..];
         while let Some(first) = rest.first() {
+            while self.pacer.has_turn() {
+                self.collect_garbage()?;
+            }
             self.shared.metrics.apply_turns.begin();
             let run = run_length(rest);
             let before = self.shared.backup.get().map(|_| Predecessor::of(&self.applier.state));

@@ -2,6 +2,8 @@
 //!
 //! All members collect garbage at the same time after a compaction. At full speed, they would take processor time from requests. While
 //! commands arrive, the collection therefore pauses between steps, but it still scans an eighth more changes than the commands add.
+//!
+//! Commands precede a step. Under constant overload, the garbage would then fill the disk or the memory, so they take turns after a while.
 
 use std::time::{Duration, Instant};
 
@@ -14,6 +16,10 @@ const STEP_TIME: Duration = Duration::from_millis(1);
 const PAUSE: Duration = Duration::from_millis(20);
 /// For this number of applied changes, one more change is scanned without a pause. Twice the speed would cost a fifth of the write rate.
 const CHANGES_PER_EXTRA: usize = 8;
+/// The time for which commands can displace the collection. A burst of this length keeps its full speed.
+const MAX_DELAY: Duration = Duration::from_secs(5);
+/// Maximum number of changes in a turn. One large deletion must not delay the next commands twice.
+const MAX_TURN: usize = 16_384;
 
 /// Determines the size and the time of the next step.
 #[derive(Debug)]
@@ -21,6 +27,10 @@ pub(super) struct GarbagePacer {
     step: usize,
     /// Number of changes that can be scanned without a pause.
     credit: usize,
+    /// The part that a delayed collection scans before the next commands.
+    turn: usize,
+    /// The time since which the credit has sufficed for a step.
+    due_since: Option<Instant>,
     applied_at: Instant,
     /// End of the last step, if that step left garbage.
     unfinished_at: Option<Instant>,
@@ -31,6 +41,8 @@ impl GarbagePacer {
         GarbagePacer {
             step: MIN_STEP,
             credit: 0,
+            turn: 0,
+            due_since: None,
             applied_at: now,
             unfinished_at: None,
         }
@@ -49,15 +61,34 @@ impl GarbagePacer {
         }
     }
 
+    /// Returns whether the next step precedes the waiting commands.
+    pub(super) fn has_turn(&self) -> bool {
+        self.turn >= self.step
+    }
+
     /// Records a batch of commands with this number of key changes.
     pub(super) fn note_applied(&mut self, changes: usize, now: Instant) {
-        self.credit = self.credit.saturating_add(changes + changes.div_ceil(CHANGES_PER_EXTRA));
+        let earned = changes + changes.div_ceil(CHANGES_PER_EXTRA);
+        self.credit = self.credit.saturating_add(earned);
+        if self.credit >= self.step && now - *self.due_since.get_or_insert(now) >= MAX_DELAY {
+            self.turn = (self.turn + earned).min(MAX_TURN);
+        }
         self.applied_at = now;
+    }
+
+    /// Records a step that has reached a pin. The credit remains, so that the collection catches up afterwards.
+    pub(super) fn note_pinned(&mut self, now: Instant) {
+        self.turn = 0;
+        self.unfinished_at = Some(now);
     }
 
     /// Records a step from `start` to `end`.
     pub(super) fn note_step(&mut self, start: Instant, end: Instant, has_more: bool) {
         self.credit = if has_more { self.credit.saturating_sub(self.step) } else { 0 };
+        self.turn = self.turn.saturating_sub(self.step).min(self.credit);
+        if self.credit < self.step {
+            self.due_since = None;
+        }
         self.unfinished_at = has_more.then_some(end);
         if end - start > 2 * STEP_TIME {
             self.step = (self.step / 2).max(MIN_STEP);
@@ -109,6 +140,32 @@ mod tests {
         assert_eq!(steps_per_second(MIN_STEP, 5), 225, "an eighth more than the changes of 200 batches");
         assert_eq!(steps_per_second(1, 1000), 981, "full speed after one pause");
         assert_eq!(steps_per_second(1_000_000, 5), 1000, "full speed with large batches");
+    }
+
+    #[test]
+    fn constant_commands_displace_the_collection_only_for_a_while() {
+        let start = Instant::now();
+        let mut pacer = GarbagePacer::new(start);
+        let mut scanned_after = |changes, seconds| {
+            let now = start + Duration::from_secs(seconds);
+            pacer.note_applied(changes, now);
+            let mut scanned = 0;
+            while pacer.has_turn() {
+                scanned += pacer.step();
+                pacer.note_step(now, now + STEP_TIME, true);
+            }
+            scanned
+        };
+        assert_eq!([0, 4, 5, 6].map(|seconds| scanned_after(1280, seconds)), [0, 0, 1440, 1440]);
+        assert_eq!(scanned_after(1_000_000, 7), MAX_TURN);
+        let later = start + 2 * MAX_DELAY;
+        pacer.note_applied(1280, later);
+        let credit = pacer.credit;
+        pacer.note_pinned(later);
+        assert!(!pacer.has_turn() && pacer.credit == credit);
+        pacer.note_step(later, later, false);
+        pacer.note_applied(1280, later);
+        assert!(!pacer.has_turn(), "the next burst has its full speed");
     }
 
     #[test]

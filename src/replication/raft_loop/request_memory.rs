@@ -149,7 +149,14 @@ impl NodeShared {
                 max_bytes: usize::MAX,
                 ..query
             };
-            bytes += self.reader.memory_of(&sample).unwrap_or(0) * keys.count.div_ceil(SAMPLE_VALUES as u64);
+            let sampled = keys.count.clamp(1, SAMPLE_VALUES as u64);
+            let max_values = if get.is_unlimited {
+                u64::MAX
+            } else {
+                get.limit.max(sampled).saturating_mul(3)
+            };
+            // The sort has the row and a copy of each value.
+            bytes += 2 * self.reader.memory_of(&sample).unwrap_or(0) / sampled * keys.count.min(max_values);
         }
         if bytes > SMALL_GET_BYTES { bytes } else { 0 }
     }

@@ -295,3 +295,34 @@ fn small_records_share_entries_unless_the_store_has_the_old_format() {
         assert!(expected.contains(&entries), "{entries}");
     }
 }
+
+/// The current records have 13 MB.
+#[test]
+#[ignore = "extended: writes 2 GB"]
+fn file_stays_small_under_updates_and_compactions() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    store.writer.lock().max_buffered_bytes = 8 << 20;
+    let index_key = |key: u64, revision: u64| [key.to_be_bytes(), (!revision).to_be_bytes()].concat();
+    let mut random = Random(1);
+    let mut current = BTreeMap::new();
+    let mut revision = 0_u64;
+    let kinds = [(1_000, 15_000, 300), (5_000, 5_000, 300), (200, 250, 12_000), (4, 3, 1_000_000)];
+    for (puts, keys, bytes) in kinds.repeat(60) {
+        let mut updates = WriteBatch::default();
+        let mut garbage = WriteBatch::default();
+        for _ in 0..puts {
+            revision += 1;
+            let key = random.below(keys) << 16 | keys;
+            updates.put(Table::Index, index_key(key, revision), vec![1; 30]);
+            updates.put(Table::Revision, revision.to_be_bytes(), vec![1; bytes]);
+            if let Some(former) = current.insert(key, revision) {
+                garbage.delete(Table::Index, index_key(key, former));
+                garbage.delete(Table::Revision, former.to_be_bytes());
+            }
+        }
+        store.write(updates).unwrap();
+        store.write(garbage).unwrap();
+    }
+    assert!(store.bytes() < 70 << 20, "{} MiB", store.bytes() >> 20);
+}

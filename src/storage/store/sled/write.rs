@@ -37,6 +37,7 @@ pub(super) struct Writer {
     pub(super) unflushed_bytes: usize,
     pub(super) max_buffered_bytes: usize,
     buffered_bytes: usize,
+    deletions: u64,
     /// The last key that has left the full buffer. Keys leave it in turn, so each range collects changes for a whole round.
     cursor: Vec<u8>,
     /// The `CLEAN` marker exists, so further writes are not allowed.
@@ -62,6 +63,7 @@ impl Writer {
             unflushed_bytes: 0,
             max_buffered_bytes: MAX_BUFFERED_BYTES,
             buffered_bytes: 0,
+            deletions: 0,
             cursor: Vec::new(),
             closed: false,
             has_failed: false,
@@ -141,6 +143,24 @@ impl Writer {
             for n in numbers {
                 self.set(engine, &chunk_key(key, n), None)?;
             }
+        }
+        self.drive_cleaner(engine, changes.iter().filter(|change| change.value.is_none()).count())
+    }
+
+    /// sled reuses a segment only after it has moved each leaf out of it, and it moves one leaf per ten changes. With the changes of the
+    /// records alone, its file grows to more than ten times their size. Each deletion therefore adds a change of a separate, tiny tree.
+    ///
+    /// The background thread of sled would move leaves too, but it syncs after each segment, and would write after a clean close.
+    fn drive_cleaner(&mut self, engine: &Engine, deletions: usize) -> Result<(), StoreError> {
+        if deletions == 0 {
+            return Ok(());
+        }
+        let tree = engine.db.open_tree("cleaner").map_err(failed)?;
+        for _ in 0..deletions {
+            self.deletions += 1;
+            self.unflushed_bytes += MIN_CHANGE_BYTES;
+            // sled skips a write of the same value.
+            tree.insert([], &self.deletions.to_le_bytes()).map_err(failed)?;
         }
         Ok(())
     }

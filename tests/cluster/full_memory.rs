@@ -224,7 +224,7 @@ async fn restore_that_exceeds_the_disk_writes_nothing() {
     assert!(run(&cluster, &["del", "--prefix", "k/"]).status.success());
     disk.fill(84 << 20);
     eventually("the measurement", SOON, async || {
-        (cluster.status(1).await["free_disk_bytes"].as_u64() < Some(25 << 20)).then_some(())
+        (cluster.status(1).await["free_disk_bytes"].as_u64()? < 25 << 20).then_some(())
     })
     .await;
     let restore = ["restore", "--prefix", "k/", "--revision", "31"];

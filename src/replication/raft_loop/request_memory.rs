@@ -52,7 +52,9 @@ impl NodeShared {
     pub(crate) fn reserve_for_command(&self, body: &Body) -> Result<Reservation<'_>, ProposeError> {
         self.reserve(body).ok_or_else(|| {
             if matches!(body, Body::Txn(txn) if self.has_large_get(txn)) {
-                return ProposeError::of_memory("the keys that the transaction selects: select fewer keys at once, or add memory");
+                return ProposeError::of_memory(
+                    "the keys that the transaction selects: set a lower limit, narrow the range, or add memory",
+                );
             }
             ProposeError::of_memory(&format!(
                 "the deletion, because deleted keys need memory until their compaction: delete fewer keys at once (`metcd del --prefix P \
@@ -138,7 +140,8 @@ impl NodeShared {
             return 0;
         }
         let query = RangeQuery {
-            revision: get.revision,
+            // A lagging member does not have the revision yet.
+            revision: get.revision.filter(|revision| *revision <= self.reader.revision()),
             ..RangeQuery::of(get.span.clone())
         };
         let keys = self.keys_in(query.clone());

@@ -238,7 +238,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "obsolete objects of the backup are not deleted"
-          description: "The field backup.retention_error of GET /status on {{ $labels.instance }} reports the reason. Object lock also causes this."
+          description: "The field backup.retention_error of GET /status on {{ $labels.instance }} reports the reason."
 
       - alert: MetcdBackupNotVerified
         # Assumes the default of backup.full_interval. Also fires if no verification has ever passed.

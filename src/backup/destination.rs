@@ -17,7 +17,7 @@ use super::envelope::{Compressed, Keys, MAX_OBJECT_BYTES};
 use super::history::Tips;
 use super::member::sleep;
 use super::records::decode;
-use super::request::{Cause, Failure, block_on, within};
+use super::request::{Cause, Failure, block_on, is_object_lock, within};
 use super::throttle::{Lane, Throttle};
 use super::{BackupError, connect, directory, names};
 use crate::config::{BackupLocation, BackupUrl};
@@ -342,8 +342,9 @@ impl Destination {
         }))
     }
 
-    /// Deletes objects, which are sorted by age. A missing object is not an error. After a rejected group, the step to the next attempt
-    /// doubles, so that a locked bucket gets few requests and a single protected object blocks no others.
+    /// Deletes objects, which are sorted by age. A missing object is not an error. Neither is an object lock, which the operator has chosen,
+    /// so objects can remain after a success. After a rejected group, the step to the next attempt doubles, so that a locked bucket gets few
+    /// requests and a single protected object blocks no others.
     pub(super) fn delete(&self, names: &[String]) -> Result<(), BackupError> {
         const FIRST_GROUP: usize = 8;
         const LARGEST_GROUP: usize = 250;
@@ -358,6 +359,7 @@ impl Destination {
                 while let Some(result) = within(DIRECTORY_TIMEOUT, results.next()).await? {
                     match result {
                         Ok(_) | Err(object_store::Error::NotFound { .. }) => has_deleted.set(true),
+                        Err(error) if is_object_lock(&error) => tracing::debug!(%error, "an obsolete backup object is still locked"),
                         Err(error) => first = first.and(Err(error.into())),
                     }
                 }

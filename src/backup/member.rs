@@ -235,7 +235,7 @@ impl BackupContext {
         owner::test_write(&self.destination, owner.generation)
     }
 
-    /// Deletes obsolete objects. A failure is reported separately, because object lock rejects deletions for a configured time.
+    /// Deletes obsolete objects. A failure is reported separately, because the backup stays complete.
     pub(super) fn prune(&self) {
         let is_in_flight = |full: &FullName| *self.in_flight.lock() == Some(*full) || self.shared.uploading_peer().is_some();
         let result = retention::prune(

@@ -87,6 +87,15 @@ impl From<object_store::Error> for Failure {
     }
 }
 
+/// Returns whether a retention period of the bucket has prevented a deletion. The library has the cause only in its message.
+pub(super) fn is_object_lock(error: &object_store::Error) -> bool {
+    // Google's error code, and Azure's reason phrase, because the library drops Azure's code.
+    // S3 adds a delete marker instead of failing.
+    const CAUSES: [&str; 2] = ["retentionpolicynotmet", "immutable due to a policy"];
+    let text = describe(error).to_lowercase();
+    CAUSES.iter().any(|cause| text.contains(cause))
+}
+
 impl From<std::io::Error> for Failure {
     fn from(error: std::io::Error) -> Failure {
         Failure::of(cause_of(&error), &error)
@@ -113,4 +122,29 @@ pub(super) async fn within<T>(limit: Duration, step: impl Future<Output = T>) ->
         cause: Cause::Timeout,
         message: format!("no response within {} s", limit.as_secs()),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn object_lock_differs_from_other_rejections() {
+        for (text, is_locked) in [
+            ("403 Forbidden: <Error><Code>RetentionPolicyNotMet</Code></Error>", true),
+            (
+                "This operation is not permitted as the blob is immutable due to a policy. (code: 409)",
+                true,
+            ),
+            ("403 Forbidden: <Error><Code>AccessDenied</Code></Error>", false),
+            ("There is currently a lease on the blob. (code: 412)", false),
+        ] {
+            let source = text.into();
+            assert_eq!(
+                is_object_lock(&object_store::Error::Generic { store: "bucket", source }),
+                is_locked,
+                "{text}"
+            );
+        }
+    }
 }

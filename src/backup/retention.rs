@@ -145,8 +145,8 @@ fn select_with_unreadable(catalog: &Catalog, policy: Policy) -> Option<Retained>
     Some(retained)
 }
 
-/// Deletes the obsolete objects of a cluster, and the parts of abandoned uploads. Returns their number. `is_in_flight` returns whether a
-/// member can still be uploading a full backup.
+/// Deletes the obsolete objects of a cluster, and the parts of abandoned uploads. Returns their number, including locked ones.
+/// `is_in_flight` returns whether a member can still be uploading a full backup.
 pub(super) fn prune(
     destination: &Destination,
     cluster_id: u64,
@@ -167,10 +167,10 @@ pub(super) fn prune(
     // Manifests are deleted first, so that an interruption leaves no full backup with missing parts.
     let manifests: Vec<String> = remaining.iter().filter(|full| is_obsolete(full)).map(FullName::manifest).collect();
     let mut result = destination.delete(&manifests);
-    match result {
-        Ok(()) => remaining.retain(|full| !is_obsolete(full)),
-        // Object lock can protect a manifest for longer than its parts, which are older.
-        Err(_) => remaining = names_in(names::FULL)?.filter_map(|name| FullName::parse(&name)).collect(),
+    // Object lock can protect a manifest for longer than its parts, which are older.
+    if !manifests.is_empty() {
+        let listed: BTreeSet<FullName> = names_in(names::FULL)?.filter_map(|name| FullName::parse(&name)).collect();
+        remaining.retain(|full| !is_obsolete(full) || listed.contains(full));
     }
 
     let parts = parts.into_iter().filter(|(full, _)| !remaining.contains(full));

@@ -18,6 +18,8 @@ pub struct Content {
     pub archived: BTreeSet<String>,
     /// Objects can be created, but not replaced or deleted.
     pub is_locked: bool,
+    /// Deletions lack the permission.
+    pub denies_deletes: bool,
     /// The responses to this number of stored objects are lost.
     pub lost_responses: u32,
     /// This number of requests gets 503.
@@ -107,6 +109,9 @@ impl Content {
     }
 
     fn delete(&mut self, request: &str) -> Result<Bytes, Error> {
+        if self.denies_deletes {
+            return Err((StatusCode::FORBIDDEN, "AccessDenied"));
+        }
         if self.is_locked {
             return Err(LOCKED);
         }

@@ -110,6 +110,7 @@ async fn shutdown_uploads_in_time() -> bool {
 async fn a_failing_retention_is_reported_and_abandoned_parts_make_room() {
     let content = Content {
         is_locked: true,
+        denies_deletes: true,
         rejects_checksums: true,
         ..Content::default()
     };
@@ -117,22 +118,22 @@ async fn a_failing_retention_is_reported_and_abandoned_parts_make_room() {
     let mut setup = store.configure(Setup::of(1)).set("backup.full_interval=1s");
     setup.envs.push(("AWS_REQUEST_CHECKSUM_CALCULATION", "WHEN_REQUIRED"));
     let mut cluster = Cluster::start(setup).await;
-    reports(&cluster, 1, "retention_error", "RetentionPolicyNotMet").await;
+    reports(&cluster, 1, "retention_error", "AccessDenied").await;
     assert!(cluster.get(1, "metrics").await.1.contains("metcd_backup_retention_failing 1"));
     caught_up(&cluster).await;
+
+    // An object lock is no failure.
+    store.bucket().denies_deletes = false;
+    status_where(&cluster, "the end of the error", |status| status["retention_error"].is_null()).await;
+    assert!(cluster.get(1, "metrics").await.1.contains("metcd_backup_retention_failing 0"));
 
     // An archived manifest does not stop the retention.
     let first = store.bucket().names("full/")[..2].to_vec();
     store.bucket().archived.insert(first[1].clone());
     store.bucket().is_locked = false;
-    status_where(&cluster, "a deletion", |status| status["retention_error"].is_null()).await;
-    assert_eq!(
-        first
-            .iter()
-            .map(|name| store.bucket().objects.contains_key(name))
-            .collect::<Vec<_>>(),
-        [true, false]
-    );
+    let exists = |name: &String| store.bucket().objects.contains_key(name);
+    eventually("a deletion", SOON, async || (!exists(&first[1])).then_some(())).await;
+    assert!(exists(&first[0]));
 
     cluster.node(1).kill();
     let abandoned = "parts/0000009999-1-1-1/000000".to_owned();

@@ -52,9 +52,10 @@ pub fn certificate_warnings(config: &Config) -> Vec<String> {
 /// Returns the reasons for which clients or peers that work with etcd can be rejected. They do not prevent startup.
 pub(crate) fn unsupported_certificates(config: &Config) -> Vec<String> {
     // The certificates of the clients are unknown, so each feature of their CA counts.
-    let mut found = flaws("tls.client.ca", &config.tls_client.ca, unsupported_in_ca_file);
-    found.extend(unsupported_peer_chains(config));
-    found
+    let of_client_cas = flaws("tls.client.ca", &config.tls_client.ca, unsupported_in_ca_file)
+        .into_iter()
+        .map(|flaw| format!("{flaw}. If no client has a certificate from this CA, remove it from that file instead"));
+    of_client_cas.chain(unsupported_peer_chains(config)).collect()
 }
 
 fn unsupported_peer_chains(config: &Config) -> impl Iterator<Item = String> {

@@ -405,6 +405,24 @@ fn unsupported_name_constraint_is_named_with_a_working_remedy() {
 }
 
 #[test]
+fn unsupported_ca_without_clients_can_be_removed() {
+    let Some(files) = Files::new() else { return };
+    files.configure("own", "ca.pem", "");
+    files.create("used", EC, "used", CA);
+    files.create("own", EC, "used", LEAF);
+    files.create("unused", EC, "unused", &format!("{CA}nameConstraints=permitted;URI:example.org"));
+    files.sh("cat used.pem unused.pem >ca.pem");
+    let done = files.check_as_etcd();
+    let has_advice = |line: &str| line.contains("CN=unused") && line.contains("remove it from that file");
+    assert!(done.code == 1 && done.text().lines().any(has_advice), "{}", done.text());
+
+    files.sh("cp used.pem ca.pem");
+    assert_eq!(files.check_as_etcd().code, 0);
+    let (_running, ports) = files.serve(1);
+    assert_eq!(files.is_accepted("own", ports), [true; 2]);
+}
+
+#[test]
 fn critical_policy_constraint_is_named_with_a_working_remedy() {
     let Some(files) = Files::new() else { return };
     files.create("ca", EC, "ca", CA);

@@ -1,0 +1,77 @@
+"""Saturates a cluster with writes and compactions. Each member has another store, so that their hashes check each other."""
+
+import argparse
+import json
+import subprocess
+import sys
+import time
+from itertools import cycle
+from typing import Any
+
+from clusters import STORES, Metcd, get
+from generator import Result
+from matrix import MANY, benchmark
+
+# About 250 MB of keys. Each size of a key has its own key space.
+WORKLOADS = [
+    f"put {MANY} --key-size 16 --val-size 256 --key-space-size 100000 --total 30000",
+    "txn-put --clients 9 --conns 3 --key-size 8 --txn-ops 100 --val-size 256 --key-space-size 100000 --total 1000",
+    f"put {MANY} --key-size 24 --val-size 12000 --key-space-size 10000 --total 6000",
+    "put --clients 6 --conns 3 --key-size 32 --val-size 1000000 --key-space-size 60 --total 100",
+]
+# The rule of docs/sizing.md: the disk space as a multiple of the logical size, plus a constant.
+DISK_FACTORS = {"memory": 3, "rocksdb": 3, "sled": 8}
+DISK_BASE_BYTES = 1 << 30
+TIMEOUT_S = 60
+
+
+class MixedStores(Metcd):
+    def start(self, index: int) -> None:
+        self.options = argparse.Namespace(**{**vars(self.options), "store": list(STORES)[index]})
+        super().start(index)
+
+    def call(self, index: int, path: str, body: object = None) -> Any:
+        data = None if body is None else json.dumps(body).encode()
+        return json.loads(get(self.url(index) + path, TIMEOUT_S, data))
+
+    def disk_bytes(self, index: int) -> int:
+        # du fails if the member deletes a file meanwhile, and still prints the sum.
+        done = subprocess.run(["du", "-s", "--block-size=1", f"{self.directory}/data{index}"], capture_output=True, check=False)
+        return int(done.stdout.split()[0])
+
+
+def run(cluster: MixedStores, seconds: int) -> Result:
+    """Fails after a failed request, with different hashes, or if a member needs more disk space than the manual plans."""
+    begun = time.monotonic()
+    problems: list[str] = []
+    peak_disk_bytes = dict.fromkeys(STORES, 0)
+    peak_store_bytes = 0
+    workloads = cycle(WORKLOADS)
+    while time.monotonic() - begun < seconds:
+        try:
+            benchmark(cluster, next(workloads))
+        except SystemExit as failure:
+            problems.append(f"after {time.monotonic() - begun:.0f} s: {failure}")
+        status = cluster.call(0, "/status")
+        peak_store_bytes = max(peak_store_bytes, status["store"]["bytes"])
+        disk_bytes = {store: cluster.disk_bytes(index) for index, store in enumerate(STORES)}
+        peak_disk_bytes = {store: max(peak_disk_bytes[store], disk_bytes[store]) for store in STORES}
+        cluster.call(0, f"/v1/compact?timeout={TIMEOUT_S}s", {"revision": status["revision"]})
+        sizes = ", ".join(f"{store} {size / 1e6:.0f} MB" for store, size in disk_bytes.items())
+        print(f"{time.monotonic() - begun:5.0f} s: {status['store']['bytes'] / 1e6:.0f} MB stored, on disk: {sizes}", file=sys.stderr)
+
+    hashes = {store: cluster.call(index, f"/v1/hash?timeout={TIMEOUT_S}s")["hash"] for index, store in enumerate(STORES)}
+    if len(set(hashes.values())) > 1:
+        problems.append(f"the hashes differ: {hashes}")
+    for store, size in peak_disk_bytes.items():
+        if size > DISK_FACTORS[store] * peak_store_bytes + DISK_BASE_BYTES:
+            problems.append(f"the {store} store needed {size} bytes of disk space for {peak_store_bytes} bytes")
+    result = {"revisions": cluster.call(0, "/status")["revision"], "peak_store_mb": peak_store_bytes / 1e6}
+    for index, store in enumerate(STORES):
+        result |= {f"{store}_peak_disk_mb": peak_disk_bytes[store] / 1e6, f"{store}_peak_memory_mb": cluster.peak_rss(index) / 1e6}
+    if problems:
+        raise SystemExit("\n".join([*problems, json.dumps(result)]))
+    return result
+
+
+SCENARIOS = {"heavy-writes": (len(STORES), run)}

@@ -231,9 +231,10 @@ impl ApplyThread {
         let committed = committed.unwrap_or(begun);
         let mut rest = &entries[..];
         while let Some(first) = rest.first() {
-            while self.pacer.has_turn() {
+            while self.pacer.has_turn(Instant::now()) {
                 self.collect_garbage()?;
             }
+            let part_begun = Instant::now();
             self.shared.metrics.apply_turns.begin();
             let run = run_length(rest);
             let before = self.shared.backup.get().map(|_| Predecessor::of(&self.applier.state));
@@ -245,7 +246,7 @@ impl ApplyThread {
             }
             let (outcomes, run) = self.applier.apply_part(&rest[..run], &|| self.shared.metrics.apply_turns.begin())?;
             let applied = Instant::now();
-            self.pacer.note_applied(self.applier.state.last_change_count(), applied);
+            self.pacer.note_applied(self.applier.state.last_change_count(), part_begun, applied);
             self.answer(outcomes, ApplyTimes { committed, begun, applied });
             self.keep_for_backup(before, &rest[..run]);
             rest = &rest[run..];

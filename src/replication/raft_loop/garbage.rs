@@ -18,8 +18,11 @@ const PAUSE: Duration = Duration::from_millis(20);
 const CHANGES_PER_EXTRA: usize = 8;
 /// The time for which commands can displace the collection. A burst of this length keeps its full speed.
 const MAX_DELAY: Duration = Duration::from_secs(5);
-/// Maximum number of changes in a turn. One large deletion must not delay the next commands twice.
-const MAX_TURN: usize = 16_384;
+/// Maximum duration of a turn, as a multiple of the batch before it. The collection of a change can cost more than its command, but the
+/// garbage of large values must not stall small writes.
+const TURN_PER_BATCH: u32 = 8;
+/// Maximum duration of any turn. One large deletion must not delay the next commands twice.
+const MAX_TURN: Duration = Duration::from_secs(1);
 
 /// Determines the size and the time of the next step.
 #[derive(Debug)]
@@ -27,8 +30,8 @@ pub(super) struct GarbagePacer {
     step: usize,
     /// Number of changes that can be scanned without a pause.
     credit: usize,
-    /// The part that a delayed collection scans before the next commands.
-    turn: usize,
+    /// The time until which a delayed collection precedes the commands.
+    turn_until: Option<Instant>,
     /// The time since which the credit has sufficed for a step.
     due_since: Option<Instant>,
     applied_at: Instant,
@@ -41,7 +44,7 @@ impl GarbagePacer {
         GarbagePacer {
             step: MIN_STEP,
             credit: 0,
-            turn: 0,
+            turn_until: None,
             due_since: None,
             applied_at: now,
             unfinished_at: None,
@@ -62,32 +65,32 @@ impl GarbagePacer {
     }
 
     /// Returns whether the next step precedes the waiting commands.
-    pub(super) fn has_turn(&self) -> bool {
-        self.turn >= self.step
+    pub(super) fn has_turn(&self, now: Instant) -> bool {
+        self.credit >= self.step && self.turn_until.is_some_and(|until| now < until)
     }
 
-    /// Records a batch of commands with this number of key changes.
-    pub(super) fn note_applied(&mut self, changes: usize, now: Instant) {
+    /// Records a batch of commands from `start` to `end`, with this number of key changes.
+    pub(super) fn note_applied(&mut self, changes: usize, start: Instant, end: Instant) {
         let earned = changes + changes.div_ceil(CHANGES_PER_EXTRA);
         self.credit = self.credit.saturating_add(earned);
-        if self.credit >= self.step && now - *self.due_since.get_or_insert(now) >= MAX_DELAY {
-            self.turn = (self.turn + earned).min(MAX_TURN);
+        if self.credit >= self.step && end - *self.due_since.get_or_insert(end) >= MAX_DELAY {
+            self.turn_until = Some(end + MAX_TURN.min(TURN_PER_BATCH * (end - start)));
         }
-        self.applied_at = now;
+        self.applied_at = end;
     }
 
     /// Records a step that has reached a pin. The credit remains, so that the collection catches up afterwards.
     pub(super) fn note_pinned(&mut self, now: Instant) {
-        self.turn = 0;
+        self.turn_until = None;
         self.unfinished_at = Some(now);
     }
 
     /// Records a step from `start` to `end`.
     pub(super) fn note_step(&mut self, start: Instant, end: Instant, has_more: bool) {
         self.credit = if has_more { self.credit.saturating_sub(self.step) } else { 0 };
-        self.turn = self.turn.saturating_sub(self.step).min(self.credit);
         if self.credit < self.step {
             self.due_since = None;
+            self.turn_until = None;
         }
         self.unfinished_at = has_more.then_some(end);
         if end - start > 2 * STEP_TIME {
@@ -124,7 +127,7 @@ mod tests {
         for millisecond in 0..1000 {
             let now = start + STEP_TIME * millisecond;
             if millisecond % interval == 0 {
-                pacer.note_applied(changes, now);
+                pacer.note_applied(changes, now, now);
             }
             if pacer.pause(now).is_zero() {
                 pacer.note_step(now, now + STEP_TIME, true);
@@ -142,37 +145,88 @@ mod tests {
         assert_eq!(steps_per_second(1_000_000, 5), 1000, "full speed with large batches");
     }
 
+    /// An apply thread that always has commands and garbage, on virtual time.
+    struct Saturated {
+        pacer: GarbagePacer,
+        now: Instant,
+        /// The time for the collection of one change.
+        cost: Duration,
+        /// Applied changes that are not scanned yet.
+        unscanned: usize,
+    }
+
+    impl Saturated {
+        fn new(cost: Duration) -> Saturated {
+            let now = Instant::now();
+            Saturated {
+                pacer: GarbagePacer::new(now),
+                now,
+                cost,
+                unscanned: 0,
+            }
+        }
+
+        /// Returns the duration of the turn after the batch.
+        fn apply(&mut self, changes: usize, took: Duration) -> Duration {
+            let applied = self.now + took;
+            self.pacer.note_applied(changes, self.now, applied);
+            self.now = applied;
+            self.unscanned += changes;
+            while self.pacer.has_turn(self.now) {
+                let end = self.now + self.cost * self.pacer.step() as u32;
+                self.unscanned = self.unscanned.saturating_sub(self.pacer.step());
+                self.pacer.note_step(self.now, end, true);
+                self.now = end;
+            }
+            self.now - applied
+        }
+    }
+
     #[test]
     fn constant_commands_displace_the_collection_only_for_a_while() {
-        let start = Instant::now();
-        let mut pacer = GarbagePacer::new(start);
-        let mut scanned_after = |changes, seconds| {
-            let now = start + Duration::from_secs(seconds);
-            pacer.note_applied(changes, now);
-            let mut scanned = 0;
-            while pacer.has_turn() {
-                scanned += pacer.step();
-                pacer.note_step(now, now + STEP_TIME, true);
-            }
-            scanned
-        };
-        assert_eq!([0, 4, 5, 6].map(|seconds| scanned_after(1280, seconds)), [0, 0, 1440, 1440]);
-        assert_eq!(scanned_after(1_000_000, 7), MAX_TURN);
-        let later = start + 2 * MAX_DELAY;
-        pacer.note_applied(1280, later);
+        let second = Duration::from_secs(1);
+        let mut thread = Saturated::new(Duration::from_micros(10));
+        let has_turns = [(); 7].map(|()| !thread.apply(1280, second).is_zero());
+        assert_eq!(has_turns, [false, false, false, false, false, true, false]);
+        assert_eq!(thread.unscanned, 1280, "one turn has scanned the first six batches");
+
+        let Saturated { mut pacer, now, .. } = thread;
+        let later = now + MAX_DELAY;
+        pacer.note_applied(1280, now, later);
+        assert!(pacer.has_turn(later));
         let credit = pacer.credit;
         pacer.note_pinned(later);
-        assert!(!pacer.has_turn() && pacer.credit == credit);
+        assert!(!pacer.has_turn(later) && pacer.credit == credit);
         pacer.note_step(later, later, false);
-        pacer.note_applied(1280, later);
-        assert!(!pacer.has_turn(), "the next burst has its full speed");
+        pacer.note_applied(1280, later, later + second);
+        assert!(!pacer.has_turn(later + second), "the next burst has its full speed");
+    }
+
+    #[test]
+    fn garbage_of_large_values_does_not_stall_small_writes() {
+        let mut thread = Saturated::new(Duration::from_millis(5));
+        let longest = (0..1000).map(|_| thread.apply(1000, Duration::from_millis(20))).max().unwrap();
+        assert!(!longest.is_zero() && longest <= Duration::from_millis(240), "{longest:?}");
+        assert!(thread.apply(1_000_000, Duration::from_secs(10)) <= Duration::from_millis(1080));
+    }
+
+    #[test]
+    fn collection_keeps_up_with_puts_and_large_deletions() {
+        let mut thread = Saturated::new(Duration::from_micros(40));
+        for _ in 0..50 {
+            for _ in 0..20 {
+                thread.apply(5000, Duration::from_millis(100));
+            }
+            thread.apply(100_000, Duration::from_millis(500));
+            assert!(thread.unscanned <= 600_000, "{}", thread.unscanned);
+        }
     }
 
     #[test]
     fn credit_ends_with_the_garbage() {
         let now = Instant::now();
         let mut pacer = GarbagePacer::new(now);
-        pacer.note_applied(1_000_000, now);
+        pacer.note_applied(1_000_000, now, now);
         pacer.note_step(now, now, false);
         assert_eq!(pacer.pause(now), Duration::ZERO);
         pacer.note_step(now, now, true);

@@ -12,10 +12,11 @@ from clusters import STORES, Metcd, get
 from generator import Result
 from matrix import MANY, benchmark
 
+TRANSACTIONS = "txn-put --clients 9 --conns 3 --key-size 8 --txn-ops 100 --val-size 256 --key-space-size 100000 --total 1000"
 # About 250 MB of keys. Each size of a key has its own key space.
 WORKLOADS = [
     f"put {MANY} --key-size 16 --val-size 256 --key-space-size 100000 --total 30000",
-    "txn-put --clients 9 --conns 3 --key-size 8 --txn-ops 100 --val-size 256 --key-space-size 100000 --total 1000",
+    TRANSACTIONS,
     f"put {MANY} --key-size 24 --val-size 12000 --key-space-size 10000 --total 6000",
     "put --clients 6 --conns 3 --key-size 32 --val-size 1000000 --key-space-size 60 --total 100",
 ]
@@ -40,6 +41,14 @@ class MixedStores(Metcd):
         return int(done.stdout.split()[0])
 
 
+def stored_hashes(cluster: MixedStores) -> dict[str, str]:
+    """A member computes the hash of a revision from its stored values only if more than half of the keys have changed since."""
+    revision = cluster.call(0, "/status")["revision"]
+    for _ in range(2):
+        benchmark(cluster, TRANSACTIONS)
+    return {store: cluster.call(index, f"/v1/hash?revision={revision}&timeout={TIMEOUT_S}s")["hash"] for index, store in enumerate(STORES)}
+
+
 def run(cluster: MixedStores, seconds: int) -> Result:
     """Fails after a failed request, with different hashes, or if a member needs more disk space than the manual plans."""
     begun = time.monotonic()
@@ -52,6 +61,8 @@ def run(cluster: MixedStores, seconds: int) -> Result:
             benchmark(cluster, next(workloads))
         except SystemExit as failure:
             problems.append(f"after {time.monotonic() - begun:.0f} s: {failure}")
+            # The next request can end the run.
+            print(problems[-1], file=sys.stderr)
         status = cluster.call(0, "/status")
         peak_store_bytes = max(peak_store_bytes, status["store"]["bytes"])
         disk_bytes = {store: cluster.disk_bytes(index) for index, store in enumerate(STORES)}
@@ -60,7 +71,7 @@ def run(cluster: MixedStores, seconds: int) -> Result:
         sizes = ", ".join(f"{store} {size / 1e6:.0f} MB" for store, size in disk_bytes.items())
         print(f"{time.monotonic() - begun:5.0f} s: {status['store']['bytes'] / 1e6:.0f} MB stored, on disk: {sizes}", file=sys.stderr)
 
-    hashes = {store: cluster.call(index, f"/v1/hash?timeout={TIMEOUT_S}s")["hash"] for index, store in enumerate(STORES)}
+    hashes = stored_hashes(cluster)
     if len(set(hashes.values())) > 1:
         problems.append(f"the hashes differ: {hashes}")
     for store, size in peak_disk_bytes.items():

@@ -4,6 +4,8 @@
 //! commands arrive, the collection therefore pauses between steps, but it still scans an eighth more changes than the commands add.
 //!
 //! Commands precede a step. Under constant overload, the garbage would then fill the disk or the memory, so they take turns after a while.
+//! A turn scans only what the later commands have added. Its time is limited too, because the garbage of large values would stall small
+//! writes. That limit rises with the delay, so that the collection finally keeps up at any cost of a change.
 
 use std::time::{Duration, Instant};
 
@@ -18,10 +20,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 const CHANGES_PER_EXTRA: usize = 8;
 /// The time for which commands can displace the collection. A burst of this length keeps its full speed.
 const MAX_DELAY: Duration = Duration::from_secs(5);
-/// Maximum duration of a turn, as a multiple of the batch before it. The collection of a change can cost more than its command, but the
-/// garbage of large values must not stall small writes.
-const TURN_PER_BATCH: u32 = 8;
-/// Maximum duration of any turn. One large deletion must not delay the next commands twice.
+/// Maximum duration of a turn. One large deletion must not delay the next commands twice.
 const MAX_TURN: Duration = Duration::from_secs(1);
 
 /// Determines the size and the time of the next step.
@@ -30,8 +29,10 @@ pub(super) struct GarbagePacer {
     step: usize,
     /// Number of changes that can be scanned without a pause.
     credit: usize,
-    /// The time until which a delayed collection precedes the commands.
-    turn_until: Option<Instant>,
+    /// The part that a delayed collection scans before the next commands.
+    turn: usize,
+    /// The end of the current turn. The rest of its changes waits for the next batch.
+    turn_until: Instant,
     /// The time since which the credit has sufficed for a step.
     due_since: Option<Instant>,
     applied_at: Instant,
@@ -44,7 +45,8 @@ impl GarbagePacer {
         GarbagePacer {
             step: MIN_STEP,
             credit: 0,
-            turn_until: None,
+            turn: 0,
+            turn_until: now,
             due_since: None,
             applied_at: now,
             unfinished_at: None,
@@ -66,31 +68,39 @@ impl GarbagePacer {
 
     /// Returns whether the next step precedes the waiting commands.
     pub(super) fn has_turn(&self, now: Instant) -> bool {
-        self.credit >= self.step && self.turn_until.is_some_and(|until| now < until)
+        self.turn >= self.step && now < self.turn_until
     }
 
     /// Records a batch of commands from `start` to `end`, with this number of key changes.
     pub(super) fn note_applied(&mut self, changes: usize, start: Instant, end: Instant) {
         let earned = changes + changes.div_ceil(CHANGES_PER_EXTRA);
         self.credit = self.credit.saturating_add(earned);
-        if self.credit >= self.step && end - *self.due_since.get_or_insert(end) >= MAX_DELAY {
-            self.turn_until = Some(end + MAX_TURN.min(TURN_PER_BATCH * (end - start)));
-        }
         self.applied_at = end;
+        if self.credit < self.step {
+            return;
+        }
+        let delay = end - *self.due_since.get_or_insert(end);
+        if delay >= MAX_DELAY {
+            self.turn = self.turn.saturating_add(earned);
+            // The first turn lasts at most as long as its batch.
+            let limit = (end - start).mul_f64(delay.div_duration_f64(MAX_DELAY));
+            self.turn_until = end + limit.min(MAX_TURN);
+        }
     }
 
     /// Records a step that has reached a pin. The credit remains, so that the collection catches up afterwards.
     pub(super) fn note_pinned(&mut self, now: Instant) {
-        self.turn_until = None;
+        self.turn = 0;
+        self.due_since = None;
         self.unfinished_at = Some(now);
     }
 
     /// Records a step from `start` to `end`.
     pub(super) fn note_step(&mut self, start: Instant, end: Instant, has_more: bool) {
         self.credit = if has_more { self.credit.saturating_sub(self.step) } else { 0 };
+        self.turn = self.turn.saturating_sub(self.step).min(self.credit);
         if self.credit < self.step {
             self.due_since = None;
-            self.turn_until = None;
         }
         self.unfinished_at = has_more.then_some(end);
         if end - start > 2 * STEP_TIME {
@@ -185,28 +195,36 @@ mod tests {
     #[test]
     fn constant_commands_displace_the_collection_only_for_a_while() {
         let second = Duration::from_secs(1);
-        let mut thread = Saturated::new(Duration::from_micros(10));
-        let has_turns = [(); 7].map(|()| !thread.apply(1280, second).is_zero());
-        assert_eq!(has_turns, [false, false, false, false, false, true, false]);
-        assert_eq!(thread.unscanned, 1280, "one turn has scanned the first six batches");
+        let mut thread = Saturated::new(Duration::from_micros(100));
+        let turns = [(); 7].map(|()| thread.apply(1280, second).as_millis());
+        assert_eq!(turns, [0, 0, 0, 0, 0, 144, 144], "an eighth more than each batch");
+        thread.pacer.note_step(thread.now, thread.now, false);
+        assert!(thread.apply(1280, second).is_zero(), "the next burst has its full speed");
+    }
 
-        let Saturated { mut pacer, now, .. } = thread;
-        let later = now + MAX_DELAY;
-        pacer.note_applied(1280, now, later);
-        assert!(pacer.has_turn(later));
-        let credit = pacer.credit;
-        pacer.note_pinned(later);
-        assert!(!pacer.has_turn(later) && pacer.credit == credit);
-        pacer.note_step(later, later, false);
-        pacer.note_applied(1280, later, later + second);
-        assert!(!pacer.has_turn(later + second), "the next burst has its full speed");
+    #[test]
+    fn garbage_of_a_long_pin_waits_for_idle_time() {
+        let second = Duration::from_secs(1);
+        let mut thread = Saturated::new(Duration::from_micros(100));
+        for _ in 0..60 {
+            thread.pacer.note_applied(1280, thread.now, thread.now + second);
+            thread.now += second;
+            thread.pacer.note_pinned(thread.now);
+            assert!(!thread.pacer.has_turn(thread.now));
+        }
+        assert_eq!(thread.pacer.credit, 60 * 1440);
+        let turns = [(); 7].map(|()| thread.apply(1280, second).as_millis());
+        assert_eq!(turns, [0, 0, 0, 0, 0, 144, 144]);
     }
 
     #[test]
     fn garbage_of_large_values_does_not_stall_small_writes() {
         let mut thread = Saturated::new(Duration::from_millis(5));
-        let longest = (0..1000).map(|_| thread.apply(1000, Duration::from_millis(20))).max().unwrap();
-        assert!(!longest.is_zero() && longest <= Duration::from_millis(240), "{longest:?}");
+        let start = thread.now;
+        while thread.now - start < 4 * MAX_DELAY {
+            // Four times the batch, and the last step.
+            assert!(thread.apply(1000, Duration::from_millis(20)) <= Duration::from_millis(160));
+        }
         assert!(thread.apply(1_000_000, Duration::from_secs(10)) <= Duration::from_millis(1080));
     }
 
@@ -218,8 +236,17 @@ mod tests {
                 thread.apply(5000, Duration::from_millis(100));
             }
             thread.apply(100_000, Duration::from_millis(500));
-            assert!(thread.unscanned <= 600_000, "{}", thread.unscanned);
+            assert!(thread.unscanned <= 1_000_000, "{}", thread.unscanned);
         }
+    }
+
+    #[test]
+    fn collection_keeps_up_if_it_costs_far_more_than_the_commands() {
+        let mut thread = Saturated::new(Duration::from_micros(200));
+        for _ in 0..10_000 {
+            thread.apply(1000, Duration::from_millis(10));
+        }
+        assert_eq!(thread.unscanned, 0);
     }
 
     #[test]

@@ -7,6 +7,7 @@ import sys
 import time
 from itertools import cycle
 from typing import Any
+from urllib.error import HTTPError
 
 from clusters import STORES, Metcd, get
 from generator import Result
@@ -17,6 +18,7 @@ TRANSACTIONS = "txn-put --clients 9 --conns 3 --key-size 8 --txn-ops 100 --val-s
 WORKLOADS = [
     f"put {MANY} --key-size 16 --val-size 256 --key-space-size 100000 --total 30000",
     TRANSACTIONS,
+    f"put {MANY} --key-size 12 --val-size 256 --key-space-size 1 --total 30000",
     f"put {MANY} --key-size 24 --val-size 12000 --key-space-size 10000 --total 6000",
     "put --clients 6 --conns 3 --key-size 32 --val-size 1000000 --key-space-size 60 --total 100",
 ]
@@ -41,12 +43,28 @@ class MixedStores(Metcd):
         return int(done.stdout.split()[0])
 
 
-def stored_hashes(cluster: MixedStores) -> dict[str, str]:
-    """A member computes the hash of a revision from its stored values only if more than half of the keys have changed since."""
+def run_workload(cluster: MixedStores, workload: str, problems: list[str]) -> None:
+    try:
+        benchmark(cluster, workload)
+    except SystemExit as failure:
+        problems.append(str(failure))
+        # The next request can end the run.
+        print(failure, file=sys.stderr)
+
+
+def compare_hashes(cluster: MixedStores, problems: list[str]) -> None:
     revision = cluster.call(0, "/status")["revision"]
+    # A member reads its stored values for a hash only if the later changes outnumber half of the keys.
     for _ in range(2):
-        benchmark(cluster, TRANSACTIONS)
-    return {store: cluster.call(index, f"/v1/hash?revision={revision}&timeout={TIMEOUT_S}s")["hash"] for index, store in enumerate(STORES)}
+        run_workload(cluster, TRANSACTIONS, problems)
+    hashes = {}
+    for index, store in enumerate(STORES):
+        try:
+            hashes[store] = cluster.call(index, f"/v1/hash?revision={revision}&timeout={TIMEOUT_S}s")["hash"]
+        except HTTPError as error:
+            problems.append(f"the {store} store has no hash: {error.read().decode()}")
+    if len(set(hashes.values())) > 1:
+        problems.append(f"the hashes differ: {hashes}")
 
 
 def run(cluster: MixedStores, seconds: int) -> Result:
@@ -57,12 +75,7 @@ def run(cluster: MixedStores, seconds: int) -> Result:
     peak_store_bytes = 0
     workloads = cycle(WORKLOADS)
     while time.monotonic() - begun < seconds:
-        try:
-            benchmark(cluster, next(workloads))
-        except SystemExit as failure:
-            problems.append(f"after {time.monotonic() - begun:.0f} s: {failure}")
-            # The next request can end the run.
-            print(problems[-1], file=sys.stderr)
+        run_workload(cluster, next(workloads), problems)
         status = cluster.call(0, "/status")
         peak_store_bytes = max(peak_store_bytes, status["store"]["bytes"])
         disk_bytes = {store: cluster.disk_bytes(index) for index, store in enumerate(STORES)}
@@ -71,9 +84,7 @@ def run(cluster: MixedStores, seconds: int) -> Result:
         sizes = ", ".join(f"{store} {size / 1e6:.0f} MB" for store, size in disk_bytes.items())
         print(f"{time.monotonic() - begun:5.0f} s: {status['store']['bytes'] / 1e6:.0f} MB stored, on disk: {sizes}", file=sys.stderr)
 
-    hashes = stored_hashes(cluster)
-    if len(set(hashes.values())) > 1:
-        problems.append(f"the hashes differ: {hashes}")
+    compare_hashes(cluster, problems)
     for store, size in peak_disk_bytes.items():
         if size > DISK_FACTORS[store] * peak_store_bytes + DISK_BASE_BYTES:
             problems.append(f"the {store} store needed {size} bytes of disk space for {peak_store_bytes} bytes")

@@ -23,7 +23,7 @@ WORKLOADS = [
     "put --clients 6 --conns 3 --key-size 32 --val-size 1000000 --key-space-size 60 --total 100",
 ]
 # The rule of docs/sizing.md: the disk space as a multiple of the logical size, plus a constant.
-DISK_FACTORS = {"memory": 3, "rocksdb": 3, "sled": 8}
+DISK_FACTORS = {"memory": 3, "rocksdb": 3, "sled": 10}
 DISK_BASE_BYTES = 1 << 30
 TIMEOUT_S = 60
 

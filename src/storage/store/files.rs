@@ -116,6 +116,12 @@ impl StoreDir {
     /// Durably removes the `CLEAN` marker. Returns its contents if it was valid for the current generation.
     pub(super) fn take_clean(&self) -> Result<Option<CleanClose>, StoreError> {
         let path = self.dir.join(CLEAN_NAME);
+        // A crash during a close leaves the unfinished marker.
+        let unfinished = path.with_extension("tmp");
+        if unfinished.exists() {
+            fs::remove_file(&unfinished).map_err(|error| io_error("removing", &unfinished, error))?;
+            sync_dir(&self.dir)?;
+        }
         let closed = match fs::read(&path) {
             Ok(bytes) => parse_clean(&bytes, self.marker().generation),
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),

@@ -5,7 +5,7 @@
 //!
 //! Commands precede a step. Under constant overload, the garbage would then fill the disk or the memory, so they take turns after a while.
 //! A turn scans only what the later commands have added. Its time is limited too, because the garbage of large values would stall small
-//! writes. That limit rises with the delay, so that the collection finally keeps up at any cost of a change.
+//! writes. That limit rises with the delay, so the collection keeps up if the changes of a batch take less than [`MAX_TURN`].
 
 use std::time::{Duration, Instant};
 

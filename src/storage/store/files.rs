@@ -117,7 +117,7 @@ impl StoreDir {
     pub(super) fn take_clean(&self) -> Result<Option<CleanClose>, StoreError> {
         let path = self.dir.join(CLEAN_NAME);
         // A crash during a close leaves the unfinished marker.
-        let unfinished = path.with_extension("tmp");
+        let unfinished = disk::temporary_name(&path);
         if unfinished.exists() {
             fs::remove_file(&unfinished).map_err(|error| io_error("removing", &unfinished, error))?;
             sync_dir(&self.dir)?;

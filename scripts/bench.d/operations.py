@@ -18,8 +18,6 @@ STOP_SECONDS = 4
 ALONE_SECONDS = 12
 # A compaction keeps the history of about three seconds, so that only an idle or interrupted watch needs more.
 KEPT_REVISIONS = 30
-# A compaction that has failed gets this many further periods of PATIENCE_SECONDS.
-LATE_COMPACTION_ROUNDS = 3
 
 
 def persist(attempt: Callable[[], object]) -> bool:
@@ -110,13 +108,7 @@ class Operator:
             output = self.etcdctl(host, "get", "start", "--write-out=json")
             return output and self.etcdctl(host, "compaction", str(json.loads(output)["header"]["revision"] - KEPT_REVISIONS))
 
-        if persist(attempt):
-            return True
-        # Only a compaction lets a later crash end the idle watches. A server must not escape that by being unavailable.
-        for _ in range(LATE_COMPACTION_ROUNDS):
-            if persist(attempt):
-                break
-        return False
+        return persist(attempt)
 
     def save_snapshot(self, host: Host) -> bool:
         return persist(lambda: self.etcdctl(host, "snapshot", "save", "snapshot.db", seconds=10))

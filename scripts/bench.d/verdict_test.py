@@ -3,7 +3,7 @@
 import argparse
 import unittest
 from pathlib import Path
-from unittest.mock import Mock, patch
+from unittest.mock import Mock
 
 import seeds
 from operations import Operator
@@ -105,13 +105,6 @@ class Schedules(unittest.TestCase):
         for victim in operator.hosts:
             operator.impaired = victim
             self.assertIs(operator.healthy_first()[-1], victim)
-
-    @patch("operations.PATIENCE_SECONDS", -1)
-    def test_a_late_compaction_fails_and_still_takes_place(self) -> None:
-        operator = Operator([Mock()], ["1"], print)
-        with patch.object(operator, "etcdctl", side_effect=[None, '{"header": {"revision": 100}}', "compacted"]) as etcdctl:
-            self.assertFalse(operator.compact())
-        self.assertEqual(etcdctl.call_args.args[1:], ("compaction", "70"))
 
     def test_impairments_end_in_time_and_do_not_overlap(self) -> None:
         for seed in range(300):

@@ -265,6 +265,8 @@ struct Tally {
     silent: u64,
     /// The journal restored entries that were missing in sled, or the installation of a snapshot continued.
     restored: u64,
+    /// Write errors made the file system read-only.
+    read_only: u64,
     unflushed_writes: u64,
     flushes: u64,
 }

@@ -7,8 +7,12 @@
 //! In each round, writes fail until the process exits (rule 5). A new process reopens the log and continues, and then the power fails. All
 //! acknowledged entries must exist both after the reopening and after the power failure. In odd rounds, the kernel cannot evict the
 //! pages, which otherwise happens only by chance on a busy machine.
+//!
+//! If the kernel writes a directory or an extent block during the errors, ext4 becomes read-only. The round then continues after a
+//! remount, with all checks. The remount empties the page cache, so another round is added.
 
 use std::{
+    fs,
     io::Read as _,
     path::Path,
     process::{Child, Command, Stdio},
@@ -60,8 +64,11 @@ pub fn run(task: &Task) -> i32 {
         }
     };
     let mut floor = 0;
-    for number in 1..=task.number {
-        match round(task, content, number % 2 == 1, &mut floor, &mut random, &mut tally) {
+    while tally.cuts - tally.read_only < task.number {
+        let pins = (tally.cuts - tally.read_only).is_multiple_of(2);
+        let number = tally.cuts + 1;
+        assert!(tally.read_only <= 2 * task.number, "most rounds end read-only: {tally:?}");
+        match round(task, content, pins, &mut floor, &mut random, &mut tally) {
             Ok((image, verdict)) => {
                 let is_whole = verdict.starts_with("whole");
                 tally.count(number, &verdict);
@@ -102,12 +109,19 @@ fn round(
     assert!(refused > 0, "no write failed");
     disk.assert_failed_writes_are_unreadable(&mounted)?;
     let before = appender.end_and_count();
+    // ext4 notices lost metadata at its next change.
+    let probe = mounted.dir.join("probe");
+    if fs::write(&probe, "").and_then(|()| fs::remove_file(&probe)).is_err() {
+        tally.read_only += 1;
+        drop(mounted);
+        mounted = disk::mount(&disk, &task.dir).expect("the remount succeeds");
+    }
     let mut pinned = pins.then(|| Pinned::new(&log)).transpose()?;
     let mut verdict = verify(task, &log, before, tally);
     // Some kernels fail reads of the affected pages until the next mount. The log must report the error and stay complete.
     if verdict.starts_with("refused") && verdict.contains("Input/output error") {
         drop((pinned.take(), mounted));
-        mounted = disk::mount(&disk, &task.dir)?;
+        mounted = disk::mount(&disk, &task.dir).expect("the remount succeeds");
         verdict = verify(task, &mounted.dir.join("log"), before, tally);
     }
     if !verdict.starts_with("whole") {
@@ -127,7 +141,7 @@ fn round(
     tally.unflushed_writes += unflushed as u64;
     tally.flushes += disk.flushes();
     *floor = acknowledged;
-    let after = disk::mount_image(&image, &task.dir)?;
+    let after = disk::mount_image(&image, &task.dir).expect("the file system survives the power failure");
     let verdict = verify(task, &after.dir.join("log"), acknowledged, tally);
     Ok((image, verdict))
 }

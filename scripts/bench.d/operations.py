@@ -110,6 +110,9 @@ class Operator:
 
         return persist(attempt)
 
+    def has_first_revision(self) -> bool:
+        return persist(lambda: self.etcdctl(self.healthy_first()[0], "get", "start", "--rev=1", "--write-out=json"))
+
     def save_snapshot(self, host: Host) -> bool:
         return persist(lambda: self.etcdctl(host, "snapshot", "save", "snapshot.db", seconds=10))
 

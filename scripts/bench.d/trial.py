@@ -17,6 +17,7 @@ from impairments import OF_ALL_MEMBERS, OF_ONE_MEMBER, each
 from members import etcd_command, serve_command, start_cluster
 from operations import USER, Operator
 from schedules import FORGOTTEN_MACHINE, SECONDS, Step, schedule_of
+from verdict import COMPACTED_HISTORIES
 
 
 class Trial:
@@ -146,6 +147,10 @@ class Trial:
         names = [step.name for step in self.schedule.operations]
         for name in names:
             report["holdings"][f"{name} operations"] = {"total": names.count(name), "failed": failed.count(name), "error": "see trial.log"}
+        if "compaction" in names:
+            # A compaction that has timed out can still have been applied.
+            is_kept = "compaction" in failed and self.operator.has_first_revision()
+            report["holdings"][COMPACTED_HISTORIES] = {"total": 1, "failed": int(is_kept), "error": "see trial.log"}
         self.note("finished")
         each(self.hosts, Host.kill)
         return {**report, "cpu_seconds": sum(os.times()[:4]), "delay_ms": 1000 * statistics.mean(delays)}

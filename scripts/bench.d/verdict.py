@@ -1,7 +1,7 @@
 """Decides whether a build is worse than its controls in one schedule. It requests only the runs that can change the verdict."""
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from schedules import SECONDS, Schedule
 
@@ -13,6 +13,8 @@ TOLERATED_REQUESTS = 3
 TOLERATED_SHARE = 0.03
 # The kind for broken guarantees, such as a lost write. One is enough, in any run of the build.
 WRONG_RESULTS = "wrong results"
+# The kind that fails if a cluster still has its first revision after a schedule with a compaction.
+COMPACTED_HISTORIES = "compacted histories"
 
 
 @dataclass(frozen=True)
@@ -23,6 +25,8 @@ class Tally:
     error: str = ""
     # Otherwise it counts things that clients must keep, such as leases.
     is_request: bool = False
+    # The failures whose error is a compacted revision.
+    compacted: int = 0
 
 
 # The tallies of one run, by their kind.
@@ -75,13 +79,19 @@ class Verdict:
     def tallies(self, server: str, kind: str) -> list[Tally]:
         return [report.get(kind, Tally()) for report in self.reports.get(server, [])]
 
-    def is_worse(self, finding: Finding) -> bool:
+    def is_worse(self, finding: Finding, *, counts_compacted: bool = True) -> bool:
         """Compares the best run of the build with the worst run of the control. A further run can therefore only refute a finding."""
-        own = min(self.tallies(BUILD, finding.kind), key=lambda tally: tally.failed)
+        runs = self.tallies(BUILD, finding.kind)
+        if not counts_compacted:
+            runs = [replace(tally, failed=tally.failed - tally.compacted) for tally in runs]
+        own = min(runs, key=lambda tally: tally.failed)
         other = max((tally.failed for tally in self.tallies(finding.control, finding.kind)), default=0)
         if own.is_request:
             return own.failed > FACTOR * other + max(TOLERATED_REQUESTS, TOLERATED_SHARE * own.total)
         return own.failed > 0 and own.failed >= FACTOR * other
+
+    def has_compacted(self, server: str) -> bool:
+        return any(not tally.failed for tally in self.tallies(server, COMPACTED_HISTORIES))
 
     def has_wrong_result(self) -> bool:
         return any(tally.failed for tally in self.tallies(BUILD, WRONG_RESULTS))
@@ -104,6 +114,8 @@ def judge(schedule: Schedule, controls: list[str], rounds: int, run: Callable[[s
         if not verdict.has_wrong_result() and any(server in (BUILD, finding.control) for finding in verdict.findings):
             verdict.reports.setdefault(server, []).append(run(server))
             verdict.findings = [finding for finding in verdict.findings if verdict.is_worse(finding)]
+    # A control that has compacted in no run does not show how many watches a compaction may end.
+    verdict.findings = [finding for finding in verdict.findings if verdict.is_worse(finding, counts_compacted=verdict.has_compacted(finding.control))]
     if verdict.has_wrong_result():
         verdict.findings = [Finding(WRONG_RESULTS, BUILD)]
     return verdict

@@ -1,6 +1,7 @@
 """Tests of the schedules and the verdict of the seeded trials. They start no server."""
 
 import argparse
+import copy
 import unittest
 from pathlib import Path
 from unittest.mock import Mock
@@ -10,6 +11,7 @@ from operations import Operator
 from schedules import IMPAIRMENTS, OPERATIONS, RESTARTS, SECONDS, STORES, schedule_of
 from verdict import (
     BUILD,
+    COMPACTED_HISTORIES,
     ETCD,
     EXEMPTIONS,
     PREVIOUS,
@@ -27,6 +29,10 @@ def leases(lost: int) -> Report:
 
 def puts(failed: int, total: int = 300) -> Report:
     return {"puts": Tally(total, failed, is_request=True)}
+
+
+def watches(lost: int, *, compacted: int = 0, compacts: bool = True) -> Report:
+    return {"watches": Tally(10, lost, compacted=compacted), COMPACTED_HISTORIES: Tally(1, 0 if compacts else 1)}
 
 
 class Verdicts(unittest.TestCase):
@@ -74,6 +80,15 @@ class Verdicts(unittest.TestCase):
         self.assertEqual(self.judged(build=[puts(39)], previous=[puts(20)], etcd=[puts(20)]), [])
         self.assertEqual(self.judged(build=[puts(40)] * 3, previous=[puts(40)], etcd=[puts(20)] * 3), [Finding("puts", ETCD)])
         self.assertEqual(self.judged(build=[puts(3, total=10)]), [])
+
+    def test_a_control_that_never_compacts_is_compared_only_with_other_losses(self) -> None:
+        others = {"previous": [watches(10)], "etcd": [watches(0, compacts=False)] * 3}
+        self.assertEqual(self.judged(build=[watches(10, compacted=10)] * 3, **copy.deepcopy(others)), [])
+        self.assertEqual(self.judged(build=[watches(10, compacted=9)] * 3, **others), [Finding("watches", ETCD)])
+
+    def test_one_compaction_of_a_control_keeps_its_finding(self) -> None:
+        previous, etcd = [watches(0, compacts=False), watches(0), watches(0, compacts=False)], [watches(0, compacts=False)] * 3
+        self.assertEqual(self.judged(build=[watches(10, compacted=10)] * 3, previous=previous, etcd=etcd), [Finding("watches", PREVIOUS)])
 
     def test_an_exemption_covers_only_its_control_kinds_and_schedules(self) -> None:
         exemptions = (Exemption("", ETCD, "leases", lambda _: True), Exemption("", ETCD, "puts", lambda _: False))

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"maps"
 	"sync"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
 // errWrongResult marks a broken guarantee. No impairment excuses it, so it is also counted as a kind of its own.
@@ -13,6 +15,8 @@ var errWrongResult = errors.New("wrong result")
 type tally struct {
 	Total  int `json:"total"`
 	Failed int `json:"failed"`
+	// The failures whose error is a compacted revision.
+	Compacted int `json:"compacted"`
 	// The first error.
 	Error string `json:"error"`
 }
@@ -51,6 +55,9 @@ func (r *report) add(tallies *map[string]tally, kind string, err error) {
 	counted.Total++
 	if err != nil {
 		counted.Failed++
+		if errors.Is(err, rpctypes.ErrCompacted) {
+			counted.Compacted++
+		}
 		if counted.Error == "" {
 			counted.Error = err.Error()
 		}

@@ -1,6 +1,9 @@
-//! A member with a slow disk applies the entries that a quorum has synced.
+//! A member with a slow disk applies the entries that a quorum has synced, and can take over the leadership.
 
-use crate::harness::{Cluster, removal};
+use metcd::replication::consensus::Input;
+use raft::eraftpb::MessageType;
+
+use crate::harness::{Cluster, ELECTION_TICKS, removal};
 
 fn with_slow_disks(slow: &[u64]) -> Cluster {
     let mut cluster = Cluster::led_by(1, &[1, 2, 3, 4, 5]);
@@ -63,4 +66,49 @@ fn rule_22_configuration_change_and_later_entries_wait_for_the_local_sync() {
     cluster.member(2).holds_syncs = false;
     cluster.settle();
     assert_eq!(applied(&mut cluster, 2), [2, 3, 4]);
+}
+
+/// Starts a transfer from 1 to 2, while a write waits for the disk of 2. That disk needs most of an election timeout for it.
+fn with_successor_that_has_just_caught_up() -> Cluster {
+    let mut cluster = Cluster::led_by(1, &[1, 2, 3]);
+    cluster.member(2).holds_syncs = true;
+    cluster.propose(1);
+    cluster.member(1).core.step(Input::TransferLeader(2));
+    cluster.tick(ELECTION_TICKS - 2);
+    cluster.member(2).holds_syncs = false;
+    // The first round syncs, and the second delivers the acknowledgement.
+    cluster.step_all();
+    cluster.step_all();
+    cluster.member(2).holds_syncs = true;
+    // A busy leader reaches the end of the timeout before it sends its request to campaign.
+    for _ in 0..2 {
+        cluster.member(1).core.step(Input::Tick);
+    }
+    cluster
+}
+
+#[test]
+fn transfer_succeeds_if_the_successor_syncs_its_entries_and_its_vote_slowly() {
+    let mut cluster = with_successor_that_has_just_caught_up();
+    let write = cluster.propose(1);
+    cluster.tick(ELECTION_TICKS - 3);
+    cluster.member(2).holds_syncs = false;
+    cluster.settle();
+    assert!(cluster.member(2).core.is_leader());
+    cluster.tick(2);
+    assert!(!cluster.member(1).callers.contains_key(&write), "the waiting write is applied");
+}
+
+#[test]
+fn writes_resume_one_election_timeout_after_a_request_that_the_successor_ignores() {
+    let mut cluster = with_successor_that_has_just_caught_up();
+    cluster.drops = Some(MessageType::MsgTimeoutNow);
+    cluster.member(2).holds_syncs = false;
+    let write = cluster.propose(1);
+    cluster.tick(ELECTION_TICKS - 3);
+    assert!(cluster.member(1).callers.contains_key(&write), "the write still waits");
+    cluster.tick(1);
+    assert_eq!(cluster.sent_by(1, MessageType::MsgTimeoutNow).len(), 1);
+    assert!(cluster.member(1).core.is_leader());
+    assert!(!cluster.member(1).callers.contains_key(&write), "the waiting write is applied");
 }

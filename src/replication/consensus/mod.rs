@@ -530,7 +530,18 @@ impl Consensus {
         if is_rejection && self.is_leader() {
             self.note_rejection(from, index, before);
         }
+        self.give_successor_time_to_vote();
         self.follow_witness(from, kind);
+    }
+
+    /// Restarts the timer of a transfer if the successor has just caught up. Raft aborts a transfer one election timeout after its start,
+    /// and appends again. A successor that is still syncing its vote would then lack entries, and depose this leader without winning.
+    fn give_successor_time_to_vote(&mut self) {
+        let raft = &mut self.node.raft;
+        let last_sent = raft.msgs.last().map(Message::get_msg_type);
+        if last_sent == Some(MessageType::MsgTimeoutNow) {
+            raft.election_elapsed = 0;
+        }
     }
 
     /// Whether this member gives up its pre-vote for a simultaneous one of a peer. Both would otherwise become candidates and split the

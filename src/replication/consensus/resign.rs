@@ -111,7 +111,7 @@ impl Consensus {
 
     /// Gives up the leadership if the verdict asks for that and the peers can do better. `may_lead` excludes successors.
     pub fn resign_if_impaired(&mut self, may_lead: impl Fn(u64) -> bool) {
-        // A witness has its own rules. Raft aborts a transfer after an election timeout.
+        // A witness has its own rules. A transfer ends within two election timeouts.
         if !self.is_leader() || self.options.witness || self.node.raft.lead_transferee.is_some() {
             return;
         }

@@ -9,7 +9,7 @@ use crate::state::outcome::ConflictCode;
 
 /// Time to wait for a response from the target. It covers the first heartbeats of a new leader.
 pub(super) const ANSWERS_WITHIN_MS: u64 = 500;
-/// Retry interval, because Raft aborts a transfer after an election timeout.
+/// Retry interval, because Raft aborts a transfer within two election timeouts.
 const RETRY_INTERVAL_MS: u64 = 500;
 
 /// A transfer in progress. It completes when the target is the leader.

@@ -195,7 +195,9 @@ async fn foreign_objects_and_a_short_outage_do_not_affect_a_restore() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn objects_of_two_histories_form_no_chain() {
     let (store, clone) = (Store::directory(), Store::directory());
-    let mut cluster = Cluster::start(store.configure(Setup::of(1)).set("backup.max_lag=1h")).await;
+    // The memory store replays its log at each start. A new object can repeat the replayed entries, and then fills the intended gap.
+    let setup = Setup::of(1).engines("sled", "sled");
+    let mut cluster = Cluster::start(store.configure(setup).set("backup.max_lag=1h")).await;
     status_where(&cluster, "a verified backup", |status| status["verification"] == "passed").await;
     let (data_dir, volume) = (cluster.node(1).data_dir.clone(), cluster.dir().join("volume"));
     // Each run of the member yields one object with changes.

@@ -1,7 +1,6 @@
 """Tests of the schedules and the verdict of the seeded trials. They start no server."""
 
 import argparse
-import copy
 import unittest
 from pathlib import Path
 from unittest.mock import Mock
@@ -82,9 +81,9 @@ class Verdicts(unittest.TestCase):
         self.assertEqual(self.judged(build=[puts(3, total=10)]), [])
 
     def test_a_control_that_never_compacts_is_compared_only_with_other_losses(self) -> None:
-        others = {"previous": [watches(10)], "etcd": [watches(0, compacts=False)] * 3}
-        self.assertEqual(self.judged(build=[watches(10, compacted=10)] * 3, **copy.deepcopy(others)), [])
-        self.assertEqual(self.judged(build=[watches(10, compacted=9)] * 3, **others), [Finding("watches", ETCD)])
+        for compacted, expected in [(10, []), (9, [Finding("watches", ETCD)])]:
+            build, etcd = [watches(10, compacted=compacted)] * 3, [watches(0, compacts=False)] * 3
+            self.assertEqual(self.judged(build=build, previous=[watches(10)], etcd=etcd), expected)
 
     def test_one_compaction_of_a_control_keeps_its_finding(self) -> None:
         previous, etcd = [watches(0, compacts=False), watches(0), watches(0, compacts=False)], [watches(0, compacts=False)] * 3

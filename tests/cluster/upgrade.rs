@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use reqwest::Method;
 use tokio::task::JoinSet;
 
-use crate::harness::{Cluster, Node, SOON, Setup, eventually};
+use crate::harness::{Cluster, Node, SOON, Setup, binary, eventually};
 use crate::load::Writers;
 use crate::membership::{remove, voters_are};
 use crate::program::program;
@@ -114,7 +114,7 @@ async fn none_quarantined(cluster: &Cluster) {
 /// Permits one further warning, only in the runs of an older release: after a rollback, it cannot read the escaped keys of sled.
 fn assert_no_new_warnings(cluster: &Cluster) {
     let runs = cluster.nodes.iter().flat_map(Node::runs);
-    let old_logs = String::from_iter(runs.filter(|run| run.program != env!("CARGO_BIN_EXE_metcd")).map(|run| run.log));
+    let old_logs = String::from_iter(runs.filter(|run| run.program != binary()).map(|run| run.log));
     let mut unexpected = cluster.unexpected_warnings();
     unexpected.retain(|line| !(line.contains("the sled store was not closed cleanly") && old_logs.contains(line)));
     assert_eq!(unexpected, [""; 0]);
@@ -164,7 +164,7 @@ pub async fn start_old(has_witness: bool) -> (Cluster, OsString, OsString) {
         node.start();
     }
     cluster.all_ready().await;
-    (cluster, old, OsString::from(env!("CARGO_BIN_EXE_metcd")))
+    (cluster, old, binary())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -347,7 +347,7 @@ async fn cluster_with_a_witness_is_upgraded_and_rolled_back() {
 #[ignore = "special: scripts/upgrade"]
 async fn feature_level_rises_with_the_last_member_and_excludes_older_binaries() {
     let next = std::env::var_os("METCD_NEXT").expect("METCD_NEXT names the newer program");
-    let own = OsString::from(env!("CARGO_BIN_EXE_metcd"));
+    let own = binary();
     let mut cluster = Cluster::start(Setup::of(3).engines("raft-engine", "sled")).await;
     let load = Load::start(&cluster.urls(), CLIENTS);
     let level = async |cluster: &Cluster, id| cluster.status(id).await["feature_level"].as_u64();

@@ -1,6 +1,10 @@
 # "Change values" in docs/kubernetes.md lists the values that an upgrade rejects.
+#
+# With Argo CD or `helm template`, provide `tls.secretName` and `auth.rootTokenSecret`. The chart would generate new ones each time.
+# IPv6 and dual stack need no setting.
+# The pods need the Kubernetes API. They read the replicas and their claims, and write the ConfigMap metcd-state and the Secret metcd-join.
 
-# For `condition: metcd.enabled` in a parent chart.
+# For `condition: metcd.enabled` in a parent chart. With two aliases in one release, set `nameOverride` for the second.
 enabled: true
 
 # The resources are named RELEASE-metcd, or RELEASE if it contains "metcd". `nameOverride` replaces "metcd", and `fullnameOverride` the whole name.
@@ -20,6 +24,8 @@ image:
   pullSecrets: []
 
 # Keys of config/metcd.toml. They override the settings of the chart, except for the identity, URLs and ports of the members.
+# With tls.client.require_cert, the pods and the Job need a client certificate. If tls.client.ca is /run/metcd/tls/ca.crt, they use the
+# certificate of the chart. Otherwise, mount one with `extraVolumes`, and set cluster.join_cert and cluster.join_key.
 config:
   limits:
     # Adjust it together with the memory. See docs/sizing.md.
@@ -67,7 +73,7 @@ podSecurityContext:
   fsGroupChangePolicy: OnRootMismatch
   runAsNonRoot: true
   seccompProfile: {type: RuntimeDefault}
-# Omits each ID 3379 on OpenShift, which assigns the IDs.
+# Omits each ID 3379 on OpenShift, which assigns the IDs. With `helm template`, add `--api-versions security.openshift.io/v1`.
 detectOpenShift: true
 
 # Restricts the peer port to the members.
@@ -76,7 +82,8 @@ networkPolicy: true
 # One certificate for clients and peers. An upgrade cannot enable or disable TLS.
 tls:
   # "generated": a CA and a certificate for 10 years, created at the installation.
-  # "secret": the Secret `secretName` with ca.crt, tls.crt and tls.key.
+  # "secret": the Secret `secretName` with ca.crt, tls.crt and tls.key. The certificate needs the usages serverAuth and clientAuth,
+  #   and the names *.metcd.NAMESPACE.svc, metcd-client.NAMESPACE.svc and 127.0.0.1.
   # "cert-manager": a Certificate of `issuerRef`, which must provide ca.crt.
   # "none": plaintext.
   source: generated
@@ -89,6 +96,7 @@ auth:
   # Enables authentication in a new cluster. A change needs `manualChanges`.
   enabled: true
   # A Secret with the key `token`: mct_1_ and 64 random hexadecimal digits. Default: created at the installation.
+  # Empty pods join as the user chart-join, so you can revoke this token unless `roles` or `users` has entries.
   rootTokenSecret: ""
   # Roles and users that are created or extended at each installation and upgrade. Deleting an entry needs `manualChanges`.
   roles: []
@@ -118,6 +126,7 @@ backup:
 serviceAccountAnnotations: {}
 extraEnv: []
 extraVolumes: []
+# /tmp is an emptyDir, in which `metcd backup verify` needs space for a copy of the data. A mount can replace it.
 extraVolumeMounts: []
 
 # Permits changes that also need the commands in docs/kubernetes.md: authentication, users, ca, engines, storage, name.

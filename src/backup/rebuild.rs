@@ -1,4 +1,8 @@
 //! Rebuilds the state of a moment in a scratch store on disk.
+//!
+//! The objects must belong to one history, and the hash is computed from the restored values. If an object is unusable, an older full
+//! backup and its changes replace it. A full backup whose verification failed is the last resort, and is never used if it differed from the
+//! cluster.
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};

@@ -10,6 +10,10 @@
 //! - Clients never retry a canceled watch. They resume all watches of a stream that ends with `UNAVAILABLE`, after a new login and on the
 //!   next member. A temporary condition therefore ends the stream or delays the watch.
 //! - A session never waits for one watch. Open watches deliver their events while a new one waits for a quorum or a permit.
+//!
+//! With authentication, a watch is created without a quorum. Its first event needs one, because the member must have applied all earlier
+//! revocations. Before a stream ends at a graceful shutdown or at the watch limit, an idle watch whose last revision is compacted gets a
+//! progress notification, from which it can resume.
 
 mod feed;
 mod message;

@@ -1,6 +1,17 @@
 //! Logs slow requests with the duration of each stage.
 //!
 //! The time in which the client sends the body is excluded. Long polls and streams never count as slow.
+//!
+//! | Field | Time spent |
+//! |---|---|
+//! | `receive_ms` | Receiving the body |
+//! | `barrier_ms` | Confirming the leader and catching up for a linearizable read |
+//! | `queue_ms` | Waiting for a leader or for earlier entries |
+//! | `replicate_ms` | From the proposal to the commit |
+//! | `wal_write_ms`, `wal_sync_ms` | Local log appends of more than 10 ms during the request |
+//! | `apply_wait_ms`, `apply_ms` | Waiting for the state machine, and applying the batch |
+//!
+//! Responses with 400, 401, 403 or 429 are only counted in the metric.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};

@@ -19,7 +19,9 @@ pub enum QuotaCommand {
     /// Limit the size of the keys and the history of a prefix.
     #[command(
         after_help = "Examples:\n  metcd quota set /registry/ 1GiB --per-child\n  metcd quota set /registry/events/ 2GiB\n\n\
-                            The quota of a child replaces the quota per child of its parent."
+                            The quota of a child replaces the quota per child of its parent. Otherwise all quotas that match a key apply. \
+                            The keys directly under a prefix with --per-child share one limit. A transaction must fit with each of its \
+                            branches. A cluster has at most 1,000 quotas."
     )]
     Set {
         #[command(flatten)]

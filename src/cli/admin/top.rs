@@ -24,7 +24,10 @@ const PER_MEMBER: u64 = 200;
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  metcd top\n  metcd top /registry/ --depth 1 --sort reads --duration 10s\n\n\
-                        The numbers are estimates from a sample. Users and addresses need the role monitor or root."
+                        The numbers are estimates from a sample. Users and addresses need the role monitor or root. Other users \
+                        see only the keys that they can read.\n\n\
+                        Failed writes count too, but watch events and lease renewals do not. A transaction counts the writes of both \
+                        branches, or otherwise its gets. A range counts once, at its start."
 )]
 pub struct TopArgs {
     #[command(flatten)]

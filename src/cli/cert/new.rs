@@ -34,7 +34,10 @@ Examples:
   metcd cert new secure --client alice                      # a client certificate
 
 Copy each member's directory to its machine and start it there with `metcd serve --config member1/metcd.toml`. A running member takes
-new files of a certificate within ten seconds.")]
+new files of a certificate within ten seconds.
+
+Without --data-dir, commands in other directories find the data through member1-data.toml, which the first start writes next to the \
+configuration, or in /var/lib/metcd with the package. A working directory that has data always uses that data.")]
 pub struct NewArgs {
     /// Output directory. If it already contains a cluster, the members are added to that cluster.
     dir: PathBuf,

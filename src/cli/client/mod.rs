@@ -123,7 +123,9 @@ pub enum ClientCommand {
     )]
     Snapshot(snapshot::SnapshotCommand),
     /// Start an interactive shell, or run commands from standard input.
-    #[command(after_help = "Examples:\n  metcd shell\n  printf 'set a hello-world\\nget a\\n' | metcd shell")]
+    #[command(after_help = "Examples:\n  metcd shell\n  printf 'set a hello-world\\nget a\\n' | metcd shell\n\n\
+                      JSON needs no quotes, \"\\xff\" is a byte, and # starts a comment. With piped input, the exit code is that of the first \
+                      failed line. The history is in $XDG_STATE_HOME/metcd/history, and omits lines that start with a space.")]
     Shell,
     /// Run a benchmark.
     #[command(subcommand)]

@@ -22,7 +22,8 @@ Report the flags, certificates and keys of an etcd member that metcd cannot use,
 Usage: metcd etcd check [FLAGS OF ETCD]
 
 Use the flags, ETCD_* variables, user and working directory of etcd. etcd can be running, and nothing is changed.
-The command tries the import, with temporary files in $TMPDIR.
+The command tries the import, with temporary files in $TMPDIR: 100 bytes plus twice the key size per version.
+It only warns that the import is not verified if these files do not fit, or if etcd compacts during each of three attempts.
 The exit code is 1 if a problem would prevent the start, reject certificates or lose data.
 
 Example:

@@ -157,7 +157,12 @@ pub(super) fn help() -> String {
         Usage: etcd [FLAGS], or metcd etcd [FLAGS]\n\n\
         A data directory of etcd is converted at the start. `metcd etcd revert --data-dir DIR` converts it back.\n\
         `metcd etcd check FLAGS` reports what would not work, even while etcd is running.\n\
-        Each flag is also a variable, for example ETCD_DATA_DIR. Variables such as METCD__STORE__BACKEND set metcd's own keys.\n"
+        Each flag is also a variable, for example ETCD_DATA_DIR. Variables such as METCD__STORE__BACKEND set metcd's own keys.\n\n\
+        The exit code is 2 for an unknown or malformed flag, and 1 for a rejected configuration.\n\
+        The --initial-cluster flags are optional once the data directory belongs to a cluster.\n\
+        The compaction mode revision runs every 5 minutes, and periodic keeps at most 10 % more than the retention.\n\
+        --log-outputs accepts stderr, stdout and files. systemd/journal is stderr. --log-format=console selects metcd's text format.\n\
+        --enable-log-rotation honors maxsize, maxbackups, maxage and compress.\n"
         .to_owned();
     for (effect, flags) in GROUPS {
         let heading = match effect {

@@ -17,7 +17,11 @@ use crate::recovery::{self, RevertOptions};
     name = "metcd etcd revert",
     no_binary_name = true,
     after_help = "Example:\n  metcd etcd revert --data-dir /var/lib/etcd\n\nStop all members, run the command for each of them, and start etcd \
-                  with the unchanged flags. etcd serves when all voting members have started."
+                  with the unchanged flags. etcd serves when all voting members have started, and lists placeholder members until \
+                  then. The members can have stopped at different revisions. The command warns if uncommitted writes can fail etcd's \
+                  initial corruption check, or if the database fills 90 % of etcd's quota.\n\n\
+                  A later start of metcd continues with its own files if etcd has not written. Otherwise it moves them to \
+                  before-recovery-1, and converts the directory again."
 )]
 struct Revert {
     /// Data directory of the member.

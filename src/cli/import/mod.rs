@@ -67,7 +67,14 @@ const READ_BYTES: usize = 1 << 20;
 JSON input is the output of metcd export, metcd ls, etcdctl or consul, or a sequence or array of objects like \
 {\"key\":\"a\",\"value\":\"b\",\"ttl\":\"30s\"}. Existing keys are overwritten and lose their lease. Keys that had a lease in the \
 input never expire, so use metcd restore --prefix to undo a mistake. If the output of metcd export lacks its last line, \
-{\"end\":true}, it counts as truncated and the exit code is 1.")]
+{\"end\":true}, it counts as truncated and the exit code is 1.
+
+An import is not atomic, and can write a key twice after a lost response. It skips the keys of locks and elections, and values that \
+are too large. A dry run needs read permission, and checks the space. Input can be UTF-8 or UTF-16. CSV can also be Windows-1252, and \
+is limited to 64 MiB.
+
+In an env file, $ is not expanded, and # starts a comment only after whitespace. Double quotes resolve \\n, \\r and \\t, and single \
+quotes resolve nothing. An ambiguous line causes a warning, and other shell code is an error.")]
 pub struct ImportArgs {
     /// Input file [default: standard input].
     #[arg(default_value = "-", hide_default_value = true)]

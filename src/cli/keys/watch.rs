@@ -24,7 +24,8 @@ use crate::client::watch::{Event, EventKind, Message, WatchOptions};
     after_help = "Examples:\n  metcd watch greeting\n  metcd watch --prefix session/ --output json\n  metcd watch --prefix config/ --initial -- \
      ./reload.sh\n\nThe command runs once per event, sequentially, with METCD_EVENT (put or delete), METCD_KEY and METCD_REVISION \
      in its environment and the value on standard input. With --count, the exit code is 1 if any run failed. If the watch is \
-     interrupted, the command gets SIGTERM, then SIGKILL after 5 s."
+     interrupted, the command gets SIGTERM, then SIGKILL after 5 s.\n\n\
+     A watch resumes on any endpoint, after an outage of any length. It fails if it loses its permission, or if the missed events were compacted."
 )]
 pub struct WatchArgs {
     /// The key.

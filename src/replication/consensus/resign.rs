@@ -2,6 +2,15 @@
 //! elections.
 //!
 //! The module only starts and delays elections, so the safety of Raft does not depend on it.
+//!
+//! A leader resigns only if its peers form a quorum without it, and their waits are clearly shorter than its own. These cases keep the
+//! leader:
+//!
+//! - No request waits for its disk. With the memory store, requests wait only after a membership or authentication change, in a new term,
+//!   or at the limit of unsynced entries.
+//! - The disk of a follower hangs. That follower cannot store a new term, so a leader change would end the service to its clients.
+//! - A narrow or long link makes progress, which looks like overload.
+//! - Only a minority of the voters cannot forward writes.
 
 use raft::eraftpb::{Message, MessageType};
 use raft::{Progress, ProgressState};

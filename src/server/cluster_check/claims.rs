@@ -5,6 +5,10 @@
 //! - Each voter reports only the requests that it receives now. Equal URL texts, and requests at different times, stop no member.
 //! - A probe must confirm each request, so with peer TLS only an authenticated peer can stop a cluster.
 //! - A claim outlasts the responses of its source only if both clusters could write, so that their histories can have diverged.
+//!
+//! If both clusters can write, each reached member records the claim in `listed-by.toml`. The block then lasts until the other cluster
+//! lists only a minority, all its machines have joined this cluster, or the files are deleted. A listed single member without any write
+//! instead discards its cluster, and repeats the first start in the same process.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,6 @@
 //! Makes the page cache agree with the disk before a log is recovered.
+//!
+//! A failed write can remain in the cache. On a file system without direct I/O, pages that are in use cannot be evicted or compared.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _};

@@ -33,16 +33,18 @@ class BaseClient(ABC):
         key: File | None = None,
         timeout: float = 10,
     ) -> None:
-        """Configures a client. The first request connects.
+        """Configures a client. The first request connects. The client ignores proxy variables, and logs to the logger `metcd`.
 
         Args:
             endpoints: The client URLs of the members. Default: `METCD_ENDPOINTS`, or `http://127.0.0.1:3379`.
+                A string separates them with commas. `unix://PATH` is a Unix socket.
             token: Default: `METCD_TOKEN`, or the file of `METCD_TOKEN_FILE`. An empty string sends no token.
                 If the token is rejected, a function is called again, and the file is read again.
-            cacert: The file of the CA certificate. Default: `METCD_CACERT`, or the CAs of the system.
+                The function can be asynchronous, and can take up to 30 s.
+            cacert: The file of the CA certificate, or an `ssl.SSLContext`. Default: `METCD_CACERT`, or the CAs of the system.
             cert: The file of a client certificate. Default: `METCD_CLIENT_CERT`.
             key: The file of its key. Default: `METCD_CLIENT_KEY`.
-            timeout: The seconds for all attempts of one request.
+            timeout: The seconds for all attempts of one request, at most 300.
         """
         self._start(read_settings(endpoints, token, cacert, cert, key, timeout))
 
@@ -53,7 +55,8 @@ class BaseClient(ABC):
 class AsyncClient(BaseClient):
     """A client for one event loop. Reads are linearizable by default, and each write is applied at most once.
 
-    A cancelled write may still be applied.
+    A cancelled write may still be applied. A cancelled waiter leaves the queue, and a cancelled holder releases its lock.
+    During an outage, a cancellation waits up to 2 s for that release, and a `wait` above 0 raises `Unavailable` at most 3 s late.
     """
 
     def _start(self, settings: Settings) -> None:

@@ -361,6 +361,7 @@ class Client(BaseClient):
     """A client for any number of threads. Reads are linearizable by default, and each write is applied at most once.
 
     One background thread serves its connections, renewals and mirrors. After a fork, the child gets its own thread and connections.
+    Open `with` blocks and acquired locks stay with the parent. The thread never delays the exit, after which they expire with their TTL.
     """
 
     def _start(self, settings: Settings) -> None:

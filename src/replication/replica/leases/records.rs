@@ -19,6 +19,19 @@
 //! only if the waits of similar leases add up, because most of them belong to keys that are never renewed.
 //!
 //! This relies on the order of a leader's own proposals: within its term, they are applied in order or never.
+//!
+//! *Effects*
+//!
+//! Together, leader changes can delay an expiry to about 2.4 times the TTL, or to 3.4 times if other leases are renewed late.
+//!
+//! | Lease at a leader change | Expiry |
+//! |---|---|
+//! | Has a long TTL and was never renewed, or has missed its renewal | Unchanged, but its holder gets five election timeouts once, at most the TTL |
+//! | Any other | After its full TTL. All further leader changes together add at most 75 % of the TTL and a few seconds |
+//! | Any lease was renewed late | Up to one TTL later, once |
+//!
+//! Besides the cases above, a renewal waits for one commit after a slow grant while other clients wrote, after a leader has crashed within
+//! half a TTL of its election, and directly after a leader of 0.4.0 was replaced.
 
 use crate::replication::replica::Replica;
 use crate::replication::replica::lease_clock::{Inherited, Record};

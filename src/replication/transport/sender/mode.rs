@@ -8,6 +8,8 @@
 //! ```
 //!
 //! A failed batch closes the request ([`Mode::closed`]). A failed handshake or an early end leads to `Single` ([`Mode::ended`]).
+//!
+//! In `Single`, each batch is a `POST /raft`, and entries wait for the previous response. They also wait during a handshake.
 
 use std::time::Duration;
 

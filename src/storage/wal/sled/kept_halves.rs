@@ -7,6 +7,8 @@
 //! as it does for each location that does not hold its record. Older releases therefore open the log in each state.
 //!
 //! Without an [`Exchanger`] for the file system, no half is kept.
+//!
+//! A half is kept only if large records made up more than three quarters of the previous half.
 
 use std::{
     collections::BTreeMap,

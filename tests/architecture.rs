@@ -54,7 +54,7 @@ fn each_safety_rule_has_a_test() {
 /// `scripts/test.d/run` selects tests by the first word of the reason, so a test with another word would never run.
 #[test]
 fn each_ignored_test_has_a_tier_or_a_documented_command() {
-    let manual = [include_str!("README.md"), include_str!("../docs/testing.md")].concat();
+    let manual = include_str!("README.md");
     let code = all_sources();
     let marks = Vec::from_iter(
         code.split(concat!("#[", "ignore"))
@@ -73,7 +73,7 @@ fn each_ignored_test_has_a_tier_or_a_documented_command() {
 
 #[test]
 fn documents_name_existing_files() {
-    for page in ["../ARCHITECTURE.md", "../CONTRIBUTING.md", "../docs/development.md", "lib.rs"] {
+    for page in ["../ARCHITECTURE.md", "../CONTRIBUTING.md", "lib.rs"] {
         let text = std::fs::read_to_string(source().join(page)).unwrap();
         let spans = text.split("```").step_by(2).flat_map(|prose| prose.split('`').skip(1).step_by(2));
         let paths: Vec<&str> = spans

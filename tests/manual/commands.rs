@@ -239,9 +239,12 @@ fn cluster_script_controls_the_members_of_the_procfile() {
 #[ignore = "extended: needs goreman"]
 fn procfile_under_goreman_survives_a_crashed_member() {
     let page = format!(
-        "<!-- needs: goreman -->\n<!-- test: ln -s {}/Procfile . -->\n<!-- background -->\n```sh\ngoreman -rpc-server=false start\n```\n\
+        "<!-- needs: goreman -->\n<!-- test: ln -s {}/Procfile . -->\n\
+         <!-- test: rpc=127.0.0.1:7379; export GOREMAN_RPC_ADDR=127.0.0.1 GOREMAN_RPC_PORT=${{rpc#*:}} -->\n\
+         <!-- background -->\n```sh\ngoreman start\n```\n\
          ```sh\nready $local_members\ncurl -XPUT localhost:3379/hello -d world\nscripts/cluster kill 2\n\
-         test \"$(curl localhost:5379/hello)\" = world\nscripts/cluster down\n```",
+         test \"$(curl localhost:5379/hello)\" = world\nrestarted() {{ goreman run start node2; curl -f localhost:4379/readyz; }}\n\
+         eventually restarted\nstop\ntest $(scripts/cluster status | grep -c down) = 3\n```",
         repository().display()
     );
     run(&Page::parse("Procfile", &page)).unwrap();

@@ -34,7 +34,15 @@ fn broken_links(page: &Page) -> Vec<String> {
 
 #[test]
 fn links_and_anchors_resolve() {
-    let project = ["ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"].map(Page::open);
+    let project = [
+        "ARCHITECTURE.md",
+        "CHANGELOG.md",
+        "CONTRIBUTING.md",
+        "SECURITY.md",
+        "tests/README.md",
+        "tests/sim/README.md",
+    ]
+    .map(Page::open);
     let broken: Vec<_> = Page::all().iter().chain(&project).flat_map(broken_links).collect();
     assert!(broken.is_empty(), "{broken:#?}");
 }

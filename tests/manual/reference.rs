@@ -5,7 +5,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::page::{Page, code_spans, files, read, repository};
+use crate::page::{Page, code_spans, files, read};
 
 fn assert_same(documented: &BTreeSet<String>, actual: &BTreeSet<String>) {
     let missing: Vec<_> = actual.difference(documented).collect();
@@ -129,60 +129,32 @@ fn commands_and_flags_in_the_text_exist() {
     assert!(unknown.is_empty(), "{unknown:#?}");
 }
 
+/// Returns the keys of config/metcd.toml by section, including those that are commented out.
+fn configuration_keys() -> BTreeMap<String, BTreeSet<String>> {
+    let mut keys = BTreeMap::<String, BTreeSet<String>>::new();
+    let template = read("config/metcd.toml");
+    let mut section = "";
+    for line in template.lines().skip_while(|line| !line.starts_with('[')) {
+        if line.starts_with('[') {
+            section = line.trim_matches(['[', ']']);
+        } else if let Some((key, _)) = line.trim_start_matches("# ").split_once(" = ") {
+            keys.entry(section.to_owned()).or_default().insert(key.to_owned());
+        }
+    }
+    keys
+}
+
 #[test]
 fn configuration_keys_in_the_text_exist() {
-    let tables = key_tables();
+    let keys = configuration_keys();
+    assert!(keys["limits"].contains("max_store_bytes") && keys["tls.client"].contains("cert"));
     for page in Page::all() {
         for word in code_spans(&page.prose()).filter_map(|span| span.split([' ', '=']).next()) {
-            if word
-                .rsplit_once('.')
-                .is_some_and(|(section, _)| tables.contains(&format!("### {section}\n")))
+            if let Some((section, key)) = word.rsplit_once('.')
+                && let Some(known) = keys.get(section)
             {
-                assert!(tables.contains(&format!("| `{word}` |")), "{}: {word}", page.name);
+                assert!(known.contains(key), "{}: {word}", page.name);
             }
         }
     }
-}
-
-const CONFIGURATION: &str = "docs/configuration.md";
-const GENERATED: &str = "<!-- Generated from config/metcd.toml by `cargo test --test manual write_ -- --ignored`. -->\n";
-
-/// Converts config/metcd.toml to one table per section.
-fn key_tables() -> String {
-    let template = read("config/metcd.toml");
-    let (mut tables, mut section, mut help) = (String::new(), "", Vec::new());
-    for line in template.lines().skip_while(|line| !line.starts_with('[')) {
-        let text = line.strip_prefix("# ").unwrap_or(line);
-        let setting = text
-            .split_once(" = ")
-            .filter(|(key, _)| key.chars().all(|c| c.is_ascii_lowercase() || c == '_'));
-        if line.starts_with('[') {
-            section = line.trim_matches(['[', ']']);
-            tables += &format!("\n### {section}\n\n| Key | Default | Description |\n|---|---|---|\n");
-        } else if let Some((key, value)) = setting {
-            let default = if text == line { format!("`{value}`") } else { "unset".to_owned() };
-            tables += &format!("| `{section}.{key}` | {default} | {} |\n", std::mem::take(&mut help).join(" "));
-        } else if !text.is_empty() && !text.starts_with([' ', ']']) {
-            help.push(text);
-        }
-    }
-    tables
-}
-
-fn configuration_page() -> String {
-    read(CONFIGURATION).split_once(GENERATED).expect("the marker").0.to_owned() + GENERATED + &key_tables()
-}
-
-#[test]
-fn configuration_reference_is_current() {
-    assert!(
-        read(CONFIGURATION) == configuration_page(),
-        "run `cargo test --test manual write_ -- --ignored`"
-    );
-}
-
-#[test]
-#[ignore = "special: cargo test --test manual write_ -- --ignored"]
-fn write_configuration_reference() {
-    std::fs::write(repository().join(CONFIGURATION), configuration_page()).unwrap();
 }

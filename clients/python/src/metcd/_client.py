@@ -193,6 +193,7 @@ class AsyncClient(BaseClient):
         """Returns a fair lock, which is held during a block, or from `acquire` to `release`. It is not reentrant.
 
         If the lock is lost, the block raises `LockLost`. An asyncio block is cancelled for that. A synchronous block must check `held`.
+        A waiter that loses its lease queues again.
 
         Args:
             ttl: The seconds after which the lock of a crashed holder expires.

@@ -12,6 +12,8 @@
 //! - Each write compares the revision that its key had at the start of the command, so it never overwrites a concurrent write.
 //! - A key with a lease on either side is not changed, unless the user asks for it.
 //! - The command stores no state. A repeated command finds the restored keys unchanged, and writes the rest.
+//!
+//! A missing key has no revision to compare. If a client creates and deletes it during the command, it is therefore still restored.
 
 pub(in crate::cli) mod args;
 pub(super) mod cluster;

@@ -31,7 +31,7 @@ const HINT_TIMEOUT: Duration = Duration::from_millis(500);
                         metcd put counter 8 --if-match 42\n  metcd put limit -5\n  metcd put --if-absent -- -key- -value-\n\n\
                         Arguments are visible to other users, so pass secrets on standard input. Over HTTP, upload a file with \
                         curl -T FILE URL (-d strips newlines). The URL of the key /a has two slashes: localhost:3379//a.\n\n\
-                        A value such as @FILE is stored as that text. In a script, `metcd put -- \"$key\" \"$value\" </dev/null` is always literal."
+                        A value such as @FILE is stored as that text. In a script, `put -- \"$key\" \"$value\" </dev/null` is always literal."
 )]
 pub struct PutArgs {
     /// The key.

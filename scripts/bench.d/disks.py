@@ -13,6 +13,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from fnmatch import fnmatch
 from pathlib import Path
 from typing import NamedTuple
 
@@ -31,6 +32,8 @@ SET_MODE_FILTER, FLAG_NEW_LISTENER, FLAG_CONTINUE = 1, 8, 1
 # Without it, each SIGSTOP restarts a sync, so that a throttled process never completes a slow one.
 FLAG_WAIT_KILLABLE_RECV = 32
 NOTIF_RECV, NOTIF_SEND, NOTIF_BYTES = 0xC0502100, 0xC0182101, 80
+# The layout of struct seccomp_notif.
+THREAD_AND_FIRST_ARGUMENT = "8xI20xQ"
 
 
 def intercept_syncs() -> int:
@@ -61,6 +64,8 @@ class Disk:
         # The duration of a sync outside an impairment.
         self.usual_seconds = 0.0
         self.impaired_seconds = 0.0
+        # The impairment applies only to the files that match this pattern.
+        self.pattern: str | None = None
         self.cured = threading.Event()
         # The filter belongs to one thread, which therefore starts each process.
         self.launcher = ThreadPoolExecutor(1)
@@ -71,8 +76,9 @@ class Disk:
         with open(log, "ab") as output:
             return self.launcher.submit(lambda: subprocess.Popen(command, cwd=directory, stdout=output, stderr=output)).result()
 
-    def impair(self, seconds: float) -> None:
+    def impair(self, seconds: float, pattern: str | None = None) -> None:
         self.cured.clear()
+        self.pattern = pattern
         self.impaired_seconds = seconds
 
     def cure(self) -> None:
@@ -88,13 +94,25 @@ class Disk:
                 fcntl.ioctl(self.listener, NOTIF_RECV, notification)
                 call = struct.unpack_from("Q", notification)[0]
                 if self.usual_seconds or self.impaired_seconds:
-                    threading.Thread(target=self.delay, args=[call], daemon=True).start()
+                    threading.Thread(target=self.delay, args=[call, self.is_impaired(notification)], daemon=True).start()
                 else:
                     self.complete(call)
 
-    def delay(self, call: int) -> None:
+    def is_impaired(self, notification: bytearray) -> bool:
+        pattern = self.pattern
+        if pattern is None:
+            return True
+        thread, descriptor = struct.unpack_from(THREAD_AND_FIRST_ARGUMENT, notification)
+        try:
+            return fnmatch(os.readlink(f"/proc/{thread}/fd/{descriptor}"), pattern)
+        except OSError:
+            # The process has exited.
+            return False
+
+    def delay(self, call: int, is_impaired: bool) -> None:
         time.sleep(self.usual_seconds)
-        self.cured.wait(self.impaired_seconds)
+        if is_impaired:
+            self.cured.wait(self.impaired_seconds)
         self.complete(call)
 
     def complete(self, call: int) -> None:

@@ -29,8 +29,11 @@ TIMEOUT_S = 60
 
 
 class MixedStores(Metcd):
+    def store_of(self, index: int) -> str:
+        return list(STORES)[index]
+
     def start(self, index: int) -> None:
-        self.options = argparse.Namespace(**{**vars(self.options), "store": list(STORES)[index]})
+        self.options = argparse.Namespace(**{**vars(self.options), "store": self.store_of(index)})
         super().start(index)
 
     def call(self, index: int, path: str, body: object = None) -> Any:

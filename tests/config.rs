@@ -509,6 +509,16 @@ fn reference_file_contains_every_key_with_its_default() {
 }
 
 #[test]
+fn unedited_reference_file_acts_like_no_file() {
+    let settings: [&[&str]; 3] = [&[], &["cluster.join=http://127.0.0.1:4379"], &["limits.max_value_bytes=1KiB"]];
+    for sets in settings {
+        let [with, without] = [DEFAULTS, ""].map(|text| load(text, &[], sets).expect("load"));
+        assert_eq!((&with.config, &with.warnings), (&without.config, &without.warnings), "{sets:?}");
+        assert_eq!(with.origins["store.backend"], "default");
+    }
+}
+
+#[test]
 fn show_output_round_trips() {
     let file = format!(
         "[node]\nid = 3\nname = \"three\"\n[cluster]\n{THREE}\n[log]\nrotation = \"hourly,100MiB\"\ndirectory = \"/tmp/x\"\n[http]\nallowed_hosts = [\"KV.example\"]\n"

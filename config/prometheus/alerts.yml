@@ -176,6 +176,14 @@ groups:
           summary: "the disk of {{ $labels.instance }} is nearly full: writes fail with 507"
           description: "Free disk space. Deletes and compaction still work. Writes resume automatically."
 
+      - alert: MetcdDiskTooSmall
+        expr: metcd_disk_too_small == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "the disk of {{ $labels.instance }} is too small for a snapshot of the keys"
+          description: "The log will fill the disk. Enlarge the disk, or delete keys and compact the history."
+
       - alert: MetcdStoreNearLimit
         # The peak counts, because each periodic compaction would reset the alert.
         expr: metcd_store_limit_bytes > 0 and max_over_time(metcd_store_bytes[15m]) > 0.8 * metcd_store_limit_bytes

@@ -32,7 +32,8 @@ pub fn run(command: &ConfigCommand) -> Result<(), CliError> {
     match command {
         ConfigCommand::Check { file } => check(file.clone()),
         ConfigCommand::Show(args) => {
-            let loaded = args.load()?;
+            let mut loaded = args.load()?;
+            crate::server::keep_stored_backend(&mut loaded);
             loaded.warnings.iter().for_each(|warning| warn(&format!("warning: {warning}")));
             print(&config::show(&loaded))
         }

@@ -252,11 +252,7 @@ pub(super) fn run_with(mut loaded: Loaded, notes: &[String]) -> Result<(), CliEr
     // Huge pages would give an idle member nine times the memory, without a gain in speed.
     linux::decline_huge_pages();
     record_generated(&mut loaded);
-    let store = if loaded.is_given("store.backend") {
-        StoreSetting::Explicit
-    } else {
-        StoreSetting::Default
-    };
+    let kept_store = server::keep_stored_backend(&mut loaded);
     let Loaded { config, mut warnings, .. } = loaded;
     let name = config.name().unwrap_or_else(|| "joining".to_owned());
     let has_log_file = !telemetry::writes_to_stderr(&config.log);
@@ -270,8 +266,8 @@ pub(super) fn run_with(mut loaded: Loaded, notes: &[String]) -> Result<(), CliEr
     ];
     warnings.extend(of_the_machine.into_iter().flatten());
     warn(&warnings, has_log_file);
-    notes.iter().for_each(|note| tracing::info!("{note}"));
-    let result = run_to_the_end(config, store, log.clone());
+    notes.iter().chain(&kept_store).for_each(|note| tracing::info!("{note}"));
+    let result = run_to_the_end(config, log.clone());
     // The caller prints the error on stderr.
     if let Err(error) = &result
         && has_log_file
@@ -309,7 +305,7 @@ fn warn(warnings: &[String], has_log_file: bool) {
     }
 }
 
-fn run_to_the_end(config: Config, store: StoreSetting, log: LogHandle) -> Result<(), CliError> {
+fn run_to_the_end(config: Config, log: LogHandle) -> Result<(), CliError> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     if config.node.witness {
         // Each thread has its own heap.
@@ -320,15 +316,15 @@ fn run_to_the_end(config: Config, store: StoreSetting, log: LogHandle) -> Result
         .thread_name("metcd-worker")
         .build()
         .map_err(|error| CliError::Failed(format!("cannot start the runtime's threads: {error}")))?;
-    let result = runtime.block_on(serve(config, store, log));
+    let result = runtime.block_on(serve(config, log));
     // Do not wait for tasks that are blocked on a disk or a peer.
     runtime.shutdown_background();
     result
 }
 
-async fn serve(config: Config, store: StoreSetting, log: LogHandle) -> Result<(), CliError> {
+async fn serve(config: Config, log: LogHandle) -> Result<(), CliError> {
     let stop = stop_signal().map_err(|error| CliError::Failed(format!("cannot listen for signals: {error}")))?;
-    match server::run_with(config, store, log, stop).await {
+    match server::run_with(config, StoreSetting::Explicit, log, stop).await {
         Ok(()) => Ok(()),
         Err(error @ (ServerError::StartAgain | ServerError::ConvertAgain)) => {
             if matches!(error, ServerError::StartAgain) {

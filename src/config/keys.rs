@@ -209,7 +209,8 @@ configuration! {
         sync: bool, default true, Bool;
     }
     store: StoreConfig in "store" {
-        /// Storage backend of the key-value store. Another explicit value changes the store of an existing member at its start.
+        /// Storage backend of the key-value store. Without this key, a member keeps the store of its data directory. Another value changes
+        /// that store at the start.
         /// "memory" is rebuilt from the snapshot and the log at each start, "sled" only after a crash.
         /// "rocksdb" requires a build with `--features rocksdb`.
         backend: StoreBackend, default "memory", Choice(StoreBackend::NAMES);

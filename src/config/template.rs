@@ -10,8 +10,8 @@ const HEAD: &str = r#"# All metcd options with their defaults.
 #   built-in defaults  ->  the file  ->  METCD__SECTION__KEY in the environment  ->  flags, --set section.key=value
 #
 # Misspelled variables, such as METCD_NODE_ID, are ignored with a warning.
-# Keys without a default are commented out. `metcd config check FILE` validates a file. `metcd config show` prints the
-# effective configuration and the origin of each value.
+# Keys without a default are commented out, and so are those whose presence has an effect. Unedited, this file acts like no file.
+# `metcd config check FILE` validates a file. `metcd config show` prints the effective configuration and the origin of each value.
 # Durations: "150ms", "10s", "5m", "1h30m", "7d". Sizes: "64MiB" or "64M" (powers of 1024), "10MB" (powers of 1000) or a number of bytes.
 # A leading ~ in a path expands to the home directory of the user that runs metcd.
 "#;
@@ -19,6 +19,9 @@ const HEAD: &str = r#"# All metcd options with their defaults.
 const FOOT: &str = "
 # Generated from src/config/keys.rs.
 ";
+
+/// The keys that act differently if their default is written out.
+const EFFECTIVE_IF_PRESENT: [&str; 3] = ["node.id", "store.backend", "etcd.max_request_bytes"];
 
 /// Maximum line length when a range is appended to the help.
 const WIDTH: usize = 140;
@@ -49,9 +52,10 @@ pub fn template() -> String {
             .replace("}, {", "},\n    {")
             .replace("}]", "},\n]");
         let setting = format!("{name} = {value}");
-        let setting = match key.default {
-            Some(_) => setting,
-            None => setting.lines().map(|line| format!("# {line}")).collect::<Vec<_>>().join("\n"),
+        let setting = if key.default.is_some() && !EFFECTIVE_IF_PRESENT.contains(&key.path) {
+            setting
+        } else {
+            setting.lines().map(|line| format!("# {line}")).collect::<Vec<_>>().join("\n")
         };
         text.push_str(&format!("{help}\n{setting}\n"));
     }

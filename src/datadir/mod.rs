@@ -54,6 +54,7 @@ use crate::config::{Config, InitialMember};
 use crate::storage::disk::{self, Locked};
 pub use boot::is_outdated;
 pub use identity::{FORMAT, Identity};
+pub(crate) use store_change::store_backend_of;
 
 /// The file with the local administrator token, which is replaced at each start.
 pub const ADMIN_TOKEN: &str = "admin-token";
@@ -199,7 +200,7 @@ impl DataDir {
             check(path, identity, config)?;
             reject_marked(path, identity)?;
         }
-        release_reserve_if_full(path).map_err(io_error)?;
+        reserve::release_if_full(path).map_err(io_error)?;
         let is_new = found.as_ref().is_none_or(|identity| identity.cluster_id.is_none());
         replace::check_restore(path, is_new, restores)?;
         let identity = match found {
@@ -237,7 +238,7 @@ impl DataDir {
         }
         let lock = lock(path)?;
         replace::complete_or_discard(path)?;
-        release_reserve_if_full(path).map_err(|source| DataDirError::io(path, source))?;
+        reserve::release_if_full(path).map_err(|source| DataDirError::io(path, source))?;
         let identity = Identity::read(path)?.ok_or_else(foreign)?;
         let starts = identity::read_boot(path)?.unwrap_or(0);
         let mut opened = Self {
@@ -534,7 +535,7 @@ fn check(path: &Path, identity: &Identity, config: &Config) -> Result<(), DataDi
         "configure the original engine; to change the engine, add a new member with an empty directory and remove this member";
     let (wal, store) = (config.wal.engine.name(), config.store.backend.name());
     agree(path, "the WAL engine", &*identity.wal_engine, wal, engine_stays)?;
-    let only_explicitly = "pass the --config of this member, or set store.backend: only an explicit setting changes the store";
+    let only_explicitly = "set store.backend to the store of the directory: only `metcd serve` changes the store";
     agree(path, "the store backend", &*identity.store_backend, store, only_explicitly)
 }
 
@@ -550,14 +551,6 @@ fn agree<T: ToString>(path: &Path, what: &'static str, theirs: T, ours: T, remed
         ours,
         remedy,
     })
-}
-
-/// Deletes the reserve file before the first write if the disk is full.
-fn release_reserve_if_full(path: &Path) -> io::Result<()> {
-    if disk::free_bytes(path)? < reserve::BYTES && reserve::release(path)? {
-        tracing::warn!(data_dir = %path.display(), "the disk is full: the reserve was released so that the member can start, compact and shut down");
-    }
-    Ok(())
 }
 
 /// Builds the identity of a new directory from the configuration. Keeps the incarnation of an earlier attempt.

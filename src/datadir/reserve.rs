@@ -45,6 +45,14 @@ pub fn release(data_dir: &Path) -> io::Result<bool> {
     }
 }
 
+/// Deletes the file if the disk is full.
+pub(crate) fn release_if_full(data_dir: &Path) -> io::Result<()> {
+    if free_bytes(data_dir)? < BYTES && release(data_dir)? {
+        tracing::warn!(data_dir = %data_dir.display(), "the disk is full: the reserve was released so that the member can start, compact and shut down");
+    }
+    Ok(())
+}
+
 /// Allocates blocks. Writes zeros if the file system does not support `fallocate`.
 fn allocate(mut file: &File) -> io::Result<()> {
     match rustix::fs::fallocate(file, FallocateFlags::empty(), 0, BYTES) {

@@ -1,10 +1,18 @@
 //! The files of a change of the store. `recovery::store_change` has the steps and the invariants.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use super::{DataDir, DataDirError, Identity, replace};
+use super::{DataDir, DataDirError, Identity, STORE_NAME, names, replace};
 use crate::config::StoreBackend;
 use crate::storage::store;
+
+/// Returns the store of a data directory, without opening it. Opening reports unreadable files.
+pub(crate) fn store_backend_of(path: &Path) -> Option<StoreBackend> {
+    let identity = Identity::read(path).ok()??;
+    // After a crash at the end of a change, the identity still names the old store.
+    let owner = store::stored_backend(&names::locate(path, STORE_NAME)).ok()?;
+    owner.or(StoreBackend::named(&identity.store_backend))
+}
 
 impl DataDir {
     /// Returns the directory in which the new store is built.

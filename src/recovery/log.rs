@@ -79,7 +79,7 @@ pub(super) fn reconcile_bounds(wal: &mut dyn Wal, applied: &LogPosition, snapsho
 }
 
 /// Returns whether the log has the applied term at the applied index.
-fn agrees(wal: &dyn Wal, start: LogStart, last_index: u64, applied: &LogPosition) -> Result<bool, WalError> {
+pub(super) fn agrees(wal: &dyn Wal, start: LogStart, last_index: u64, applied: &LogPosition) -> Result<bool, WalError> {
     let index = applied.index;
     if index == start.index {
         return Ok(applied.term == start.term);

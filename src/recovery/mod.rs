@@ -20,6 +20,7 @@ mod revert;
 mod start;
 pub(crate) mod store_change;
 mod survivor;
+mod suspect;
 
 use std::io;
 use std::path::PathBuf;

@@ -5,24 +5,33 @@ use raft::eraftpb::{ConfChangeV2, ConfState, Entry};
 use raft::storage::MemStorage;
 
 use super::RecoveryError;
-use crate::state::{ConfDecision, State, run_length};
+use crate::state::{ConfDecision, MAX_BATCH_RECORDS, State, run_length};
+
+/// The changes that one step of the garbage collection scans.
+const GARBAGE_STEP: usize = 128;
 
 /// Applies entries, including configuration changes, and calls `after` after each batch.
+///
+/// The batches are as small as those of a running member, and the memory store collects its garbage before it grows.
 ///
 /// # Errors
 /// The state machine fails.
 pub fn replay(state: &mut State, entries: &[Entry], after: &mut dyn FnMut(&mut State)) -> Result<(), RecoveryError> {
     let mut rest = entries;
     while let Some(first) = rest.first() {
-        let (run, others) = rest.split_at(run_length(rest));
+        let run = &rest[..run_length(rest)];
         if run.is_empty() {
             reconfigure(state, first)?;
             rest = &rest[1..];
             continue;
         }
-        state.apply(run)?;
+        state.apply_within(run, MAX_BATCH_RECORDS, &|| {})?;
         after(state);
-        rest = others;
+        while state.has_outgrown_its_compaction() {
+            state.collect_garbage(GARBAGE_STEP)?;
+        }
+        let applied_index = state.reader().applied_index();
+        rest = &rest[run.partition_point(|entry| entry.index <= applied_index)..];
     }
     Ok(())
 }
@@ -51,4 +60,77 @@ fn conf_after(current: ConfState, change: &ConfChangeV2) -> raft::Result<ConfSta
     let storage = MemStorage::new_with_conf_state(current);
     let logger = slog::Logger::root(slog::Discard, slog::o!());
     RawNode::new(&config, storage, &logger)?.apply_conf_change(change)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use prost::Message as _;
+
+    use super::*;
+    use crate::state::command::{Body, Command, Compact, EntryPayload, MemberRecord, Put};
+    use crate::storage::store::{KvStore as _, MemoryStore};
+
+    /// Replays one entry for each list of commands. Returns the size of the store after each batch.
+    fn sizes_of_replay(lists: impl IntoIterator<Item = Vec<Body>>) -> Vec<u64> {
+        let store = Arc::new(MemoryStore::new());
+        let mut state = State::open(store.clone()).unwrap();
+        let member = MemberRecord {
+            id: 1,
+            ..MemberRecord::default()
+        };
+        state.bootstrap(1, &[member]).unwrap();
+        let mut next_seq = 1;
+        let entries = Vec::from_iter((2..).zip(lists).map(|(index, bodies)| {
+            let commands = Vec::from_iter((next_seq..).zip(bodies).map(|(seq, body)| Command {
+                seq,
+                body: Some(body),
+                ..Command::default()
+            }));
+            let low_water = next_seq;
+            next_seq += commands.len() as u64;
+            let payload = EntryPayload {
+                feature_level: 1,
+                member: 1,
+                boot: 1,
+                low_water,
+                commands,
+            };
+            Entry {
+                index,
+                term: 1,
+                data: payload.encode_to_vec().into(),
+                ..Entry::default()
+            }
+        }));
+        let mut sizes = Vec::new();
+        replay(&mut state, &entries, &mut |_| sizes.push(store.bytes())).unwrap();
+        assert_eq!(state.applied().index, entries.len() as u64 + 1);
+        sizes
+    }
+
+    fn put(key: u64, bytes: usize) -> Body {
+        Body::Put(Put {
+            key: key.to_string().into(),
+            value: vec![7; bytes].into(),
+            ..Put::default()
+        })
+    }
+
+    #[test]
+    fn overwrites_with_compactions_do_not_accumulate() {
+        let round = |number: u64| {
+            let puts = (0..10).map(|key| vec![put(key, 100_000)]);
+            puts.chain([vec![Body::Compact(Compact { revision: 1 + 10 * number })]])
+        };
+        let peak = sizes_of_replay((1..=40).flat_map(round)).into_iter().max().unwrap();
+        assert!(peak < 4_000_000, "1 MB of keys and 1 MB of history need {peak} bytes");
+    }
+
+    #[test]
+    fn short_entries_with_many_changes_are_separate_batches() {
+        let many = Vec::from_iter((0..MAX_BATCH_RECORDS as u64 / 2).map(|key| put(key, 0)));
+        assert_eq!(sizes_of_replay([many.clone(), many]).len(), 2);
+    }
 }

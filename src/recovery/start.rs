@@ -13,7 +13,7 @@ use std::thread;
 use raft::eraftpb::Entry;
 
 use super::replay::replay;
-use super::{RecoveryError, log};
+use super::{RecoveryError, log, suspect};
 use crate::config::Config;
 use crate::datadir::{DataDir, WAY_OUT};
 use crate::replication::consensus::LogImage;
@@ -21,7 +21,7 @@ use crate::snapshot::{self, Check, SnapshotError, files};
 use crate::state::auth::AccountChange;
 use crate::state::{State, StateError, run_length};
 use crate::storage::disk::create_dir_durably;
-use crate::storage::store::{self, KvStore};
+use crate::storage::store::{self, KvStore, MemberStore};
 use crate::storage::wal::{self, Recovered, Wal};
 
 /// Maximum size of the unapplied entries in memory after startup.
@@ -67,20 +67,19 @@ pub fn check_formats(config: &Config, data_dir: &DataDir) -> Result<(), Recovery
 /// # Errors
 /// Data is corrupted, missing or belongs to another member.
 pub fn open(config: &Config, data_dir: &DataDir, founds: Option<u64>) -> Result<RecoveredMember, RecoveryError> {
-    open_checked(config, data_dir, founds, &mut || Ok(()))
+    Ok(open_checked(config, data_dir, founds, &mut || Ok(()))?.0)
 }
 
-/// Like [`open`], with a check between the steps that rebuild the store.
+/// Like [`open`], with a check between the steps that rebuild the store. Also returns the store with its methods for a member.
 pub(crate) fn open_checked(
     config: &Config,
     data_dir: &DataDir,
     founds: Option<u64>,
     check: Check<'_>,
-) -> Result<RecoveredMember, RecoveryError> {
+) -> Result<(RecoveredMember, Arc<dyn MemberStore>), RecoveryError> {
     let snapshot_dir = data_dir.snapshot_dir();
     create_dir_durably(&snapshot_dir)?;
     let mut wal = wal::open(config.wal.engine, &data_dir.wal_dir(), config.wal.sync)?;
-    let store = store::open(config.store.backend, &data_dir.store_dir())?;
 
     files::remove_incomplete(&snapshot_dir)?;
     if let Some(cluster_id) = founds
@@ -89,7 +88,7 @@ pub(crate) fn open_checked(
     {
         super::new_cluster::write_empty(config, &snapshot_dir, cluster_id, 0)?;
     }
-    let mut state = open_state(&store, data_dir, check)?;
+    let (store, mut state) = open_store(config, data_dir, wal.as_mut(), check)?;
     if config.node.witness {
         state.make_witness()?;
     } else if state.reader().is_witness() {
@@ -121,14 +120,30 @@ pub(crate) fn open_checked(
         Some((index, _)) => *index,
         None => 0,
     };
-    Ok(RecoveredMember {
-        store,
+    let member = RecoveredMember {
+        store: store.clone(),
         state,
         wal,
         image,
         committed_index,
         durable_index,
-    })
+    };
+    Ok((member, store))
+}
+
+/// Opens the store and its state, and repairs what a start can repair.
+fn open_store(
+    config: &Config,
+    data_dir: &DataDir,
+    wal: &mut dyn Wal,
+    check: Check<'_>,
+) -> Result<(Arc<dyn MemberStore>, State), RecoveryError> {
+    suspect::discard_corrupted_store(data_dir, wal, check)?;
+    let store = store::open_unchecked(config.store.backend, &data_dir.store_dir())?;
+    let state = open_state(&(store.clone() as Arc<dyn KvStore>), data_dir, check)?;
+    let newest = files::newest(&data_dir.snapshot_dir())?.map(|(index, _)| index);
+    suspect::check_for_loss(&*store, &state, wal, newest, check)?;
+    Ok((store, state))
 }
 
 /// Reads the log. A second thread applies the entries that exceed [`HELD_BYTES`].
@@ -177,8 +192,7 @@ pub(super) fn open_offline(config: &Config, data_dir: &DataDir) -> Result<(State
     check_formats(config, data_dir)?;
     let snapshot_dir = data_dir.snapshot_dir();
     let mut wal = wal::open(config.wal.engine, &data_dir.wal_dir(), config.wal.sync)?;
-    let store = store::open(config.store.backend, &data_dir.store_dir())?;
-    let state = open_state(&store, data_dir, &mut || Ok(()))?;
+    let (store, state) = open_store(config, data_dir, wal.as_mut(), &mut || Ok(()))?;
     let newest = files::newest(&snapshot_dir)?.map(|(index, _)| index);
     let recovered = log::reconcile_bounds(wal.as_mut(), &state.applied(), newest)?;
     store.close()?;

@@ -10,7 +10,7 @@
 use std::path::{Path, PathBuf};
 
 use super::replay::replay;
-use super::{RecoveryError, log, start};
+use super::{RecoveryError, log, start, suspect};
 use crate::config::{Config, StoreBackend};
 use crate::datadir::DataDir;
 use crate::snapshot::{self, Check, files};
@@ -81,14 +81,14 @@ fn build(old: &Config, to: StoreBackend, data_dir: &DataDir, next: &Path, check:
         check,
     )?;
     state.prepare_close()?;
-    let expected = (state.applied(), state.snapshot_view().hash());
+    let expected = (state.applied(), Some(state.snapshot_view().hash()));
     store.close()?;
     if store.keeps_records() {
         drop((state, store));
         store = store::open(to, next)?;
         state = State::open(store.clone())?;
     }
-    if (state.applied(), hash_of_values(&state, check)?) != expected {
+    if (state.applied(), suspect::hash_of_values(&state, "verifying the new store", check)?) != expected {
         return Err(RecoveryError::Refused("the hash of the new store differs".into()));
     }
     store.close()?;
@@ -112,7 +112,7 @@ fn snapshot_of_store(old: &Config, data_dir: &DataDir, check: Check<'_>) -> Resu
         store::open(StoreBackend::Memory, &data_dir.store_dir())?;
         return Ok(newest);
     }
-    let found = start::open_checked(old, data_dir, None, check)?;
+    let (found, _) = start::open_checked(old, data_dir, None, check)?;
     found.store.close()?;
     let view = found.state.snapshot_view();
     let index = view.applied.index;
@@ -146,17 +146,4 @@ fn apply_committed(wal: &mut dyn Wal, state: &mut State, check: Check<'_>) -> Re
         progress.reach(state.applied().index - first);
     }
     Ok(())
-}
-
-/// Reads each current value.
-fn hash_of_values(state: &State, check: Check<'_>) -> Result<u128, RecoveryError> {
-    let (reader, mut checked) = (state.reader(), Ok(()));
-    let mut progress = Progress::new("verifying the new store", 0);
-    let hash = reader.recompute_hash_paced(reader.revision(), &mut || {
-        progress.reach(0);
-        checked = check();
-        checked.is_ok()
-    });
-    checked?;
-    Ok(hash.map_err(|error| RecoveryError::Refused(error.to_string()))?.unwrap_or_default())
 }

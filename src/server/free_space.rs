@@ -1,18 +1,21 @@
 //! Rejects writes that grow the store (507) while disk space is low. Writes resume automatically. Also checks the disk of a witness.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use super::ServerError;
 use crate::config::Config;
 use crate::datadir::reserve;
-use crate::replication::raft_loop::NodeShared;
+use crate::replication::raft_loop::{DISK_TOO_SMALL, NodeShared};
 use crate::storage::disk::{self, Space};
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The interval if the data is a large part of the volume. The writes of one second could fill it.
-const SHORT_INTERVAL: Duration = Duration::from_millis(100);
+/// The interval near the limit. The writes of one second could fill the margin of a small volume.
+const SHORT_INTERVAL: Duration = Duration::from_millis(25);
+/// The log and the store together take disk space no faster.
+const MAX_BYTES_PER_MS: u64 = 1 << 20;
 
 /// Disk space of a witness: up to 96 MiB of log, the copies that raft-engine makes to free old files, and the reserve file.
 const WITNESS_BYTES: u64 = 240 << 20;
@@ -45,14 +48,12 @@ pub(super) fn check_witness_disk(config: &Config, is_new: bool) -> Result<(), Se
     Ok(())
 }
 
-/// Monitors the free space of the file system that contains `path`.
-pub async fn watch(config: Arc<Config>, shared: Arc<NodeShared>) {
+/// Monitors the free space of the data directory. `log_and_snapshots` are the directories whose space a new snapshot frees.
+pub async fn watch(config: Arc<Config>, log_and_snapshots: [PathBuf; 2], shared: Arc<NodeShared>) {
     let path = &config.node.data_dir;
-    // An explicit limit is the choice of the operator, and the size of a store on disk does not predict that of a snapshot.
-    let needs_snapshots = config.limits.min_free_disk.is_none() && !shared.store.keeps_records();
-    let mut has_warned = false;
     let mut pause = Duration::ZERO;
     let mut failed = false;
+    let mut next_snapshot_check = Instant::now();
     loop {
         tokio::time::sleep(pause).await;
         pause = INTERVAL;
@@ -65,22 +66,13 @@ pub async fn watch(config: Arc<Config>, shared: Arc<NodeShared>) {
         };
         let min_free = space.min_free(config.limits.min_free_disk);
         *shared.quota.free_disk_bytes.write() = Some(space.free.saturating_sub(min_free));
-        if needs_snapshots {
-            let live_bytes = live_bytes(&shared);
-            if live_bytes > space.total / 8 {
-                pause = SHORT_INTERVAL;
-            }
-            // Only a new snapshot frees the space of deleted data, and the old files stay until it is complete.
-            if live_bytes > space.total / 2 && !has_warned {
-                has_warned = true;
-                tracing::warn!(
-                    live_bytes,
-                    total = space.total,
-                    "the disk is too small for a snapshot of the keys, so the log will fill it: enlarge the disk"
-                );
-            } else if live_bytes < space.total / 3 {
-                has_warned = false;
-            }
+        pause = Duration::from_millis(space.free.saturating_sub(min_free) / MAX_BYTES_PER_MS).clamp(SHORT_INTERVAL, INTERVAL);
+        if !shared.store.survives_crashes() && Instant::now() >= next_snapshot_check {
+            next_snapshot_check = Instant::now() + INTERVAL;
+            check_space_for_snapshot(space, &log_and_snapshots, &shared);
+        }
+        if disk::is_space_awaited() {
+            release_reserve(path).await;
         }
         if let Some(reason) = rejection(space, min_free) {
             if !failed {
@@ -103,6 +95,33 @@ pub async fn watch(config: Arc<Config>, shared: Arc<NodeShared>) {
     }
 }
 
+/// Warns if the disk cannot hold two snapshots. Only a new snapshot frees the log, and the old files stay until it is complete.
+fn check_space_for_snapshot(space: Space, log_and_snapshots: &[PathBuf], shared: &NodeShared) {
+    let live_bytes = live_bytes(shared);
+    let is_warning = &shared.quota.is_disk_too_small;
+    // The warning ends at a lower size than it begins, because the estimate varies with the history.
+    let needed = if is_warning.load(Ordering::Relaxed) {
+        live_bytes / 4 * 9
+    } else {
+        live_bytes * 2
+    };
+    // A sled store and other programs keep their part of the disk.
+    let usable = || space.free + log_and_snapshots.iter().map(|dir| disk::used_bytes(dir)).sum::<u64>();
+    let is_too_small = needed > space.free && needed > usable();
+    if is_too_small && !is_warning.load(Ordering::Relaxed) {
+        tracing::warn!(live_bytes, usable_bytes = usable(), total = space.total, "{DISK_TOO_SMALL}");
+    }
+    is_warning.store(is_too_small, Ordering::Relaxed);
+}
+
+/// Deletes the reserve file if the disk is completely full. Another program could take that space, so call this only for a pending write.
+pub(super) async fn release_reserve(data_dir: &Path) {
+    let path = data_dir.to_owned();
+    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || reserve::release_if_full(&path)).await {
+        tracing::warn!(%error, "cannot delete the reserve file");
+    }
+}
+
 /// Estimates the size of a snapshot without history.
 fn live_bytes(shared: &NodeShared) -> u64 {
     // Only the store knows the size of its compressed values, but its size includes the history.
@@ -120,7 +139,7 @@ fn rejection(Space { free, total }: Space, min_free: u64) -> Option<String> {
     Some(if total <= min_free {
         format!("{says}, but the disk size is only {total}: lower or unset limits.min_free_disk")
     } else {
-        format!("{says}: free disk space to resume writes")
+        format!("{says}: delete keys and compact the history, or free disk space to resume writes")
     })
 }
 

@@ -28,6 +28,7 @@ mod peer_tls;
 mod peers;
 mod probe;
 mod readiness;
+mod reclaim;
 pub mod reload;
 mod stop;
 mod store_setting;
@@ -50,7 +51,7 @@ use first_start::{Listening, Settled, join};
 use peer_port::PeerPort;
 use peer_thread::PeerThread;
 use stop::Running;
-pub(crate) use store_setting::StoreSetting;
+pub(crate) use store_setting::{StoreSetting, keep_stored_backend};
 
 pub use self::error::ServerError;
 use self::error::no_transport;
@@ -267,7 +268,8 @@ async fn start(
 
     // 1. The log and the store. A member whose log is missing must not create an empty one, with which it could vote twice (rule 9).
     data_dir.check_log()?;
-    let found = recovery::open_checked(&config, data_dir, None, &mut check_stop)?;
+    let (found, member_store) = recovery::open_checked(&config, data_dir, None, &mut check_stop)?;
+    member_store.begin_service();
     if found.state.applied().index == 0 {
         advertised_info(&config, &name).write_first(data_dir.path())?;
     }
@@ -320,6 +322,7 @@ async fn start(
         ));
     }
     spawn_maintenance(&config, data_dir, &shared, &transport);
+    spawn_while_running(&shared, reclaim::watch(data_dir.path().to_owned(), member_store, shared.clone()));
     if datadir::etcd::is_converting(data_dir.path()) {
         let path = data_dir.path().to_owned();
         let timeout = election_timeout(&config);
@@ -363,7 +366,11 @@ fn spawn_maintenance(config: &Arc<Config>, data_dir: &DataDir, shared: &Arc<Node
         backup_peers::follow(config.backup.max_lag, shared.clone(), transport.clone()),
     );
     tokio::spawn(lost_files::watch(data_dir.path(), config.as_etcd.is_some(), shared.clone()));
-    tokio::spawn(free_space::watch(config.clone(), shared.clone()));
+    tokio::spawn(free_space::watch(
+        config.clone(),
+        [data_dir.wal_dir(), data_dir.snapshot_dir()],
+        shared.clone(),
+    ));
     spawn_while_running(shared, memory::watch(config.clone(), shared.clone()));
     spawn_while_running(shared, full_store::watch(shared.clone()));
     spawn_while_running(shared, raft_loop::count_quotas(shared.clone()));

@@ -3,17 +3,37 @@
 use std::io;
 
 use super::{ServerError, memory};
-use crate::config::{Config, StoreBackend};
-use crate::datadir::{DataDir, Identity};
+use crate::config::{Config, Loaded, StoreBackend};
+use crate::datadir::{self, DataDir, Identity};
 use crate::recovery::store_change;
 use crate::snapshot::Check;
 use crate::storage::disk;
 
-/// The origin of `store.backend`.
+const KEY: &str = "store.backend";
+
+/// Without a setting, selects the store that the data directory has. Returns a line for the log if that is not the default.
+pub(crate) fn keep_stored_backend(loaded: &mut Loaded) -> Option<String> {
+    if loaded.is_given(KEY) || loaded.config.node.witness {
+        return None;
+    }
+    let stored = datadir::store_backend_of(&loaded.config.node.data_dir)?;
+    if stored == loaded.config.store.backend {
+        return None;
+    }
+    loaded.config.store.backend = stored;
+    loaded.origins.insert(KEY, "the data directory".to_owned());
+    Some(format!(
+        "{KEY} is not set, so this member keeps the {} store of its data directory",
+        stored.name()
+    ))
+}
+
+/// Whether a start can change the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StoreSetting {
-    /// The operator can have forgotten `--config`, so a directory with another store is an error.
+    /// The configuration of another program does not show whether its value was chosen, so a directory with another store is an error.
     Default,
+    /// The value was chosen, or comes from [`keep_stored_backend`].
     Explicit,
 }
 

@@ -69,6 +69,9 @@ use crate::storage::store::{KvStore, WriteBatch};
 /// Number of changed records above which a write reports progress.
 const MAX_WRITE_OPS: usize = 16_384;
 
+/// Changes of the store after which a batch takes no further entry. A put has two.
+pub(crate) const MAX_BATCH_RECORDS: usize = 16_384;
+
 /// Result of validating a configuration entry.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ConfDecision {
@@ -84,6 +87,8 @@ pub struct State {
     core: Core,
     shared: Arc<StateShared>,
     garbage: Cursor,
+    /// The size of the store when the oldest uncollected garbage appeared.
+    bytes_with_garbage: Option<u64>,
     change_count: usize,
     lease_changes: Vec<LeaseChange>,
     account_changes: Vec<AccountChange>,
@@ -115,6 +120,7 @@ impl State {
             core,
             shared,
             garbage,
+            bytes_with_garbage: None,
             change_count: 0,
             lease_changes: Vec::new(),
             account_changes: Vec::new(),
@@ -140,6 +146,7 @@ impl State {
             ..Core::load(&*self.store, self.core.own_level)?
         };
         self.garbage = Cursor::load(&*self.store)?;
+        self.bytes_with_garbage = None;
         self.lease_changes.clear();
         self.account_changes.clear();
         self.hash_report = Due::load(&*self.store)?;
@@ -392,6 +399,7 @@ impl State {
         if !has_more {
             self.shared.counts.join(limit);
             self.shared.publish_collected(limit);
+            self.bytes_with_garbage = None;
         }
         Ok(has_more)
     }
@@ -404,6 +412,18 @@ impl State {
     /// Returns whether garbage collection has not reached the compacted revision or the oldest pin.
     pub fn has_garbage(&self) -> bool {
         *self.shared.collected.borrow() < self.shared.garbage_limit()
+    }
+
+    /// Returns whether the memory store has grown since a compaction whose garbage it still has. Call it after each batch.
+    ///
+    /// A running member collects garbage between its commands, but old entries are applied without such pauses. To collect while this is
+    /// true keeps their replay within the memory of the running member, and delays it no longer than necessary.
+    pub(crate) fn has_outgrown_its_compaction(&mut self) -> bool {
+        if self.store.backend() != "memory" || !self.has_garbage() {
+            return false;
+        }
+        let bytes = self.store.bytes();
+        bytes > *self.bytes_with_garbage.get_or_insert(bytes)
     }
 
     /// Returns whether a caller waits for the end of garbage collection.

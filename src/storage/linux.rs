@@ -61,6 +61,16 @@ pub(crate) fn punch_hole(file: &File, offset: u64, bytes: u64) -> io::Result<()>
     })
 }
 
+/// Allocates disk space for a part of a file, which keeps its size. Fails on macOS.
+pub(crate) fn allocate_without_growth(file: &File, offset: u64, bytes: u64) -> io::Result<()> {
+    if_linux!({
+        use rustix::fs::{FallocateFlags, fallocate};
+        Ok(fallocate(file, FallocateFlags::KEEP_SIZE, offset, bytes)?)
+    } else {
+        Err(io::ErrorKind::Unsupported.into())
+    })
+}
+
 /// Gives a file its own copy of each block that it shares with another file. Only XFS supports this. Fails on macOS.
 pub(crate) fn unshare_blocks(file: &File) -> io::Result<()> {
     if_linux!({

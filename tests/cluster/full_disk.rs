@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use reqwest::Method;
 use serde_json::json;
 
-use crate::engines::is_sampled;
+use crate::engines::{STORES, built, is_sampled};
 use crate::harness::{Cluster, SOON, Setup, eventually};
 use crate::noise::noise;
 use crate::small_disk::SmallDisk;
@@ -285,6 +285,110 @@ async fn small_disk_accepts_writes_after_all_keys_are_deleted() {
     takes_writes_again_when_all_is_deleted("rocksdb", "rocksdb").await;
 }
 
+/// Puts about 1 MB in one transaction.
+async fn put_batch(cluster: &Cluster, batch: u64, value_bytes: usize) -> u16 {
+    let text = noise(1 << 20);
+    let values = text.as_bytes().chunks_exact(value_bytes).take(128).enumerate();
+    let puts = values.map(|(n, value)| json!({"put": {"key": format!("bulk/{n}/{batch}"), "value": str::from_utf8(value).unwrap()}}));
+    let body = json!({"then": Vec::from_iter(puts)});
+    cluster.call(Method::POST, 1, "/v1/txn?timeout=60s", Some(body)).await.0
+}
+
+async fn start_on_small_disk(store: &'static str, megabytes: u64) -> Option<(Cluster, SmallDisk)> {
+    let mut cluster = Cluster::prepare(Setup::of(1).engines("sled", store)).await;
+    let disk = SmallDisk::mount(&mut cluster, megabytes)?;
+    cluster.node(1).start();
+    cluster.ready(1).await;
+    for key in ["stays", "goes"] {
+        assert_eq!(status_of_put(&cluster, key).await, Some(201));
+    }
+    Some((cluster, disk))
+}
+
+async fn serves_reads_and_deletes(cluster: &Cluster) {
+    assert_eq!(cluster.call(Method::DELETE, 1, "/goes?timeout=60s", None).await.0, 204);
+    assert_eq!(cluster.get(1, "stays").await, (200, "v".to_owned()));
+}
+
+async fn keeps_its_keys_after_a_crash(mut cluster: Cluster) {
+    let expected = cluster.get_json(1, "/v1/hash").await.unwrap();
+    cluster.node(1).kill();
+    cluster.node(1).start();
+    cluster.ready(1).await;
+    assert_eq!(cluster.get_json(1, "/v1/hash").await, Some(expected));
+    cluster.node(1).kill();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_store_on_disk_frees_a_disk_that_its_keys_have_filled() {
+    for (store, value_bytes) in built(&STORES[1..]).zip([100_000, 20_000]) {
+        let Some((cluster, disk)) = start_on_small_disk(store, 256).await else {
+            return;
+        };
+        // A checkpoint frees the log, so the first rejection does not last.
+        let mut batch = 0;
+        let mut accepted_at = Instant::now();
+        while accepted_at.elapsed() < Duration::from_secs(12) {
+            match put_batch(&cluster, batch, value_bytes).await {
+                200 => (batch, accepted_at) = (batch + 1, Instant::now()),
+                507 => tokio::time::sleep(Duration::from_millis(500)).await,
+                status => panic!("{store}: {status}"),
+            }
+        }
+        let status = cluster.status(1).await;
+        assert!(
+            status["writes_refused"].to_string().contains("delete keys and compact the history"),
+            "{status}"
+        );
+        serves_reads_and_deletes(&cluster).await;
+        crate::identity::metcd(&["del", "--prefix", "bulk/", "--batches", "--endpoints", &cluster.url(1)]);
+        let compact = json!({ "revision": cluster.status(1).await["revision"] });
+        assert_eq!(cluster.call(Method::POST, 1, "/v1/compact", Some(compact)).await.0, 200);
+        eventually("the space of the store", 3 * SOON, async || {
+            let is_freed = disk.free_bytes() > (64 << 20);
+            (is_freed && status_of_put(&cluster, "k").await? == 201).then_some(())
+        })
+        .await;
+        keeps_its_keys_after_a_crash(cluster).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_store_outlasts_another_program_that_fills_the_disk_during_writes() {
+    for store in built(&STORES) {
+        let Some((cluster, disk)) = start_on_small_disk(store, 2048).await else {
+            return;
+        };
+        for batch in 0..12 {
+            assert_eq!(put_batch(&cluster, batch, 20_000).await, 200, "{store}");
+        }
+        // The member learns of the full disk only with its next check, so the first writes reach the log and the store.
+        disk.fill(0);
+        let writes = async {
+            for batch in 12..100 {
+                match put_batch(&cluster, batch, 20_000).await {
+                    200 => {}
+                    507 => return,
+                    status => panic!("{store}: {status}"),
+                }
+            }
+            panic!("{store}: the full disk accepts all writes");
+        };
+        // A write that needs more than the reserve waits until the other program frees the disk.
+        let _ = tokio::time::timeout(Duration::from_secs(5), writes).await;
+        disk.make_room();
+        eventually("writes to resume", SOON, async || {
+            matches!(status_of_put(&cluster, "k").await?, 201 | 204).then_some(())
+        })
+        .await;
+        serves_reads_and_deletes(&cluster).await;
+        for batch in 100..120 {
+            assert_eq!(put_batch(&cluster, batch, 20_000).await, 200, "{store}");
+        }
+        keeps_its_keys_after_a_crash(cluster).await;
+    }
+}
+
 /// The log holds only current values, so only a snapshot of the remaining values can free it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn small_disk_warns_and_recovers_after_half_of_the_keys_are_deleted() {
@@ -308,6 +412,11 @@ async fn small_disk_warns_and_recovers_after_half_of_the_keys_are_deleted() {
         cluster.node(1).log_text().contains(WARNING).then_some(())
     })
     .await;
+    let status = cluster.status(1).await;
+    assert!(status["store_warning"].as_str().unwrap().contains(WARNING), "{status}");
+    assert!(cluster.get(1, "metrics").await.1.contains("metcd_disk_too_small 1\n"));
+    let printed = crate::identity::metcd(&["status", "--endpoints", &cluster.url(1)]);
+    assert!(printed.contains(WARNING) && printed.contains("disk too small"), "{printed}");
     eventually("a write after the warning", SOON, async || {
         (status_of_put(&cluster, "k").await? == 201).then_some(())
     })
@@ -320,6 +429,10 @@ async fn small_disk_warns_and_recovers_after_half_of_the_keys_are_deleted() {
     assert_eq!(cluster.call(Method::POST, 1, "/v1/compact", Some(compact)).await.0, 200);
     eventually("the space of the deleted values", 3 * SOON, async || {
         (disk.free_bytes() > expected_bytes).then_some(())
+    })
+    .await;
+    eventually("the end of the warning", SOON, async || {
+        cluster.status(1).await["store_warning"].is_null().then_some(())
     })
     .await;
     cluster.node(1).kill();

@@ -102,15 +102,103 @@ async fn members_change_their_stores_one_after_the_other() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn default_setting_does_not_change_the_store() {
-    let mut cluster = Cluster::start(Setup::of(1).engines("sled", "sled")).await;
+async fn member_without_a_setting_keeps_its_store() {
+    for store in built(&STORES[1..]) {
+        let mut cluster = Cluster::start(Setup::of(1).engines("sled", store)).await;
+        fill(&cluster, 0..5, "v").await;
+        let expected = content(&cluster).await;
+        cluster.node(1).drop_args("--store");
+        for args in [&[][..], &["--config", concat!(env!("CARGO_MANIFEST_DIR"), "/config/metcd.toml")]] {
+            stop(&mut cluster, 1).await;
+            let offset = cluster.node(1).log_text().len();
+            cluster.node(1).add_args(args);
+            cluster.node(1).start();
+            cluster.ready(1).await;
+            logs_after(&mut cluster, offset, &format!("keeps the {store} store")).await;
+            assert_eq!(cluster.status(1).await["store"]["backend"], store);
+            assert_eq!(content(&cluster).await, expected);
+        }
+        let shown = crate::identity::metcd(&["config", "show", "--data-dir", cluster.node(1).data_dir.to_str().unwrap()]);
+        assert!(shown.contains(&format!("backend = \"{store}\"  # the data directory")), "{shown}");
+    }
+}
+
+/// Raises the durability record of the RocksDB store, as 0.6.0 could during the installation of a snapshot.
+#[cfg(feature = "rocksdb")]
+fn raise_durability_record(cluster: &mut Cluster) {
+    let path = cluster.node(1).data_dir.join("store/STORE");
+    let text = std::fs::read_to_string(&path).unwrap();
+    let body = format!("{}fence 999999", text.split_once("fence ").unwrap().0);
+    std::fs::write(path, format!("{body}\ncrc32c {:08x}\n", crc32c::crc32c(body.as_bytes()))).unwrap();
+}
+
+#[cfg(feature = "rocksdb")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wrong_durability_record_is_corrected_and_a_real_loss_is_detected() {
+    const CORRECTED: &str = "the record is corrected";
+    let setup = Setup::of(1).engines("sled", "rocksdb").set("raft.snapshot_entries=20");
+    let mut cluster = Cluster::start(setup.set("raft.keep_entries=5")).await;
+    fill(&cluster, 0..30, "old").await;
+    let expected = content(&cluster).await;
     stop(&mut cluster, 1).await;
-    let files = store_files(&mut cluster);
-    cluster.node(1).drop_args("--store");
+    raise_durability_record(&mut cluster);
+    for _ in 0..2 {
+        cluster.node(1).start();
+        cluster.ready(1).await;
+        assert_eq!(content(&cluster).await, expected);
+        stop(&mut cluster, 1).await;
+    }
+    assert_eq!(cluster.node(1).log_text().matches(CORRECTED).count(), 1);
+
+    let engine = store_files(&mut cluster).pop().unwrap();
+    let (engine, older) = (cluster.node(1).data_dir.join("store").join(engine), cluster.dir().join("older"));
+    crate::harness::copy_dir(&engine, &older);
     cluster.node(1).start();
-    assert!(!cluster.node(1).ended(SOON).await.success());
-    assert!(cluster.node(1).log_text().contains("set store.backend"));
-    assert_eq!(store_files(&mut cluster), files);
+    cluster.ready(1).await;
+    let applied_index = cluster.status(1).await["applied_index"].as_u64().unwrap();
+    eventually("a log that starts after the older store", SOON, async || {
+        fill(&cluster, 0..30, "new").await;
+        (cluster.status(1).await["wal"]["first_index"].as_u64()? > applied_index + 1).then_some(())
+    })
+    .await;
+    stop(&mut cluster, 1).await;
+    std::fs::remove_dir_all(&engine).unwrap();
+    std::fs::rename(older, engine).unwrap();
+    for attempt in 1..=2 {
+        cluster.node(1).start();
+        assert!(!cluster.node(1).ended(SOON).await.success());
+        assert_eq!(
+            cluster.node(1).log_text().matches("lost data: it recovered to batch").count(),
+            attempt
+        );
+    }
+}
+
+/// The log can continue such a store, because the applied index is in the first table of a snapshot.
+#[cfg(feature = "rocksdb")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn store_with_a_part_of_its_tables_is_a_real_loss() {
+    use metcd::storage::store::{self, Order, Table, WriteBatch};
+    use std::ops::{Bound, ControlFlow};
+    for table in [Table::Revision, Table::Member] {
+        let mut cluster = Cluster::start(Setup::of(1).engines("sled", "rocksdb")).await;
+        fill(&cluster, 0..5, "v").await;
+        stop(&mut cluster, 1).await;
+        let store = store::open(metcd::config::StoreBackend::RocksDb, &cluster.node(1).data_dir.join("store")).unwrap();
+        let mut batch = WriteBatch::default();
+        let delete = &mut |key: &[u8], _: &[u8]| {
+            batch.delete(table, key);
+            ControlFlow::Continue(())
+        };
+        store.scan(table, (Bound::Unbounded, Bound::Unbounded), Order::Asc, delete).unwrap();
+        store.write(batch).and_then(|()| store.close()).unwrap();
+        drop(store);
+        raise_durability_record(&mut cluster);
+        cluster.node(1).start();
+        assert!(!cluster.node(1).ended(SOON).await.success());
+        let log = cluster.node(1).log_text();
+        assert!(log.contains("lost data"), "{table:?}: {log}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -321,4 +409,41 @@ async fn single_member_with_a_corrupted_store_serves_its_intact_keys() {
             assert_eq!(cluster.get(1, "k/0100").await, (200, noise(1900)));
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn graceful_restart_rebuilds_a_corrupted_sled_store_only_from_an_intact_snapshot() {
+    let mut cluster = with_keys(1, "sled").await;
+    // sled verifies its last segment at each start, so the keys must be in an earlier one.
+    stop(&mut cluster, 1).await;
+    cluster.node(1).start();
+    cluster.ready(1).await;
+    fill(&cluster, 200..206, &String::from_iter(noise(1_000_000).chars().rev())).await;
+    corrupt(&mut cluster, 1).await;
+    let status = cluster.status(1).await;
+    assert!(
+        status["store_warning"]
+            .as_str()
+            .unwrap()
+            .contains("A restart rebuilds a sled store")
+    );
+    stop(&mut cluster, 1).await;
+    let snapshots = std::fs::read_dir(cluster.node(1).data_dir.join("snapshots")).unwrap();
+    let snapshot = snapshots.map(|entry| entry.unwrap().path()).max().unwrap();
+    let intact = std::fs::read(&snapshot).unwrap();
+    let mut corrupted = intact.clone();
+    corrupted[intact.len() - 10] ^= 1;
+    std::fs::write(&snapshot, corrupted).unwrap();
+    cluster.node(1).start();
+    cluster.ready(1).await;
+    assert!(cluster.node(1).log_text().contains("the corrupted store is kept"));
+    assert_eq!(cluster.all(1, "k/000").await.len(), 10);
+    assert_eq!(cluster.get(1, "k/0100").await.0, 503);
+
+    stop(&mut cluster, 1).await;
+    std::fs::write(&snapshot, intact).unwrap();
+    cluster.node(1).start();
+    cluster.ready(1).await;
+    assert_eq!(cluster.get(1, "k/0100").await, (200, noise(1900)));
+    assert_eq!(cluster.all(1, "k/").await.len(), 206);
 }

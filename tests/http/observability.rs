@@ -75,6 +75,7 @@ fn the_essential_metrics_exist() {
         "store_bytes",
         "store_limit_bytes",
         "disk_full",
+        "disk_too_small",
         "watchers",
         "leases",
         "idempotency_entries",

@@ -39,7 +39,7 @@ pub struct Status {
     pub not_ready_reason: Option<String>,
     /// Cause and remedy while the member rejects writes with `quota_exceeded`.
     pub writes_refused: Option<String>,
-    /// Set while the store uses at least 80 % of its limit and is not full.
+    /// Set while the store uses at least 80 % of its limit and is not full, cannot be read, or has no disk space for a snapshot.
     pub store_warning: Option<String>,
     /// The cause, if the member's data differs from the data of its peers.
     pub quarantined: Option<String>,
@@ -94,6 +94,6 @@ pub struct StoreStatus {
 pub struct Health {
     /// Cause and remedy while the member serves reads but rejects writes with `quota_exceeded`.
     pub writes_refused: Option<String>,
-    /// Set while the store uses at least 80 % of its limit and is not full.
+    /// Set while the store uses at least 80 % of its limit and is not full, cannot be read, or has no disk space for a snapshot.
     pub store_warning: Option<String>,
 }

@@ -1,5 +1,7 @@
 //! Usage per prefix, and quotas.
 
+use std::sync::atomic::Ordering;
+
 use tokio::time::{Instant, timeout_at};
 
 use super::access::Cost;
@@ -8,6 +10,7 @@ use super::error::{FailedRequest, RequestError};
 use super::kv::check_key_size;
 use super::request::Request;
 use super::{Api, TimeoutCause, Unavailable, blocking};
+use crate::replication::raft_loop::DISK_TOO_SMALL;
 use crate::state::command::{Body, KeySpan, SetQuota};
 use crate::state::outcome::Success;
 use crate::state::quota::QuotaReport;
@@ -41,13 +44,23 @@ impl Api {
         }
     }
 
-    /// Returns a warning if the store is nearly full or has failed a read. It names no keys.
+    /// Returns a warning if the store is nearly full, has failed a read, or has outgrown the disk. It names no keys.
     pub fn store_warning(&self) -> Option<String> {
         let node = self.0.access.authorized_node(&Caller::Local, Request::Status).ok()?;
         if node.reader().has_failed_read() {
             return Some(Unavailable::of_failed_read().to_string());
         }
-        node.shared().quota.warning_for(node.reader().logical_bytes())
+        let nearly_full = node.shared().quota.warning_for(node.reader().logical_bytes());
+        if !self.is_disk_too_small() {
+            return nearly_full;
+        }
+        Some(nearly_full.map_or(DISK_TOO_SMALL.to_owned(), |warning| format!("{DISK_TOO_SMALL}. Also, {warning}")))
+    }
+
+    /// Returns whether the next snapshot cannot fit on the disk.
+    pub(crate) fn is_disk_too_small(&self) -> bool {
+        let node = self.0.access.authorized_node(&Caller::Local, Request::Status);
+        node.is_ok_and(|node| node.shared().quota.is_disk_too_small.load(Ordering::Relaxed))
     }
 
     /// Returns the memory by which the store can grow at most, if this member limits it.

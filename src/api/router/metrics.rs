@@ -437,6 +437,11 @@ impl Scrape {
                 "1 if writes fail with 507 because free disk space is below limits.min_free_disk",
                 u64::from(metrics.is_refusing_writes),
             ),
+            (
+                "disk_too_small",
+                "1 if the disk is too small for a snapshot of the keys, so that the log will fill it",
+                u64::from(self.layers.api.is_disk_too_small()),
+            ),
             ("store_revision", "Current revision", status.revision),
             (
                 "store_compacted_revision",

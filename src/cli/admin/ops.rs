@@ -417,6 +417,10 @@ fn is_failed_read(warning: &str) -> bool {
     warning.contains("cannot read its store")
 }
 
+fn is_small_disk(warning: &str) -> bool {
+    warning.starts_with(crate::replication::raft_loop::DISK_TOO_SMALL)
+}
+
 /// Returns the problem that a member reports, if any.
 fn note(status: &Status) -> String {
     let limits: Vec<&str> = status.exhausted_limits.iter().map(|limit| limit.limit.as_str()).collect();
@@ -429,6 +433,7 @@ fn note(status: &Status) -> String {
         (None, None) if status.writes_refused.is_some() => "full, writes are rejected".to_owned(),
         (None, None) if !limits.is_empty() => format!("limit reached: {}", limits.join(", ")),
         (None, None) if status.store_warning.as_deref().is_some_and(is_failed_read) => "store cannot be read".to_owned(),
+        (None, None) if status.store_warning.as_deref().is_some_and(is_small_disk) => "disk too small".to_owned(),
         (None, None) if status.store_warning.is_some() => "store nearly full".to_owned(),
         (None, None) => {
             let Some(backup) = &status.backup else { return String::new() };

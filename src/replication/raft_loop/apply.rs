@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use raft::eraftpb::Entry;
 use tokio::sync::oneshot;
 
-use super::garbage::GarbagePacer;
+use super::garbage::{GarbagePacer, SavedTime};
 use super::stages::{ApplyTimes, ProposalResult};
 use super::{AppliedBatch, Event, NodeShared, Predecessor};
 use crate::replication::replica::applier::{Applier, ApplyResults};
@@ -18,10 +18,6 @@ use crate::replication::replica::{self, ApplyJob, Fatal};
 use crate::snapshot::{self, files as snapshot_files};
 use crate::state::auth::AccountChange;
 use crate::state::{SnapshotView, StateError, run_length};
-use crate::storage::disk;
-
-/// Free disk space needed for a store sync, which flushes buffered writes and deletions before it reclaims space.
-const MIN_SPACE_TO_SYNC: u64 = 32 << 20;
 
 /// Time between two checks whether a pin still delays garbage collection.
 const PIN_INTERVAL: Duration = Duration::from_millis(100);
@@ -65,6 +61,7 @@ pub(super) fn spawn(
         snapshot_dir,
         garbage: true,
         pacer: GarbagePacer::new(Instant::now()),
+        saved_time: SavedTime::default(),
     };
     std::thread::Builder::new().name("apply".into()).spawn(move || thread.run(&work))
 }
@@ -76,6 +73,7 @@ struct ApplyThread {
     /// Whether to run garbage collection when idle.
     garbage: bool,
     pacer: GarbagePacer,
+    saved_time: SavedTime,
 }
 
 impl ApplyThread {
@@ -132,12 +130,7 @@ impl ApplyThread {
                     queue.push_back(work);
                     break;
                 }
-                Err(RecvTimeoutError::Timeout) => {
-                    self.collect_garbage()?;
-                    if !self.garbage {
-                        self.reclaim_space()?;
-                    }
-                }
+                Err(RecvTimeoutError::Timeout) => self.collect_garbage()?,
                 Err(RecvTimeoutError::Disconnected) => return Ok(false),
             }
         }
@@ -163,6 +156,9 @@ impl ApplyThread {
         self.shared.metrics.apply_turns.begin();
         let begun = Instant::now();
         self.garbage = self.applier.state.collect_garbage(self.pacer.step())?;
+        if !self.garbage {
+            self.saved_time = SavedTime::default();
+        }
         if !self.garbage && self.applier.state.is_garbage_pinned() {
             self.pacer.note_pinned(Instant::now());
         } else {
@@ -171,17 +167,14 @@ impl ApplyThread {
         Ok(())
     }
 
-    /// Syncs the store if the disk is nearly full. With writes rejected, RocksDB might otherwise never flush deletions and free their
-    /// space.
-    fn reclaim_space(&self) -> Result<(), ApplyError> {
-        let store = &self.shared.store;
-        if store.survives_crashes()
-            && self.shared.quota.is_refused()
-            && disk::space(&self.snapshot_dir).is_ok_and(|space| space.free >= MIN_SPACE_TO_SYNC)
-        {
-            store.sync()?;
+    /// Returns whether a member that catches up must collect garbage before its next batch.
+    fn catch_up_needs_collection(&mut self) -> bool {
+        let state = &mut self.applier.state;
+        if !state.has_garbage() {
+            return false;
         }
-        Ok(())
+        let has_time = self.saved_time.is_available(state.reader().cluster_time_ms(), Instant::now());
+        state.has_outgrown_its_compaction() && has_time
     }
 
     /// Executes one work item without batching. Returns `true` if the thread must stop.
@@ -231,7 +224,7 @@ impl ApplyThread {
         let committed = committed.unwrap_or(begun);
         let mut rest = &entries[..];
         while let Some(first) = rest.first() {
-            while self.pacer.has_turn(Instant::now()) {
+            while self.catch_up_needs_collection() || self.pacer.has_turn(Instant::now()) {
                 self.collect_garbage()?;
             }
             let part_begun = Instant::now();

@@ -38,7 +38,11 @@ fn make(view: SnapshotView, shared: &NodeShared, dir: &Path) {
     let index = view.applied.index;
     let begun = Instant::now();
     let result = if shared.store.survives_crashes() {
-        shared.store.sync().map(|()| 0).map_err(|error| error.to_string())
+        match shared.store.sync() {
+            // A failed store sync is fatal, like a failed log sync (rule 5). Without space, the store later writes a new file from memory.
+            Err(error) if !error.is_disk_full() => return shared.fail(Fatal::new(error)),
+            synced => synced.map(|()| 0).map_err(|error| error.to_string()),
+        }
     } else {
         let file = snapshot_files::path_of(dir, index);
         snapshot::write_file_paced(view, &file, &mut pacer(shared))
@@ -52,8 +56,7 @@ fn make(view: SnapshotView, shared: &NodeShared, dir: &Path) {
             log_failure(dir, snapshot_files::remove_older(dir, index));
             Some(Checkpoint { index, bytes })
         }
-        // A failed store sync is fatal, like a failed log sync (rule 5). A snapshot file can be retried because the log is retained.
-        Err(error) if shared.store.survives_crashes() => return shared.fail(Fatal::new(error)),
+        // The checkpoint can be retried because the log is retained.
         Err(error) => {
             tracing::warn!(%error, "could not write a snapshot, log compaction is postponed");
             None

@@ -57,7 +57,7 @@ use checkpoints::CheckpointWork;
 use load::Load;
 use log::LogWork;
 use renewals::{Renewal, Renewals};
-pub(crate) use shared::{MemoryUse, Published};
+pub(crate) use shared::{DISK_TOO_SMALL, MemoryUse, Published};
 
 pub use crate::telemetry::{Histogram, HistogramView};
 pub use backlog::{AppliedBatch, Backlog, Dropped, Link, Predecessor};

@@ -41,6 +41,9 @@ const NEARLY_FULL_PERCENT: u64 = 80;
 /// The remedy for a full store.
 const FREE_SPACE: &str = "find the largest prefixes with `metcd du`, then delete keys and compact the history";
 
+/// The warning for [`StorageQuota::is_disk_too_small`].
+pub(crate) const DISK_TOO_SMALL: &str = "the disk is too small for a snapshot of the keys, so the log will fill it: enlarge the disk";
+
 /// State shared by the threads of a member.
 pub struct NodeShared {
     /// ID of this member.
@@ -106,6 +109,8 @@ pub(crate) struct StorageQuota {
     rejection: RwLock<Option<String>>,
     /// The disk space above `limits.min_free_disk`, once it is measured.
     pub(crate) free_disk_bytes: RwLock<Option<u64>>,
+    /// Whether the next snapshot cannot fit on the disk.
+    pub(crate) is_disk_too_small: AtomicBool,
     memory: RwLock<MemoryUse>,
     /// The part of [`MemoryUse::for_requests`] that requests in flight have reserved.
     pub(super) reserved_bytes: AtomicU64,
@@ -230,6 +235,7 @@ impl NodeShared {
                 memory: RwLock::default(),
                 reserved_bytes: AtomicU64::new(0),
                 free_disk_bytes: RwLock::default(),
+                is_disk_too_small: AtomicBool::new(false),
             },
             prefix_quotas: PrefixQuotas::default(),
             backup: OnceLock::new(),

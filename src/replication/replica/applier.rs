@@ -6,10 +6,7 @@ use super::ApplyProgress;
 use crate::state::auth::AccountChange;
 use crate::state::lease::LeaseChange;
 use crate::state::outcome::CommandResult;
-use crate::state::{ConfDecision, ProposalId, State, StateError};
-
-/// Changes of the store after which a batch takes no further entry. A put has two.
-const MAX_BATCH_RECORDS: usize = 16_384;
+use crate::state::{ConfDecision, MAX_BATCH_RECORDS, ProposalId, State, StateError};
 
 /// The state machine for one boot of a member.
 pub struct Applier {

@@ -109,6 +109,11 @@ impl StateReader {
         self.wait_collected(revision.min(self.shared.garbage_limit())).await;
     }
 
+    /// Returns whether local garbage collection has reached the compacted revision.
+    pub(crate) fn is_collected(&self) -> bool {
+        *self.shared.collected.borrow() >= self.shared.compacted_revision()
+    }
+
     /// Returns once the applied index is at least `index`.
     pub async fn wait_applied(&self, index: u64) {
         if self.applied_index() < index {

@@ -4,14 +4,16 @@
 
 mod exchange;
 mod gradual;
+mod shortage;
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 pub(crate) use exchange::Exchanger;
 pub use gradual::{GradualWriter, Unflushed, remove_gradually};
+pub(crate) use shortage::{Reservation, SpaceWait, is_space_awaited};
 
 /// Disk space that snapshots leave free for the log.
 const HEADROOM_BYTES: u64 = 8 << 20;
@@ -171,6 +173,19 @@ pub fn space(path: &Path) -> io::Result<Space> {
 /// Returns the bytes available to this user on the disk that holds `path`.
 pub fn free_bytes(path: &Path) -> io::Result<u64> {
     space(path).map(|space| space.free)
+}
+
+/// Returns the bytes of all files below a directory, as the file system counts them.
+pub(crate) fn used_bytes(dir: &Path) -> u64 {
+    let Ok(entries) = fs::read_dir(dir) else { return 0 };
+    entries
+        .flatten()
+        .map(|entry| match entry.metadata() {
+            Ok(metadata) if metadata.is_dir() => used_bytes(&entry.path()),
+            Ok(metadata) => metadata.blocks() * 512,
+            Err(_) => 0,
+        })
+        .sum()
 }
 
 /// Fails with `StorageFull` if the disk of `path` is clearly too small for `estimate` bytes, so that a long write fails before it starts.

@@ -10,14 +10,13 @@
 //! - Clearing a store starts a new generation. The new directory is complete before `STORE` names it, and the old directory is removed
 //!   afterwards. A crash leaves one of the two intact.
 //! - `fence` is the durability record: the number of the last synced batch. The engine also stores that number. If RocksDB
-//!   recovers to a lower number, it has lost acknowledged data and opening fails (rule 11).
+//!   recovers to a lower number, it may have lost acknowledged data, and the member starts only with a proof of the opposite (rule 11).
 //! - sled can be inconsistent after a power failure, so it uses `CLEAN` instead. The marker is written after the final sync and durably
 //!   removed before the engine is reopened. A store without it is discarded.
 //! - Create, rename and remove are followed by an fsync of the file, directory and parent (rule 4).
 
 use std::{
     fs, io,
-    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
@@ -54,6 +53,8 @@ pub(super) struct CleanClose {
     pub(super) has_escaped_keys: bool,
     /// A start has begun to copy the store. Earlier releases ignore this field.
     pub(super) is_being_copied: bool,
+    /// A read has met corruption or an I/O error. Earlier releases ignore this field.
+    pub(super) has_failed_read: bool,
 }
 
 /// Marker of a new store.
@@ -91,6 +92,11 @@ impl StoreDir {
         *self.marker.lock()
     }
 
+    /// The directory of all generations.
+    pub(super) fn root(&self) -> &Path {
+        &self.dir
+    }
+
     /// The current engine directory.
     pub(super) fn current(&self) -> PathBuf {
         engine_dir(&self.dir, self.engine, self.marker().generation)
@@ -109,6 +115,9 @@ impl StoreDir {
         let mut body = format!("generation {}\n{name} {}", self.marker().generation, closed.batch);
         if closed.is_being_copied {
             body += "\ncopying 1";
+        }
+        if closed.has_failed_read {
+            body += "\nfailed_read 1";
         }
         write_durably(&self.dir, CLEAN_NAME, &body)
     }
@@ -156,12 +165,21 @@ impl StoreDir {
     /// Records that all batches up to `batch` are durable. Call it only after the sync.
     #[cfg(any(test, feature = "rocksdb"))]
     pub(super) fn update_durability_record(&self, batch: u64) -> Result<(), StoreError> {
-        let mut marker = self.marker.lock();
-        if batch > marker.fence {
-            let raised = Marker { fence: batch, ..*marker };
-            replace(&self.dir, self.engine, raised)?;
-            *marker = raised;
+        if batch > self.marker().fence {
+            self.set_durability_record(batch)?;
         }
+        Ok(())
+    }
+
+    /// The caller must exclude a concurrent change of the generation, which `batch` would not describe.
+    #[cfg(any(test, feature = "rocksdb"))]
+    pub(super) fn set_durability_record(&self, batch: u64) -> Result<(), StoreError> {
+        let changed = Marker {
+            fence: batch,
+            ..self.marker()
+        };
+        replace(&self.dir, self.engine, changed)?;
+        *self.marker.lock() = changed;
         Ok(())
     }
 
@@ -225,6 +243,20 @@ pub(crate) fn stored_backend(dir: &Path) -> Result<Option<StoreBackend>, StoreEr
     backend
         .map(Some)
         .ok_or_else(|| StoreError::Corrupt(format!("{} is corrupted", path.display())))
+}
+
+/// Returns whether a sled store has failed a read before its clean close.
+pub(crate) fn has_failed_read(dir: &Path) -> bool {
+    // Opening the store reports an unreadable marker.
+    let (Ok(Some(marker)), Ok(bytes)) = (read(dir, "sled"), fs::read(dir.join(CLEAN_NAME))) else {
+        return false;
+    };
+    parse_clean(&bytes, marker.generation).is_some_and(|closed| closed.has_failed_read)
+}
+
+/// Makes a closed sled store open empty, as after a crash.
+pub(crate) fn discard_at_next_open(dir: &Path) -> Result<(), StoreError> {
+    StoreDir::open(dir, "sled")?.discard()
 }
 
 /// Moves the closed store in `next` to `dir`, which belongs to another engine until the last rename.
@@ -332,6 +364,7 @@ fn parse_clean(bytes: &[u8], generation: u64) -> Option<CleanClose> {
         batch: escaped_batch.or(number("batch"))?,
         has_escaped_keys: escaped_batch.is_some(),
         is_being_copied: number("copying").is_some(),
+        has_failed_read: number("failed_read").is_some(),
     })
 }
 
@@ -361,24 +394,20 @@ pub(super) fn sync_dir(dir: &Path) -> Result<(), StoreError> {
     disk::sync_dir(dir).map_err(|error| io_error("syncing", dir, error))
 }
 
-/// The bytes of all files below a directory, as the file system counts them.
-pub(super) fn disk_bytes(dir: &Path) -> u64 {
-    let Ok(entries) = fs::read_dir(dir) else { return 0 };
-    entries
-        .flatten()
-        .map(|entry| match entry.metadata() {
-            Ok(metadata) if metadata.is_dir() => disk_bytes(&entry.path()),
-            Ok(metadata) => metadata.blocks() * 512,
-            Err(_) => 0,
-        })
-        .sum()
-}
-
 pub(super) fn remove_tree(dir: &Path) -> Result<(), StoreError> {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io_error("removing", dir, error)),
         _ => Ok(()),
     }
+}
+
+/// Fails as a write on a full disk would, unless `bytes` are free.
+pub(super) fn require_space(what: &str, dir: &Path, bytes: u64) -> Result<(), StoreError> {
+    let free = disk::free_bytes(dir).map_err(|error| io_error("measuring the free space of", dir, error))?;
+    if free < bytes {
+        return Err(io_error(what, dir, rustix::io::Errno::NOSPC.into()));
+    }
+    Ok(())
 }
 
 /// An [`StoreError::Io`] that names the file.
@@ -437,6 +466,7 @@ mod tests {
             batch: 7,
             has_escaped_keys: true,
             is_being_copied: false,
+            has_failed_read: true,
         };
         opened.mark_clean(closed).unwrap();
         let path = dir.path().join(CLEAN_NAME);

@@ -10,6 +10,7 @@
 //!   their revision (see [`crate::state`]).
 
 mod files;
+mod member;
 mod memory;
 mod monitored;
 mod open;
@@ -24,9 +25,11 @@ mod conformance;
 
 use std::{ops::Bound, ops::ControlFlow, sync::Arc};
 
-pub(crate) use files::{adopt, remove_other_engines, stored_backend};
+pub(crate) use files::{adopt, discard_at_next_open, has_failed_read, remove_other_engines, stored_backend};
+pub(crate) use member::MemberStore;
 pub use memory::MemoryStore;
 pub(crate) use monitored::Monitored;
+pub(crate) use open::open_unchecked;
 pub use open::{check, open};
 pub use scratch::Scratch;
 

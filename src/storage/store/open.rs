@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 #[cfg(feature = "rocksdb")]
 use super::rocksdb;
-use super::{KvStore, MemoryStore, StoreError, files, sled};
+use super::{KvStore, MemberStore, MemoryStore, StoreError, files, sled};
 use crate::config::StoreBackend;
 
 /// Opens or creates the store in `dir`. The memory engine writes only a marker file.
@@ -14,6 +14,15 @@ use crate::config::StoreBackend;
 /// [crash-safe](KvStore::survives_crashes) engine has lost [synced](KvStore::sync) records. Other engines are empty unless they were
 /// [closed](KvStore::close).
 pub fn open(backend: StoreBackend, dir: &Path) -> Result<Arc<dyn KvStore>, StoreError> {
+    let store = open_unchecked(backend, dir)?;
+    match store.suspected_loss() {
+        Some(error) => Err(error),
+        None => Ok(store),
+    }
+}
+
+/// Like [`open`], but the caller must check for a [suspected loss](MemberStore::suspected_loss).
+pub(crate) fn open_unchecked(backend: StoreBackend, dir: &Path) -> Result<Arc<dyn MemberStore>, StoreError> {
     match backend {
         StoreBackend::Memory => {
             files::claim(dir, "memory")?;
@@ -21,7 +30,7 @@ pub fn open(backend: StoreBackend, dir: &Path) -> Result<Arc<dyn KvStore>, Store
         }
         StoreBackend::Sled => Ok(Arc::new(sled::SledStore::open(dir, sled::DEFAULT_CACHE_BYTES)?)),
         #[cfg(feature = "rocksdb")]
-        StoreBackend::RocksDb => Ok(Arc::new(rocksdb::RocksDbStore::open(dir)?)),
+        StoreBackend::RocksDb => Ok(Arc::new(rocksdb::RocksDbStore::open_unchecked(dir)?)),
         #[cfg(not(feature = "rocksdb"))]
         StoreBackend::RocksDb => Err(StoreError::Refused(
             "this build has no RocksDB; build it with `cargo build --release --features rocksdb`, or choose store.backend = \"sled\""

@@ -5,14 +5,16 @@
 //! prefix of the batches.
 //!
 //! *Invariants*
-//! - A sync makes the number of the newest batch durable under the key `0`, and then updates the durability record. Opening fails if the
-//!   engine recovers to an older batch.
+//! - A sync makes the number of the newest batch durable under the key `0`, and then updates the durability record. An engine that
+//!   recovers to an older batch keeps that number until the loss is dismissed, so that no later write hides it.
+//! - No sync overlaps the replacement of the database. It would record the number of the old database for the new one.
 //! - The records of a snapshot arrive in key order, so RocksDB can move their files between its levels without rewriting them. A file that
 //!   also had the key `0` would overlap all others. Only a batch that changes the first table therefore contains its number.
 //! - Blocks are checksummed (XXH3) and verified on every read. With paranoid checks, corruption causes an error instead of missing data
 //!   (rule 8).
 
 mod range_cache;
+mod space;
 mod sweeper;
 
 use std::{path::Path, sync::Arc};
@@ -24,16 +26,17 @@ use rocksdb::{
 };
 
 use self::range_cache::RangeCache;
+use self::space::{Compactions, Sizes};
 use self::sweeper::{FEW_TOMBSTONES, Sweeper, passed_tombstones};
-use super::files::{StoreDir, io_error};
+use super::files::{StoreDir, io_error, require_space};
 use super::tagged::{Change, lower_bound, tagged, upper_bound};
-use super::{KeyRange, KvStore, Order, StoreError, Table, Visitor, WriteBatch, check_keys};
+use super::{KeyRange, KvStore, MemberStore, Order, StoreError, Table, Visitor, WriteBatch, check_keys};
+use crate::storage::disk::SpaceWait;
 
 const BLOCK_CACHE_BYTES: usize = 64 << 20;
 /// Four shards instead of the default 64 of 1 MiB. An unpartitioned filter written by an earlier release fills half of such a small shard
 /// and would be reread from disk for every key.
 const CACHE_SHARD_BITS: i32 = 2;
-const MEMTABLE_BYTES: usize = 16 << 20;
 const MAX_MEMTABLES: i32 = 3;
 const INDEX_TAG: u8 = Table::Index as u8;
 const BATCH_KEY: &[u8] = &[0];
@@ -41,13 +44,17 @@ const BATCH_KEY: &[u8] = &[0];
 /// The RocksDB [`KvStore`].
 pub struct RocksDbStore {
     files: StoreDir,
+    sizes: Sizes,
+    /// Held during a sync, a replacement of the database and a change of its options. It precedes the other locks.
+    maintenance: Mutex<Compactions>,
     /// Replaced when the store is cleared.
     db: Arc<RwLock<DB>>,
-    /// Its lock precedes the other locks.
+    /// Its lock precedes `batches`, which precedes `db`.
     cache: Arc<RangeCache>,
     sweeper: Sweeper,
     /// Serialises writers.
     batches: Mutex<BatchNumbers>,
+    space: SpaceWait,
 }
 
 #[derive(Default)]
@@ -55,49 +62,71 @@ struct BatchNumbers {
     newest: u64,
     /// The value of [`BATCH_KEY`].
     stored: u64,
+    /// Whether `stored` is below the durability record.
+    is_behind: bool,
 }
 
 impl RocksDbStore {
     /// Opens or creates the store in `dir`.
     pub(super) fn open(dir: &Path) -> Result<RocksDbStore, StoreError> {
+        let store = RocksDbStore::open_unchecked(dir)?;
+        store.suspected_loss().map_or(Ok(store), Err)
+    }
+
+    pub(super) fn open_unchecked(dir: &Path) -> Result<RocksDbStore, StoreError> {
         let files = StoreDir::open(dir, "rocksdb")?;
-        let db = open_db(&files.current())?;
+        let sizes = Sizes::for_disk_of(dir);
+        let db = open_db(&files.current(), &options(sizes))?;
         let batch = newest_batch(&db)?;
-        files.check_durability_record(batch)?;
+        let batches = BatchNumbers {
+            newest: batch,
+            stored: batch,
+            is_behind: files.check_durability_record(batch).is_err(),
+        };
         let db = Arc::new(RwLock::new(db));
         let cache = Arc::new(RangeCache::default());
         let sweeper = Sweeper::start(db.clone(), cache.clone(), dir.to_owned());
         Ok(RocksDbStore {
             files,
+            sizes,
+            maintenance: Mutex::new(Compactions::Running),
             sweeper: sweeper.map_err(|error| io_error("starting a thread for", dir, error))?,
             db,
             cache,
-            batches: Mutex::new(BatchNumbers {
-                newest: batch,
-                stored: batch,
-            }),
+            batches: Mutex::new(batches),
+            space: SpaceWait::default(),
         })
     }
 
-    fn write_numbered(&self, mut changes: rocksdb::WriteBatch, stores_number: bool) -> Result<(), StoreError> {
+    fn write_numbered(&self, changes: &[Change], stores_number: bool) -> Result<(), StoreError> {
+        let mut encoded = rocksdb::WriteBatch::default();
+        for Change { key, value } in changes {
+            match value {
+                Some(value) => encoded.put(key, value),
+                None => encoded.delete(key),
+            }
+        }
         let mut batches = self.batches.lock();
         let newest = batches.newest + 1;
+        let stores_number = stores_number && !batches.is_behind;
         if stores_number {
-            changes.put(BATCH_KEY, newest.to_le_bytes());
+            encoded.put(BATCH_KEY, newest.to_le_bytes());
         }
         let mut unlogged = WriteOptions::default();
         unlogged.disable_wal(true);
-        self.db.read().write_opt(changes, &unlogged).map_err(failed)?;
-        let stored = if stores_number { newest } else { batches.stored };
-        *batches = BatchNumbers { newest, stored };
+        self.db.read().write_opt(encoded, &unlogged).map_err(failed)?;
+        batches.newest = newest;
+        if stores_number {
+            batches.stored = newest;
+        }
         Ok(())
     }
 
     fn replace_database(&self) -> Result<(), StoreError> {
         let mut batches = self.batches.lock();
-        let next = open_db(&self.files.prepare_next()?)?;
+        let next = open_db(&self.files.prepare_next()?, &options(self.sizes))?;
         self.files.switch_to_next()?;
-        // A compaction of the sweeper would keep the lock until its end.
+        // A manual compaction would keep the lock until its end.
         self.db.read().cancel_all_background_work(false);
         let mut db = self.db.write();
         drop(std::mem::replace(&mut *db, next));
@@ -105,27 +134,42 @@ impl RocksDbStore {
         self.files.remove_other_generations()
     }
 
+    /// Makes all earlier batches and the number of the newest one durable.
+    fn flush_numbered(&self) -> Result<(), StoreError> {
+        let _maintenance = self.maintenance.lock();
+        if !self.flush()? {
+            self.write_numbered(&[], true)?;
+            self.flush()?;
+        }
+        Ok(())
+    }
+
     /// Flushes the memtable, and updates the durability record. Returns whether the record covers all earlier batches.
     fn flush(&self) -> Result<bool, StoreError> {
-        let batches = self.batches.lock();
-        let db = self.db.read();
-        let BatchNumbers { newest, stored } = *batches;
-        drop(batches);
-        let mut wait = FlushOptions::default();
-        wait.set_wait(true);
-        db.flush_opt(&wait).map_err(failed)?;
+        let BatchNumbers { newest, stored, .. } = *self.batches.lock();
+        flush_memtables(&self.db.read())?;
         self.files.update_durability_record(stored)?;
         Ok(stored == newest)
     }
+
+    fn property(&self, name: &str) -> u64 {
+        self.db.read().property_int_value(name).ok().flatten().unwrap_or(0)
+    }
 }
 
-fn open_db(dir: &Path) -> Result<DB, StoreError> {
+fn flush_memtables(db: &DB) -> Result<(), StoreError> {
+    let mut wait = FlushOptions::default();
+    wait.set_wait(true);
+    db.flush_opt(&wait).map_err(failed)
+}
+
+fn open_db(dir: &Path, options: &Options) -> Result<DB, StoreError> {
     crate::storage::engines::rocksdb::cut_torn_manifest(dir).map_err(|error| io_error("repairing", dir, error))?;
-    DB::open(&options(), dir).map_err(failed)
+    DB::open(options, dir).map_err(failed)
 }
 
 /// Options for a bounded memory (cache, memtables, open files) and a disk close to the live bytes.
-fn options() -> Options {
+fn options(sizes: Sizes) -> Options {
     let mut cache = LruCacheOptions::default();
     cache.set_capacity(BLOCK_CACHE_BYTES);
     cache.set_num_shard_bits(CACHE_SHARD_BITS);
@@ -152,10 +196,8 @@ fn options() -> Options {
         Some(|key| user_part(key).is_some()),
     ));
     options.set_memtable_prefix_bloom_ratio(0.02);
-    options.set_write_buffer_size(MEMTABLE_BYTES);
     options.set_max_write_buffer_number(MAX_MEMTABLES);
-    options.set_target_file_size_base(16 << 20);
-    options.set_max_bytes_for_level_base(64 << 20);
+    sizes.apply_to(&mut options);
     options.set_level_compaction_dynamic_level_bytes(true);
     options.set_compression_type(DBCompressionType::Lz4);
     options.set_max_background_jobs(2);
@@ -264,22 +306,21 @@ impl KvStore for RocksDbStore {
         let mut changes = Vec::from_iter(batch.ops.into_iter().map(Change::from));
         // The memtable starts each search at the previous key. The sort is stable, so the last change of a key still wins.
         changes.sort_by(|a, b| a.key.cmp(&b.key));
-        let mut encoded = rocksdb::WriteBatch::default();
-        for Change { key, value } in &changes {
-            match value {
-                Some(value) => encoded.put(key, value),
-                None => encoded.delete(key),
-            }
-        }
-        self.cache.write(changes, || self.write_numbered(encoded, stores_number))
+        self.cache.write(changes, |changes| {
+            // After a flush without space, RocksDB rejects each write completely, until it has repeated that flush.
+            self.space
+                .retry(|| self.write_numbered(changes, stores_number), StoreError::is_disk_full)
+        })
     }
 
     fn sync(&self) -> Result<(), StoreError> {
-        if !self.flush()? {
-            self.write_numbered(rocksdb::WriteBatch::default(), true)?;
-            self.flush()?;
-        }
-        Ok(())
+        // A flush without space would also block the deletions.
+        require_space("flushing", self.files.root(), self.property("rocksdb.cur-size-all-mem-tables"))?;
+        self.flush_numbered()
+    }
+
+    fn close(&self) -> Result<(), StoreError> {
+        self.flush_numbered()
     }
 
     fn survives_crashes(&self) -> bool {
@@ -291,13 +332,13 @@ impl KvStore for RocksDbStore {
     }
 
     fn clear(&self) -> Result<(), StoreError> {
+        let mut compactions = self.maintenance.lock();
+        *compactions = Compactions::Running;
         self.cache.clear(|| self.replace_database())
     }
 
     fn bytes(&self) -> u64 {
-        let db = self.db.read();
-        let property = |name| db.property_int_value(name).ok().flatten().unwrap_or(0);
-        property("rocksdb.total-sst-files-size") + property("rocksdb.size-all-mem-tables")
+        self.property("rocksdb.total-sst-files-size") + self.property("rocksdb.size-all-mem-tables")
     }
 
     fn backend(&self) -> &'static str {
@@ -305,9 +346,42 @@ impl KvStore for RocksDbStore {
     }
 }
 
+impl MemberStore for RocksDbStore {
+    fn suspected_loss(&self) -> Option<StoreError> {
+        let stored = self.batches.lock().stored;
+        self.files.check_durability_record(stored).err()
+    }
+
+    fn dismiss_loss(&self) -> Result<(), StoreError> {
+        let _maintenance = self.maintenance.lock();
+        let mut batches = self.batches.lock();
+        self.files.set_durability_record(batches.stored)?;
+        batches.is_behind = false;
+        Ok(())
+    }
+
+    fn begin_service(&self) {
+        self.space.set_enabled(true);
+    }
+
+    fn adapt_to_disk(&self) {
+        self.pause_or_resume_compactions();
+    }
+
+    fn reclaim_space(&self, _live_bytes: u64) -> Result<(), StoreError> {
+        self.compact_deletions()
+    }
+}
+
 fn failed(error: rocksdb::Error) -> StoreError {
     if error.kind() == rocksdb::ErrorKind::Corruption {
         StoreError::Corrupt(format!("rocksdb: {error}"))
+    // The bindings have no code for this cause. The text is a constant of RocksDB.
+    } else if error.as_ref().contains("No space left on device") {
+        StoreError::Io {
+            what: "rocksdb".into(),
+            source: std::io::Error::new(std::io::ErrorKind::StorageFull, error),
+        }
     } else if error.kind() == rocksdb::ErrorKind::IOError {
         StoreError::Io {
             what: "rocksdb".into(),
@@ -461,6 +535,49 @@ mod tests {
         );
         tags.sort_unstable();
         assert_eq!(tags, [[0, 0], [0, Table::Meta as u8], [Table::Revision as u8; 2]]);
+    }
+
+    #[test]
+    fn sync_beside_a_replacement_records_no_batch_of_the_old_database() {
+        let dir = tempfile::tempdir().unwrap();
+        for round in 0..20 {
+            let store = RocksDbStore::open(dir.path()).unwrap();
+            (0..3).for_each(|_| write(&store, Table::Meta));
+            let mut batch = WriteBatch::default();
+            batch.put(Table::Meta, b"k".to_vec(), vec![round; 4 << 20]);
+            store.write(batch).unwrap();
+            std::thread::scope(|scope| {
+                scope.spawn(|| (0..3).for_each(|_| store.sync().unwrap()));
+                store.clear().unwrap();
+            });
+            assert!(store.suspected_loss().is_none(), "round {round}");
+        }
+    }
+
+    #[test]
+    fn later_writes_do_not_hide_a_suspected_loss() {
+        let dir = tempfile::tempdir().unwrap();
+        RocksDbStore::open(dir.path()).unwrap().files.set_durability_record(3).unwrap();
+        let store = RocksDbStore::open_unchecked(dir.path()).unwrap();
+        (0..5).for_each(|_| write(&store, Table::Meta));
+        drop(store);
+        let store = RocksDbStore::open_unchecked(dir.path()).unwrap();
+        assert!(store.suspected_loss().is_some());
+        store.dismiss_loss().unwrap();
+        write(&store, Table::Meta);
+        assert_eq!(store.files.marker().fence, 1);
+        drop(store);
+        RocksDbStore::open(dir.path()).unwrap();
+    }
+
+    #[test]
+    fn reopened_database_has_its_unflushed_records() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = RocksDbStore::open(dir.path()).unwrap();
+        put(&store, 1, 1);
+        store.reopen().unwrap();
+        put(&store, 2, 1);
+        assert_eq!(list(&store, Order::Asc, usize::MAX), [1, 2]);
     }
 
     #[test]

@@ -10,12 +10,14 @@
 //!   It leaves the buffer alone, because a crash discards the store.
 //! - `close` syncs all pending writes and creates the `CLEAN` marker with the newest batch number. No writes follow. `open` removes the
 //!   marker before sled touches a file. A generation without a matching marker is discarded and rebuilt from a snapshot and the log.
+//! - The marker records a failed read. The next start then rebuilds the store too, if the snapshot and the log are intact.
 //! - sled gets each tree key in the form of [`escape`](mod@escape). A store that 0.5.0 or an earlier release has closed is copied into that form.
 //!   If the copy fails, the store keeps its form until the next start.
 
 mod entry;
 mod escape;
 mod read;
+mod shrink;
 mod write;
 
 use std::{
@@ -27,7 +29,7 @@ use std::{
     path::Path,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -36,10 +38,11 @@ use parking_lot::{Mutex, RwLock};
 use self::entry::{CHUNK_BYTES, seal, unseal};
 use self::escape::{escape, unescape};
 use self::write::Writer;
-use super::files::{CleanClose, StoreDir, disk_bytes, io_error, sync_dir};
+use super::files::{CleanClose, StoreDir, io_error, require_space, sync_dir};
 use super::tagged::{lower_bound, tagged, upper_bound};
-use super::{ATOMIC_SCAN_RECORDS, KeyRange, KvStore, Op, Order, StoreError, Table, Visitor, WriteBatch, check_keys};
-use crate::storage::{disk, engines};
+use super::{ATOMIC_SCAN_RECORDS, KeyRange, KvStore, MemberStore, Op, Order, StoreError, Table, Visitor, WriteBatch, check_keys};
+use crate::storage::disk::{self, SpaceWait};
+use crate::storage::engines;
 use crate::telemetry::Progress;
 
 /// Default page cache size.
@@ -68,6 +71,8 @@ pub struct SledStore {
     buffer: RwLock<Buffer>,
     /// Last measured size of `blobs/`.
     blob_bytes: AtomicU64,
+    /// Whether the current generation has failed a read.
+    has_failed_read: AtomicBool,
 }
 
 /// One generation: the database and a separate descriptor for syncing its file.
@@ -77,6 +82,8 @@ struct Engine {
     file: File,
     /// False only for a store of an earlier release that is not copied yet.
     has_escaped_keys: bool,
+    /// Each generation passes it on to the next one.
+    space: SpaceWait,
 }
 
 impl SledStore {
@@ -108,14 +115,30 @@ impl SledStore {
             writer: Mutex::new(Writer::new(newest_batch)),
             buffer: RwLock::default(),
             blob_bytes: AtomicU64::new(0),
+            has_failed_read: AtomicBool::new(false),
         };
         store.measure_blobs();
         Ok(store)
     }
 
+    fn note_failed_read(&self, error: &StoreError) {
+        if error.is_fault_of_disk() {
+            self.has_failed_read.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Makes the complete next generation the current one.
+    fn switch_to(&self, mut next: Engine, engine: &mut Engine) -> Result<(), StoreError> {
+        self.files.switch_to_next()?;
+        next.space = engine.space.clone();
+        *engine = next;
+        self.has_failed_read.store(false, Ordering::Relaxed);
+        Ok(())
+    }
+
     fn measure_blobs(&self) {
         self.blob_bytes
-            .store(disk_bytes(&self.files.current().join("blobs")), Ordering::Relaxed);
+            .store(disk::used_bytes(&self.files.current().join("blobs")), Ordering::Relaxed);
     }
 }
 
@@ -153,6 +176,7 @@ impl Engine {
             db,
             file,
             has_escaped_keys: true,
+            space: SpaceWait::default(),
         })
     }
 
@@ -231,16 +255,22 @@ impl Engine {
         )?;
         tracing::info!("copying the sled store of an earlier release into the current format");
         let dir = &files.prepare_next()?;
+        self.copy_to(dir, cache_bytes, &|| check_space_for_copy(dir))
+    }
+
+    /// Creates a generation with the same entries. Ends at the first error of `check`.
+    fn copy_to(&self, dir: &Path, cache_bytes: u64, check: &dyn Fn() -> Result<(), StoreError>) -> Result<Engine, StoreError> {
         let copy = Engine::open(dir, cache_bytes)?;
         let mut progress = Progress::new("copying the sled store", 0);
         for (count, record) in (0_u64..).zip(self.db.iter()) {
-            let (tree_key, sealed) = record.map_err(failed)?;
+            let (stored_key, sealed) = record.map_err(failed)?;
+            let tree_key = self.tree_key(&stored_key);
             unseal(&tree_key, &sealed)?;
             copy.db.insert(escape(&tree_key), sealed).map_err(failed)?;
             // See `write::MAX_UNFLUSHED_BYTES`.
             if count.is_multiple_of(COPIED_PER_FLUSH) {
                 copy.db.flush().map_err(failed)?;
-                check_space_for_copy(dir)?;
+                check()?;
                 progress.reach(count);
             }
         }
@@ -286,11 +316,7 @@ impl Engine {
 }
 
 fn check_space_for_copy(dir: &Path) -> Result<(), StoreError> {
-    let free = disk::free_bytes(dir).map_err(|error| io_error("measuring the free space of", dir, error))?;
-    if free < MIN_FREE_DURING_COPY {
-        return Err(io_error("copying", dir, std::io::ErrorKind::StorageFull.into()));
-    }
-    Ok(())
+    require_space("copying", dir, MIN_FREE_DURING_COPY)
 }
 
 /// Syncs a directory and its files. Ignores files that sled removes concurrently.
@@ -312,7 +338,8 @@ fn sync_files(dir: &Path) -> Result<(), StoreError> {
 impl KvStore for SledStore {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Arc<[u8]>>, StoreError> {
         let engine = self.engine.read();
-        engine.get(&self.buffer.read(), &tagged(table, key))
+        let value = engine.get(&self.buffer.read(), &tagged(table, key));
+        value.inspect_err(|error| self.note_failed_read(error))
     }
 
     fn scan(&self, table: Table, range: KeyRange<'_>, order: Order, visit: Visitor<'_>) -> Result<(), StoreError> {
@@ -322,7 +349,7 @@ impl KvStore for SledStore {
         while !rest.is_empty() {
             let mut count = 0;
             let mut last = None;
-            engine.scan(&self.buffer.read(), &rest.start[..]..&rest.end[..], order, &mut |key, value| {
+            let scanned = engine.scan(&self.buffer.read(), &rest.start[..]..&rest.end[..], order, &mut |key, value| {
                 visit(key, value)?;
                 count += 1;
                 if count < ATOMIC_SCAN_RECORDS {
@@ -330,7 +357,8 @@ impl KvStore for SledStore {
                 }
                 last = Some(key.to_vec());
                 ControlFlow::Break(())
-            })?;
+            });
+            scanned.inspect_err(|error| self.note_failed_read(error))?;
             let Some(last) = last else { break };
             match order {
                 Order::Asc => rest.start = lower_bound(table, Bound::Excluded(&last)),
@@ -370,11 +398,13 @@ impl KvStore for SledStore {
         }
         writer.check_open()?;
         let engine = self.engine.read();
+        engine.space.set_enabled(false);
         writer.shrink_to(0, &engine, &self.buffer)?;
         let closed = CleanClose {
             batch: writer.newest_batch,
             has_escaped_keys: engine.has_escaped_keys,
             is_being_copied: false,
+            has_failed_read: self.has_failed_read.load(Ordering::Relaxed),
         };
         writer.set(&engine, BATCH_KEY, Some(seal(BATCH_KEY, closed.batch, &[])))?;
         engine.mark_clean(&self.files, closed)?;
@@ -389,8 +419,7 @@ impl KvStore for SledStore {
         let dir = self.files.prepare_next()?;
         let next = Engine::open(&dir, self.cache_bytes)?;
         next.sync(&dir)?;
-        self.files.switch_to_next()?;
-        drop(std::mem::replace(&mut *engine, next));
+        self.switch_to(next, &mut engine)?;
         self.buffer.write().clear();
         *writer = Writer::new(0);
         self.files.remove_other_generations()?;
@@ -409,6 +438,19 @@ impl KvStore for SledStore {
 
     fn backend(&self) -> &'static str {
         "sled"
+    }
+}
+
+impl MemberStore for SledStore {
+    fn begin_service(&self) {
+        let mut writer = self.writer.lock();
+        let engine = self.engine.read();
+        writer.reserve(&engine);
+        engine.space.set_enabled(true);
+    }
+
+    fn reclaim_space(&self, live_bytes: u64) -> Result<(), StoreError> {
+        self.shrink(live_bytes)
     }
 }
 

@@ -93,14 +93,14 @@ impl RangeCache {
     }
 
     /// Applies changes to the copies, while `write` applies them to the database.
-    pub(super) fn write(&self, changes: Vec<Change>, write: impl FnOnce() -> Result<(), StoreError>) -> Result<(), StoreError> {
+    pub(super) fn write(&self, changes: Vec<Change>, write: impl FnOnce(&[Change]) -> Result<(), StoreError>) -> Result<(), StoreError> {
         // This lock admits readers, but no load can begin and miss the changes.
         let copies = self.0.upgradable_read();
         if !changes.iter().any(|change| copies.is_affected_by(change)) {
-            return write();
+            return write(&changes);
         }
         let mut copies = RwLockUpgradableReadGuard::upgrade(copies);
-        write()?;
+        write(&changes)?;
         for change in changes {
             if let Some(loading) = &mut copies.loading
                 && loading.span.contains(&change.key)
@@ -229,7 +229,7 @@ mod tests {
             Some(value) => database.insert(key.clone(), value.clone()),
             None => database.remove(&key),
         };
-        cache.write(vec![Change { key, value }], || Ok(())).unwrap();
+        cache.write(vec![Change { key, value }], |_| Ok(())).unwrap();
     }
 
     #[test]
@@ -242,7 +242,7 @@ mod tests {
                 key: span(&mut random).start,
                 value: None,
             };
-            cache.write(vec![rejected], || Err(StoreError::Engine("full".into()))).unwrap_err();
+            cache.write(vec![rejected], |_| Err(StoreError::Engine("full".into()))).unwrap_err();
             if step % 5 == 0 {
                 cache.load(span(&mut random), |loaded| {
                     assert!(cache.0.read().range_with(&loaded.start).is_none(), "step {step}");

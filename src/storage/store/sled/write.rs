@@ -13,6 +13,7 @@ use parking_lot::RwLock;
 
 use super::entry::{CHUNK_BYTES, Entry, Record, chunk_count, chunk_key, divide, encode, seal};
 use super::{Buffer, Engine, SEGMENT_BYTES, failed};
+use crate::storage::disk::Reservation;
 use crate::storage::store::tagged::Change;
 use crate::storage::store::{StoreError, WriteBatch};
 
@@ -29,6 +30,8 @@ const STEP: usize = 64;
 const MAX_UNFLUSHED_BYTES: usize = SEGMENT_BYTES / 2;
 /// The smallest size that a change counts for, because sled also rewrites its leaf after ten changes.
 const MIN_CHANGE_BYTES: usize = 2048;
+/// The growth of sled's file between two flushes.
+const MAX_GROWTH_BYTES: u64 = 2 * SEGMENT_BYTES as u64;
 
 #[derive(Debug)]
 pub(super) struct Writer {
@@ -44,6 +47,7 @@ pub(super) struct Writer {
     pub(super) closed: bool,
     /// A write has failed, and packs can overlap. The store must not get the marker.
     has_failed: bool,
+    reservation: Reservation,
 }
 
 /// The chunks of a former value that the new one has not replaced.
@@ -67,6 +71,7 @@ impl Writer {
             cursor: Vec::new(),
             closed: false,
             has_failed: false,
+            reservation: Reservation::new(MAX_GROWTH_BYTES),
         }
     }
 
@@ -246,7 +251,22 @@ impl Writer {
 
     fn flush(&mut self, engine: &Engine) -> Result<(), StoreError> {
         self.unflushed_bytes = 0;
-        engine.db.flush().map(drop).map_err(failed)
+        engine.db.flush().map_err(failed)?;
+        if engine.space.is_enabled() {
+            self.reserve(engine);
+        }
+        Ok(())
+    }
+
+    /// Waits for the disk space of the writes up to the next flush.
+    pub(super) fn reserve(&mut self, engine: &Engine) {
+        self.reservation.renew(&engine.file, &engine.space);
+    }
+
+    /// Like [`reserve`](Self::reserve), for the file of a new generation.
+    pub(super) fn reserve_anew(&mut self, engine: &Engine) {
+        self.reservation = Reservation::new(MAX_GROWTH_BYTES);
+        self.reserve(engine);
     }
 }
 

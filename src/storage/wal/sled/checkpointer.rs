@@ -19,6 +19,7 @@ use super::{
     segments::RecordLocation,
     table::{STEP_RECORDS, Table},
 };
+use crate::storage::disk::{Reservation, SpaceWait};
 
 /// Write cost of removing a record, for which sled rewrites the leaf.
 const LEAF_BYTES: usize = 4000;
@@ -27,6 +28,8 @@ const LEAF_BYTES: usize = 4000;
 const BACKLOG_BYTES: u64 = 4 * 1024 * 1024;
 /// Backlog at which the thread wakes. Processing small units in batches is much cheaper.
 const WAKE_BYTES: u64 = 256 * 1024;
+/// The growth of sled's file between two checkpoints: two of its segments.
+const MAX_GROWTH_BYTES: u64 = 1024 * 1024;
 
 /// A unit that is durable in the journal.
 pub(super) struct Journaled {
@@ -43,6 +46,7 @@ pub(super) struct Checkpointer {
     thread: Option<JoinHandle<()>>,
     backlog_bytes: u64,
     wake_bytes: u64,
+    space: SpaceWait,
 }
 
 impl Checkpointer {
@@ -50,12 +54,17 @@ impl Checkpointer {
     pub(super) fn start(table: Table, durable_seq: u64, leftovers_to: u64, half_bytes: u64) -> io::Result<Self> {
         let shared = Arc::new(CheckpointerShared::new(durable_seq, leftovers_to));
         let wake_bytes = WAKE_BYTES.min(half_bytes / 4);
+        let mut reservation = Reservation::new(MAX_GROWTH_BYTES);
+        table.reserve(&mut reservation);
+        let space = table.segments.space().clone();
+        space.set_enabled(true);
         let worker = Worker {
             shared: Arc::clone(&shared),
             table,
             wake_bytes,
             unsynced_bytes: 0,
             removals_due: 0,
+            reservation,
         };
         let thread = std::thread::Builder::new().name("wal-checkpoints".to_owned());
         Ok(Self {
@@ -63,6 +72,7 @@ impl Checkpointer {
             thread: Some(thread.spawn(move || worker.run())?),
             backlog_bytes: BACKLOG_BYTES.min(half_bytes / 2),
             wake_bytes,
+            space,
         })
     }
 
@@ -103,6 +113,7 @@ impl Checkpointer {
 
     /// Waits until the thread has drained the queue and written a final checkpoint, or has failed.
     pub(super) fn end(&mut self) {
+        self.space.set_enabled(false);
         self.shared.state.lock().closing = true;
         self.shared.work.notify_all();
         if let Some(thread) = self.thread.take() {
@@ -192,6 +203,7 @@ struct Worker {
     unsynced_bytes: usize,
     /// Compacted records to remove before the next write. Twice the number last written, so that removal keeps up under any load.
     removals_due: usize,
+    reservation: Reservation,
 }
 
 enum Task {
@@ -324,6 +336,7 @@ impl Worker {
         self.unsynced_bytes = 0;
         self.shared.state.lock().durable_seq = put_seq;
         self.shared.done.notify_all();
+        self.table.reserve(&mut self.reservation);
         Ok(())
     }
 }

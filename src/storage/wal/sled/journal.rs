@@ -33,7 +33,7 @@ use super::super::{
     page_cache::BLOCK_BYTES,
     record::{Fields, Unit},
 };
-use crate::storage::linux;
+use crate::storage::{disk::SpaceWait, linux};
 
 /// Default size of a half.
 pub(super) const HALF_BYTES: u64 = 8 * 1024 * 1024;
@@ -61,6 +61,8 @@ pub(super) struct Journal {
     frame: usize,
     syncs: u64,
     sync_time: Duration,
+    /// Only a frame that extends its half needs new space.
+    pub(super) space: SpaceWait,
 }
 
 struct Frame {
@@ -115,6 +117,7 @@ impl Journal {
             frame: 0,
             syncs: 0,
             sync_time: Duration::ZERO,
+            space: SpaceWait::default(),
         };
         Ok((journal, newest_run(frames).into_iter().map(|frame| frame.unit).collect()))
     }
@@ -171,7 +174,7 @@ impl Journal {
         let frame = &self.buffer[self.frame..];
         // Include the write in the sync time, because it waits for the disk with `O_DIRECT`.
         let begun = Instant::now();
-        file.write_all_at(frame, self.offset).map_err(io_error("write", path))?;
+        self.space.write_all_at(file, frame, self.offset).map_err(io_error("write", path))?;
         let bytes = frame.len() as u64;
         if self.sync {
             file.sync_data().map_err(io_error("fdatasync", path))?;

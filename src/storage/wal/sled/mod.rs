@@ -93,10 +93,11 @@ impl SledBackend {
             table.checkpoint()?;
             claim.commit()?;
         }
-        let (journal, units) = Journal::open(dir, claim.id, options.half_bytes, options.sync)?;
+        let (mut journal, units) = Journal::open(dir, claim.id, options.half_bytes, options.sync)?;
         let durable_seq = units.last().map_or(0, |unit| unit.seq);
         table.restore(units)?;
         unshare_blocks(dir, options);
+        journal.space = table.segments.space().clone();
         let meta = table.meta()?;
         let log_start = meta.as_deref().and_then(Meta::decode).map_or(0, |meta| meta.start.index);
         let checkpointer = Checkpointer::start(table.clone(), durable_seq, log_start, options.half_bytes);

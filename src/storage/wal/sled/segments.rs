@@ -39,6 +39,7 @@ use super::super::{
     files::{make_dir, sync_dir},
     record::Fields,
 };
+use crate::storage::disk::SpaceWait;
 
 pub(super) const SPARE_EXTENSION: &str = "spare";
 const BLOCK_BYTES: u64 = 4096;
@@ -86,6 +87,7 @@ struct SegmentsShared {
     segment_bytes: u64,
     sync: bool,
     syncs: AtomicU64,
+    space: SpaceWait,
     state: Mutex<State>,
 }
 
@@ -138,6 +140,7 @@ impl Segments {
             segment_bytes,
             sync,
             syncs: AtomicU64::new(0),
+            space: SpaceWait::default(),
             state: Mutex::new(State {
                 newest,
                 next_number: next_number
@@ -167,12 +170,18 @@ impl Segments {
             length,
         };
         let path = self.path(current.number);
-        current.file.write_all_at(record, current.end).map_err(io_error("write", &path))?;
+        let written = self.0.space.write_all_at(&current.file, record, current.end);
+        written.map_err(io_error("write", &path))?;
         current.end += u64::from(length);
         let mut state = self.0.state.lock();
         state.note(index, current.number);
         state.current = Some(current);
         Ok(place)
+    }
+
+    /// Returns the wait for disk space, which all files of the log share.
+    pub(super) fn space(&self) -> &SpaceWait {
+        &self.0.space
     }
 
     /// Returns an unused segment number.

@@ -25,7 +25,7 @@ use super::{
     options::{CHECKPOINT_BYTES, SMALL_BYTES},
     segments::{RecordLocation, Segments},
 };
-use crate::storage::engines;
+use crate::storage::{disk::Reservation, engines};
 
 /// Records removed in one step.
 pub(super) const STEP_RECORDS: usize = 256;
@@ -93,6 +93,11 @@ impl Table {
         };
         table.check_blobs()?;
         Ok(table)
+    }
+
+    /// Waits for the disk space of the writes up to the next checkpoint.
+    pub(super) fn reserve(&self, reservation: &mut Reservation) {
+        reservation.renew(&self.file, self.segments.space());
     }
 
     /// fdatasyncs so far.

@@ -1,0 +1,154 @@
+//! Lets the log and the store outlast a disk that is completely full for a while, for example because of another program.
+//!
+//! A failed write of these two stops the member (rule 5). A write that lacks only space therefore waits. No sync is ever repeated.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use crate::storage::linux;
+
+/// The wait ends before the watchdog reports a hung thread, so that the error names the cause.
+const MAX_WAIT: Duration = Duration::from_secs(45);
+const INTERVAL: Duration = Duration::from_millis(50);
+
+/// The number of threads of this process that wait.
+static WAITING: AtomicUsize = AtomicUsize::new(0);
+
+/// Returns whether the log or the store waits for disk space.
+pub(crate) fn is_space_awaited() -> bool {
+    WAITING.load(Ordering::Relaxed) > 0
+}
+
+/// Repeats the writes of one engine while the disk is full. It is disabled at first, because a start or a tool should fail at once.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct SpaceWait(Arc<Flags>);
+
+#[derive(Debug, Default)]
+struct Flags {
+    is_enabled: AtomicBool,
+    /// A wait was in vain. Further attempts fail at once, until one of them succeeds.
+    has_given_up: AtomicBool,
+}
+
+impl SpaceWait {
+    /// `false` also ends a wait in progress.
+    pub(crate) fn set_enabled(&self, is_enabled: bool) {
+        self.0.is_enabled.store(is_enabled, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.0.is_enabled.load(Ordering::Relaxed)
+    }
+
+    /// Repeats `attempt` while its error is `is_full`. Returns the last result.
+    pub(crate) fn retry<E>(&self, attempt: impl FnMut() -> Result<(), E>, is_full: impl Fn(&E) -> bool) -> Result<(), E> {
+        self.retry_for(MAX_WAIT, attempt, is_full)
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "a bounded wait on the dedicated thread of an engine")]
+    fn retry_for<E>(&self, limit: Duration, mut attempt: impl FnMut() -> Result<(), E>, is_full: impl Fn(&E) -> bool) -> Result<(), E> {
+        let mut result = attempt();
+        if result.as_ref().is_err_and(&is_full) && self.is_enabled() && !self.0.has_given_up.load(Ordering::Relaxed) {
+            tracing::warn!("the disk is completely full, a write waits for space: free disk space");
+            let deadline = Instant::now() + limit;
+            WAITING.fetch_add(1, Ordering::Relaxed);
+            while result.as_ref().is_err_and(&is_full) && self.is_enabled() && Instant::now() < deadline {
+                std::thread::sleep(INTERVAL);
+                result = attempt();
+            }
+            WAITING.fetch_sub(1, Ordering::Relaxed);
+        }
+        self.0.has_given_up.store(result.is_err(), Ordering::Relaxed);
+        result
+    }
+
+    pub(crate) fn write_all_at(&self, file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.retry(|| file.write_all_at(bytes, offset), is_full)
+    }
+}
+
+fn is_full(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::StorageFull
+}
+
+/// Disk space after the end of a file of sled, which cannot repeat a failed write.
+#[derive(Debug)]
+pub(crate) struct Reservation {
+    /// The most that the file grows between two renewals.
+    step_bytes: u64,
+    /// The size of the file at the last allocation.
+    file_bytes: Option<u64>,
+}
+
+impl Reservation {
+    pub(crate) fn new(step_bytes: u64) -> Reservation {
+        Reservation {
+            step_bytes,
+            file_bytes: None,
+        }
+    }
+
+    /// Waits until the next step has its space. After a failure, the step can still fit into the free segments of the file.
+    pub(crate) fn renew(&mut self, file: &File, wait: &SpaceWait) {
+        let Ok(length) = file.metadata().map(|metadata| metadata.len()) else {
+            return;
+        };
+        // A truncation also frees the space after the end.
+        let is_reserved = |known: u64| (known..known + self.step_bytes).contains(&length);
+        if self.file_bytes.is_some_and(is_reserved) {
+            return;
+        }
+        let bytes = 2 * self.step_bytes;
+        let allocate = || {
+            // A partial allocation would take the last blocks from the small files of the member.
+            let disk = rustix::fs::fstatvfs(file)?;
+            if disk.f_bavail.saturating_mul(disk.f_frsize) < bytes + self.step_bytes {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+            linux::allocate_without_growth(file, length, bytes)
+        };
+        // A file system that cannot allocate gets the next check after the same growth.
+        if !wait.retry(allocate, is_full).is_err_and(|error| is_full(&error)) {
+            self.file_bytes = Some(length);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the result and the number of attempts of a write that fails `failures` times.
+    fn write(wait: &SpaceWait, limit: Duration, failures: u32, kind: io::ErrorKind) -> (bool, u32) {
+        let mut attempts = 0;
+        let attempt = || {
+            attempts += 1;
+            if attempts > failures { Ok(()) } else { Err(kind.into()) }
+        };
+        (wait.retry_for(limit, attempt, is_full).is_ok(), attempts)
+    }
+
+    #[test]
+    fn only_a_lack_of_space_in_a_serving_member_is_retried() {
+        let wait = SpaceWait::default();
+        assert_eq!(write(&wait, MAX_WAIT, 2, io::ErrorKind::StorageFull), (false, 1));
+        let wait = SpaceWait::default();
+        wait.set_enabled(true);
+        assert_eq!(write(&wait, MAX_WAIT, 2, io::ErrorKind::StorageFull), (true, 3));
+        assert_eq!(write(&wait, MAX_WAIT, 2, io::ErrorKind::Other), (false, 1));
+    }
+
+    #[test]
+    fn wait_in_vain_is_not_repeated_before_a_success() {
+        let wait = SpaceWait::default();
+        wait.set_enabled(true);
+        assert!(!write(&wait, INTERVAL, u32::MAX, io::ErrorKind::StorageFull).0);
+        assert_eq!(write(&wait, MAX_WAIT, 1, io::ErrorKind::StorageFull), (false, 1));
+        assert_eq!(write(&wait, MAX_WAIT, 0, io::ErrorKind::StorageFull), (true, 1));
+        assert_eq!(write(&wait, MAX_WAIT, 1, io::ErrorKind::StorageFull), (true, 2));
+    }
+}

@@ -1,0 +1,38 @@
+//! What a member needs from its store in addition to [`KvStore`], which is a released interface.
+
+use super::{KvStore, MemoryStore, StoreError};
+
+/// The store in the data directory of a member.
+pub(crate) trait MemberStore: KvStore {
+    /// Returns the error if the engine has recovered to an older batch than its durability record.
+    fn suspected_loss(&self) -> Option<StoreError> {
+        None
+    }
+
+    /// Lowers the durability record, after the caller has proved that nothing is missing.
+    fn dismiss_loss(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// From now on, a write [waits](crate::storage::disk::SpaceWait) if the disk is completely full.
+    fn begin_service(&self) {}
+
+    /// Suspends background work for which the disk has no space, or resumes it. Call it regularly.
+    fn adapt_to_disk(&self) {}
+
+    /// Returns the disk space of deleted records to the file system. This can take long. `live_bytes` is the size of the keys and their
+    /// history.
+    ///
+    /// After an error that [lacks space](StoreError::is_disk_full), the store works as before. Each other error is fatal.
+    fn reclaim_space(&self, _live_bytes: u64) -> Result<(), StoreError> {
+        Ok(())
+    }
+}
+
+impl MemberStore for MemoryStore {}
+
+impl StoreError {
+    pub(crate) fn is_disk_full(&self) -> bool {
+        matches!(self, StoreError::Io { source, .. } if source.kind() == std::io::ErrorKind::StorageFull)
+    }
+}

@@ -1,0 +1,137 @@
+//! Keeps RocksDB working on a small or full disk.
+//!
+//! A compaction writes its output before it deletes its input. RocksDB's own limit for that, the `SstFileManager`, has no Rust bindings,
+//! and it would also reject the compaction that frees the disk, because it judges a compaction by its input. So there are three rules:
+//!
+//! 1. The sizes of the files follow the default of `limits.min_free_disk`, so that an ordinary compaction fits into that margin.
+//! 2. Automatic compactions pause while the next one could fill the disk. RocksDB then also stops delaying writes for them.
+//! 3. After deletions, a manual compaction is tried in any case. Its output is small if enough keys were deleted.
+
+use std::path::Path;
+
+use rocksdb::{DB, Options};
+
+use super::{RocksDbStore, failed, flush_memtables, open_db, options};
+use crate::storage::disk::{self, Space};
+use crate::storage::store::files::{io_error, require_space};
+use crate::storage::store::{KvStore as _, StoreError};
+
+const MIN_FILE_BYTES: u64 = 1 << 20;
+const MAX_FILE_BYTES: u64 = 16 << 20;
+/// The margin in files. Four new files and the first level below them take half of it.
+const FILES_PER_MARGIN: u64 = 16;
+const FILES_IN_FIRST_LEVEL: u64 = 4;
+const FILES_PER_COMPACTION: u64 = 8;
+/// The files of a new manifest, of the options and of RocksDB's own log.
+const BYTES_TO_REOPEN: u64 = 2 << 20;
+
+/// The sizes for one disk.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Sizes {
+    /// The size of a memtable and of a table file.
+    file_bytes: u64,
+}
+
+impl Sizes {
+    pub(super) fn for_disk_of(dir: &Path) -> Sizes {
+        let margin = disk::space(dir).map_or(u64::MAX, |space| space.min_free(None));
+        Sizes {
+            file_bytes: (margin / FILES_PER_MARGIN).clamp(MIN_FILE_BYTES, MAX_FILE_BYTES),
+        }
+    }
+
+    pub(super) fn apply_to(self, options: &mut Options) {
+        options.set_write_buffer_size(self.file_bytes as usize);
+        options.set_target_file_size_base(self.file_bytes);
+        options.set_max_bytes_for_level_base(FILES_IN_FIRST_LEVEL * self.file_bytes);
+        options.set_max_compaction_bytes(FILES_PER_COMPACTION * self.file_bytes);
+    }
+}
+
+/// The state of the automatic compactions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Compactions {
+    Running,
+    Paused,
+}
+
+impl RocksDbStore {
+    pub(super) fn pause_or_resume_compactions(&self) {
+        let Ok(space) = disk::space(self.files.root()) else { return };
+        let wanted = if self.has_space_for_compaction(space) {
+            Compactions::Running
+        } else {
+            Compactions::Paused
+        };
+        // The next call follows the sync that holds the lock.
+        let Some(mut compactions) = self.maintenance.try_lock() else {
+            return;
+        };
+        if *compactions != wanted {
+            *compactions = wanted;
+            let is_paused = if wanted == Compactions::Paused { "true" } else { "false" };
+            // The option takes effect even if the disk has no space for its file.
+            let _ = self.db.read().set_options(&[("disable_auto_compactions", is_paused)]);
+        }
+    }
+
+    fn has_space_for_compaction(&self, space: Space) -> bool {
+        if self.has_failed_in_background() {
+            // RocksDB now requires twice the input, and would block all writes until it has that space.
+            return space.free >= 2 * self.next_compaction_bytes();
+        }
+        // Above the margin, clients still write, and a pause would only fill the disk with overwritten records.
+        space.free >= space.min_free(None) || space.free >= self.next_compaction_bytes()
+    }
+
+    /// Returns an upper bound for the space of the next compaction and a flush beside it.
+    fn next_compaction_bytes(&self) -> u64 {
+        let files = self.db.read().live_files().unwrap_or_default();
+        let first_level = files.iter().map(|file| file.level).filter(|level| *level > 0).min();
+        // New files overlap the whole first level, so no option limits their compaction.
+        let newest = files.iter().filter(|file| file.level <= first_level.unwrap_or(0));
+        let input: u64 = newest.map(|file| file.size as u64).sum();
+        input.max(FILES_PER_COMPACTION * self.sizes.file_bytes) + self.sizes.file_bytes
+    }
+
+    fn has_failed_in_background(&self) -> bool {
+        self.property("rocksdb.background-errors") > 0
+    }
+
+    /// Moves all tombstones to the records that they delete.
+    pub(super) fn compact_deletions(&self) -> Result<(), StoreError> {
+        self.sync()?;
+        if self.has_failed_in_background() {
+            self.reopen()?;
+        }
+        self.db.read().compact_range::<&[u8], &[u8]>(None, None);
+        // The bindings return no result. RocksDB keeps each other error, and returns it to the next write or sync.
+        if self.has_failed_in_background() {
+            return Err(io_error("compacting", self.files.root(), rustix::io::Errno::NOSPC.into()));
+        }
+        Ok(())
+    }
+
+    /// Makes RocksDB forget that the disk was full. Reads and writes wait for it.
+    pub(super) fn reopen(&self) -> Result<(), StoreError> {
+        let mut compactions = self.maintenance.lock();
+        let _writers = self.batches.lock();
+        // This also fails after each error that RocksDB regards as permanent.
+        flush_memtables(&self.db.read())?;
+        let dir = self.files.current();
+        require_space("reopening", &dir, BYTES_TO_REOPEN)?;
+        self.db.read().cancel_all_background_work(true);
+        let mut options = options(self.sizes);
+        options.set_disable_auto_compactions(true);
+        *compactions = Compactions::Paused;
+        let mut db = self.db.write();
+        let mut replace = || {
+            // The old handle must release its file lock first.
+            *db = DB::open_for_read_only(&options, &dir, false).map_err(failed)?;
+            *db = open_db(&dir, &options)?;
+            Ok::<(), StoreError>(())
+        };
+        // The store cannot write anymore, whatever the cause is.
+        replace().map_err(|error| StoreError::Engine(format!("cannot reopen {}: {error}", dir.display())))
+    }
+}

@@ -1,0 +1,60 @@
+//! Frees the disk space of deleted records. sled only reuses that space, so the remaining records are copied into a new file.
+//!
+//! Reads continue during the copy, and writes wait. The buffer stays valid, because both trees have the same entries.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use super::SledStore;
+use crate::storage::store::files::{io_error, require_space};
+use crate::storage::store::{KvStore as _, StoreError};
+
+/// A new file needs up to this multiple of its records, and [`BASE_BYTES`].
+const FACTOR: u64 = 2;
+const BASE_BYTES: u64 = 16 << 20;
+/// The disk space that the copy leaves to the log.
+const MIN_FREE_BYTES: u64 = 4 << 20;
+/// The apply thread waits for the copy, and must not count as hung.
+const MAX_DURATION: Duration = Duration::from_secs(20);
+
+impl SledStore {
+    pub(super) fn shrink(&self, live_bytes: u64) -> Result<(), StoreError> {
+        if self.bytes() < FACTOR * live_bytes + BASE_BYTES {
+            return Ok(());
+        }
+        let root = self.files.root();
+        require_space("copying", root, live_bytes + MIN_FREE_BYTES)?;
+        // A writer can hold the lock while it waits for disk space.
+        let mut writer = self.writer.lock();
+        if writer.check_open().is_err() {
+            return Ok(());
+        }
+        let deadline = Instant::now() + MAX_DURATION;
+        let check = || {
+            if Instant::now() > deadline {
+                return Err(io_error("copying", root, io::ErrorKind::TimedOut.into()));
+            }
+            require_space("copying", root, MIN_FREE_BYTES)
+        };
+        let next = self.files.prepare_next();
+        match next.and_then(|dir| self.engine.read().copy_to(&dir, self.cache_bytes, &check)) {
+            Ok(copy) => {
+                let switched = self.switch_to(copy, &mut self.engine.write());
+                // It is unknown which generation the next start finds, so both must stay.
+                switched.map_err(|error| StoreError::Engine(error.to_string()))?;
+                self.files.remove_other_generations()?;
+                self.measure_blobs();
+                writer.reserve_anew(&self.engine.read());
+                Ok(())
+            }
+            Err(error) => {
+                self.files.remove_other_generations()?;
+                if error.is_disk_full() {
+                    return Err(error);
+                }
+                tracing::warn!(%error, "cannot shrink the file of the sled store, which keeps the space of deleted keys");
+                Ok(())
+            }
+        }
+    }
+}

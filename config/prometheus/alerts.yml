@@ -56,7 +56,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "the store of {{ $labels.instance }} has reported corruption or an I/O error"
-          description: "Check the member's log and its disk, then replace the member. If no member is intact, restore a backup."
+          description: "Check the member's log and its disk. A restart rebuilds a sled store. Otherwise replace the member, or restore a backup if no member is intact."
 
       - alert: MetcdClusterConflict
         # The delay ignores an address that is reused only while a pod restarts.

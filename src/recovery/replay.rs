@@ -12,7 +12,7 @@ const GARBAGE_STEP: usize = 128;
 
 /// Applies entries, including configuration changes, and calls `after` after each batch.
 ///
-/// The batches are as small as those of a running member, and the memory store collects its garbage before it grows.
+/// The batches are as small as those of a running member, and the store collects its garbage before it grows.
 ///
 /// # Errors
 /// The state machine fails.

@@ -140,6 +140,7 @@ fn open_store(
 ) -> Result<(Arc<dyn MemberStore>, State), RecoveryError> {
     suspect::discard_corrupted_store(data_dir, wal, check)?;
     let store = store::open_unchecked(config.store.backend, &data_dir.store_dir())?;
+    suspect::check_installation(&*store, data_dir)?;
     let state = open_state(&(store.clone() as Arc<dyn KvStore>), data_dir, check)?;
     let newest = files::newest(&data_dir.snapshot_dir())?.map(|(index, _)| index);
     suspect::check_for_loss(&*store, &state, wal, newest, check)?;

@@ -35,10 +35,21 @@ pub(super) fn discard_corrupted_store(data_dir: &DataDir, wal: &dyn Wal, check: 
     Ok(store::discard_at_next_open(&dir)?)
 }
 
+/// Fails if the store is older than its durability record, and has only a part of a snapshot. The rest would hide a gap in that part.
+pub(super) fn check_installation(store: &dyn MemberStore, data_dir: &DataDir) -> Result<(), RecoveryError> {
+    if let Some(loss) = store.suspected_loss()
+        && let Some((_, file)) = files::newest(&data_dir.snapshot_dir())?
+        && snapshot::is_partly_installed(&file)?
+    {
+        return Err(loss.into());
+    }
+    Ok(())
+}
+
 /// Fails if the store is older than its durability record, unless the store and the log prove that nothing is missing.
 ///
 /// Up to 0.6.0, a sync could record the batch of a replaced store. A real loss leaves a prefix of the batches. That is an older state, which
-/// the log may complete, or a part of a snapshot, which lacks the values or the last tables.
+/// the log may complete, or the start of a snapshot. The members and the users precede the keys in a snapshot.
 pub(super) fn check_for_loss(
     store: &dyn MemberStore,
     state: &State,
@@ -56,6 +67,17 @@ pub(super) fn check_for_loss(
     let lacks_members = applied.index > 0 && reader.members().is_empty();
     let lacks_users = reader.is_auth_enabled() && reader.users().is_empty();
     if lacks_members || lacks_users {
+        return Err(loss.into());
+    }
+    let mut checked = Ok(());
+    let mut progress = Progress::new("verifying the history", 0);
+    let has_whole_history = reader.has_whole_history(&mut || {
+        progress.reach(0);
+        checked = check();
+        checked.is_ok()
+    })?;
+    checked?;
+    if !has_whole_history {
         return Err(loss.into());
     }
     if hash_of_values(state, "verifying the store", check)? != Some(state.snapshot_view().hash()) {

@@ -11,8 +11,11 @@ use crate::datadir::reserve;
 use crate::replication::raft_loop::{DISK_TOO_SMALL, NodeShared};
 use crate::storage::disk::{self, Space};
 
-const INTERVAL: Duration = Duration::from_secs(1);
-/// The interval near the limit. The writes of one second could fill the margin of a small volume.
+/// Another program can fill the disk at any time.
+const INTERVAL: Duration = Duration::from_millis(200);
+/// The interval of the checks that list directories or log a failure.
+const LONG_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval near the limit. The margin of a small volume fills quickly.
 const SHORT_INTERVAL: Duration = Duration::from_millis(25);
 /// The log and the store together take disk space no faster.
 const MAX_BYTES_PER_MS: u64 = 1 << 20;
@@ -49,32 +52,35 @@ pub(super) fn check_witness_disk(config: &Config, is_new: bool) -> Result<(), Se
 }
 
 /// Monitors the free space of the data directory. `log_and_snapshots` are the directories whose space a new snapshot frees.
-pub async fn watch(config: Arc<Config>, log_and_snapshots: [PathBuf; 2], shared: Arc<NodeShared>) {
+pub(super) async fn watch(config: Arc<Config>, log_and_snapshots: [PathBuf; 2], shared: Arc<NodeShared>) {
     let path = &config.node.data_dir;
     let mut pause = Duration::ZERO;
     let mut failed = false;
-    let mut next_snapshot_check = Instant::now();
+    let mut next_long_check = Instant::now();
     loop {
         tokio::time::sleep(pause).await;
-        pause = INTERVAL;
         let space = match disk::space(path) {
             Ok(space) => space,
             Err(error) => {
                 tracing::warn!(%error, "cannot determine the free space of the data directory");
+                pause = LONG_INTERVAL;
                 continue;
             }
         };
         let min_free = space.min_free(config.limits.min_free_disk);
         *shared.quota.free_disk_bytes.write() = Some(space.free.saturating_sub(min_free));
         pause = Duration::from_millis(space.free.saturating_sub(min_free) / MAX_BYTES_PER_MS).clamp(SHORT_INTERVAL, INTERVAL);
-        if !shared.store.survives_crashes() && Instant::now() >= next_snapshot_check {
-            next_snapshot_check = Instant::now() + INTERVAL;
+        let is_long_check = Instant::now() >= next_long_check;
+        if is_long_check {
+            next_long_check = Instant::now() + LONG_INTERVAL;
+        }
+        if is_long_check && !shared.store.survives_crashes() {
             check_space_for_snapshot(space, &log_and_snapshots, &shared);
         }
         if disk::is_space_awaited() {
             release_reserve(path).await;
         }
-        if let Some(reason) = rejection(space, min_free) {
+        if let Some(reason) = rejection(space, min_free, shared.store.survives_crashes()) {
             if !failed {
                 tracing::warn!(free = space.free, min_free, "writes fail with 507: {reason}");
             }
@@ -88,7 +94,7 @@ pub async fn watch(config: Arc<Config>, log_and_snapshots: [PathBuf; 2], shared:
             shared.quota.set_disk_error(None);
         }
         // Recreate a deleted reserve file, unless that would bring free space below the limit.
-        if space.free >= min_free + 2 * reserve::BYTES && !reserve::exists(path) {
+        if is_long_check && space.free >= min_free + 2 * reserve::BYTES && !reserve::exists(path) {
             let path = path.clone();
             tokio::task::spawn_blocking(move || keep_reserve(&path));
         }
@@ -130,16 +136,18 @@ fn live_bytes(shared: &NodeShared) -> u64 {
     (live_bytes as f64 * stored_share.min(1.0)) as u64
 }
 
-/// Returns the error message if disk space is low.
-fn rejection(Space { free, total }: Space, min_free: u64) -> Option<String> {
+/// Returns the error message if disk space is low. Only RocksDB frees space without a copy of the remaining keys.
+fn rejection(Space { free, total }: Space, min_free: u64, frees_in_place: bool) -> Option<String> {
     if free >= min_free {
         return None;
     }
     let says = format!("{free} bytes are free on this member's disk and limits.min_free_disk is {min_free}");
     Some(if total <= min_free {
         format!("{says}, but the disk size is only {total}: lower or unset limits.min_free_disk")
-    } else {
+    } else if frees_in_place {
         format!("{says}: delete keys and compact the history, or free disk space to resume writes")
+    } else {
+        format!("{says}: delete keys and compact the history until the rest fits into the free space, or free disk space to resume writes")
     })
 }
 
@@ -163,7 +171,7 @@ mod tests {
         assert_eq!(disk(200 * MIB).min_free(Some(300 * MIB)), 300 * MIB, "an explicit limit is kept");
         assert_eq!(disk(100 << 30).min_free(Some(0)), 0);
         assert_eq!(
-            rejection(disk(64 * MIB), disk(64 * MIB).min_free(None)),
+            rejection(disk(64 * MIB), disk(64 * MIB).min_free(None), true),
             None,
             "an empty disk accepts writes"
         );
@@ -171,7 +179,7 @@ mod tests {
 
     #[test]
     fn error_includes_the_remedy() {
-        let reason = |free, total| rejection(Space { free, total }, 10).unwrap_or_default();
+        let reason = |free, total| rejection(Space { free, total }, 10, true).unwrap_or_default();
         assert_eq!(reason(10, 100), "");
         assert!(reason(9, 100).ends_with("free disk space to resume writes"));
         assert!(reason(9, 9).ends_with("lower or unset limits.min_free_disk"));

@@ -322,7 +322,7 @@ async fn start(
         ));
     }
     spawn_maintenance(&config, data_dir, &shared, &transport);
-    spawn_while_running(&shared, reclaim::watch(data_dir.path().to_owned(), member_store, shared.clone()));
+    spawn_while_running(&shared, reclaim::watch(config.clone(), member_store, shared.clone()));
     if datadir::etcd::is_converting(data_dir.path()) {
         let path = data_dir.path().to_owned();
         let timeout = election_timeout(&config);

@@ -1,16 +1,16 @@
 //! Frees the disk space of deleted keys while the disk is nearly full. Without new writes, no engine would do that.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::task::spawn_blocking;
 
 use super::free_space::release_reserve;
+use crate::config::{Config, WalEngine};
 use crate::replication::raft_loop::NodeShared;
 use crate::replication::replica::Fatal;
 use crate::storage::disk;
-use crate::storage::store::MemberStore;
+use crate::storage::store::{MemberStore, Shortage};
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// The deletions that are worth an attempt.
@@ -50,11 +50,12 @@ impl Schedule {
 }
 
 /// Runs until the member fails.
-pub(super) async fn watch(data_dir: PathBuf, store: Arc<dyn MemberStore>, shared: Arc<NodeShared>) {
+pub(super) async fn watch(config: Arc<Config>, store: Arc<dyn MemberStore>, shared: Arc<NodeShared>) {
     if !store.keeps_records() {
         return;
     }
-    let free_bytes = || disk::free_bytes(&data_dir).unwrap_or(0);
+    let data_dir = &config.node.data_dir;
+    let free_bytes = || disk::free_bytes(data_dir).unwrap_or(0);
     let mut schedule = Schedule::new();
     let mut rest_until = Instant::now();
     loop {
@@ -72,7 +73,11 @@ pub(super) async fn watch(data_dir: PathBuf, store: Arc<dyn MemberStore>, shared
         }
         let begun = Instant::now();
         let reclaimed = store.clone();
-        let Ok(result) = spawn_blocking(move || reclaimed.reclaim_space(live_bytes)).await else {
+        let shortage = Shortage {
+            live_bytes,
+            can_log_wait: config.wal.engine == WalEngine::Sled,
+        };
+        let Ok(result) = spawn_blocking(move || reclaimed.reclaim_space(shortage)).await else {
             return;
         };
         // Reads get the disk for at least half of the time.
@@ -84,7 +89,7 @@ pub(super) async fn watch(data_dir: PathBuf, store: Arc<dyn MemberStore>, shared
             Err(error) if error.is_disk_full() => {
                 tracing::info!(%error, "the store cannot return the space of its deleted keys yet");
                 schedule.failed_at_bytes = Some(free_bytes());
-                release_reserve(&data_dir).await;
+                release_reserve(data_dir).await;
             }
             Err(error) => return shared.fail(Fatal::new(error)),
         }

@@ -54,6 +54,16 @@ pub fn consume(path: &Path, store: &dyn KvStore) -> Result<(), SnapshotError> {
     }
 }
 
+/// Returns whether the next [`consume`] would add records to those of an earlier call.
+pub(crate) fn is_partly_installed(path: &Path) -> Result<bool, SnapshotError> {
+    let Some(installed) = files::installed_bytes(path).map_err(io_error("reading", path))? else {
+        return Ok(false);
+    };
+    let mut reader = open_for(path, "reading the snapshot")?;
+    reader.skip_to(installed).map_err(io_error("reading", path))?;
+    Ok(reader.next_records()?.is_some())
+}
+
 fn release(path: &Path, from: u64, to: u64) -> io::Result<()> {
     let file = OpenOptions::new().write(true).open(path)?;
     // Another hard link, for example in a backup, still needs the content.

@@ -414,12 +414,13 @@ impl State {
         *self.shared.collected.borrow() < self.shared.garbage_limit()
     }
 
-    /// Returns whether the memory store has grown since a compaction whose garbage it still has. Call it after each batch.
+    /// Returns whether the store has grown since a compaction whose garbage it still has. Call it after each batch.
     ///
     /// A running member collects garbage between its commands, but old entries are applied without such pauses. To collect while this is
-    /// true keeps their replay within the memory of the running member, and delays it no longer than necessary.
+    /// true keeps their replay within the size of the running member, and delays it no longer than necessary.
     pub(crate) fn has_outgrown_its_compaction(&mut self) -> bool {
-        if self.store.backend() != "memory" || !self.has_garbage() {
+        // Only these stores replay a log as large as themselves. A collection does not shrink sled's file, so it then runs to its end.
+        if !matches!(self.store.backend(), "memory" | "sled") || !self.has_garbage() {
             return false;
         }
         let bytes = self.store.bytes();

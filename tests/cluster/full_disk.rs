@@ -362,10 +362,12 @@ async fn each_store_outlasts_another_program_that_fills_the_disk_during_writes()
         for batch in 0..12 {
             assert_eq!(put_batch(&cluster, batch, 20_000).await, 200, "{store}");
         }
-        // The member learns of the full disk only with its next check, so the first writes reach the log and the store.
-        disk.fill(0);
+        let filling = tokio::task::spawn_blocking(move || {
+            disk.fill(0);
+            disk
+        });
         let writes = async {
-            for batch in 12..100 {
+            for batch in 12..1000 {
                 match put_batch(&cluster, batch, 20_000).await {
                     200 => {}
                     507 => return,
@@ -376,13 +378,14 @@ async fn each_store_outlasts_another_program_that_fills_the_disk_during_writes()
         };
         // A write that needs more than the reserve waits until the other program frees the disk.
         let _ = tokio::time::timeout(Duration::from_secs(5), writes).await;
+        let disk = filling.await.unwrap();
         disk.make_room();
         eventually("writes to resume", SOON, async || {
             matches!(status_of_put(&cluster, "k").await?, 201 | 204).then_some(())
         })
         .await;
         serves_reads_and_deletes(&cluster).await;
-        for batch in 100..120 {
+        for batch in 1000..1020 {
             assert_eq!(put_batch(&cluster, batch, 20_000).await, 200, "{store}");
         }
         keeps_its_keys_after_a_crash(cluster).await;

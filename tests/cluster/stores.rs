@@ -180,24 +180,29 @@ async fn wrong_durability_record_is_corrected_and_a_real_loss_is_detected() {
 async fn store_with_a_part_of_its_tables_is_a_real_loss() {
     use metcd::storage::store::{self, Order, Table, WriteBatch};
     use std::ops::{Bound, ControlFlow};
-    for table in [Table::Revision, Table::Member] {
+    // The last tables of a snapshot. Without current keys, the hash does not show their loss.
+    let tables = [Table::Member, Table::Auth, Table::Index, Table::Revision];
+    for lost in [&tables[3..], &tables[2..], &tables[..]] {
         let mut cluster = Cluster::start(Setup::of(1).engines("sled", "rocksdb")).await;
         fill(&cluster, 0..5, "v").await;
+        assert_eq!(cluster.call(Method::DELETE, 1, "/v1/kv?prefix=k/", None).await.0, 200);
         stop(&mut cluster, 1).await;
         let store = store::open(metcd::config::StoreBackend::RocksDb, &cluster.node(1).data_dir.join("store")).unwrap();
         let mut batch = WriteBatch::default();
-        let delete = &mut |key: &[u8], _: &[u8]| {
-            batch.delete(table, key);
-            ControlFlow::Continue(())
-        };
-        store.scan(table, (Bound::Unbounded, Bound::Unbounded), Order::Asc, delete).unwrap();
+        for &table in lost {
+            let delete = &mut |key: &[u8], _: &[u8]| {
+                batch.delete(table, key);
+                ControlFlow::Continue(())
+            };
+            store.scan(table, (Bound::Unbounded, Bound::Unbounded), Order::Asc, delete).unwrap();
+        }
         store.write(batch).and_then(|()| store.close()).unwrap();
         drop(store);
         raise_durability_record(&mut cluster);
         cluster.node(1).start();
         assert!(!cluster.node(1).ended(SOON).await.success());
         let log = cluster.node(1).log_text();
-        assert!(log.contains("lost data"), "{table:?}: {log}");
+        assert!(log.contains("lost data"), "{lost:?}: {log}");
     }
 }
 

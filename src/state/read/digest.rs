@@ -1,4 +1,4 @@
-//! Hash of the live keys at any retained revision.
+//! Hash of the live keys at any retained revision, and a check of the history.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -8,6 +8,8 @@ use crate::state::error::{ReadError, StateError};
 use crate::state::mvcc::key::{IndexSpan, escaped, last_of};
 use crate::state::mvcc::row::{Row, missing_row};
 use crate::state::mvcc::{kv, rows};
+use crate::state::tables::try_scan;
+use crate::storage::store::{Order, Table};
 
 /// Minimum row budget for the incremental computation.
 const FEW: u64 = 1000;
@@ -63,6 +65,35 @@ impl StateReader {
         let hash = self.hash_rows(&pin, proceed);
         pin.check()?;
         hash
+    }
+
+    /// Returns whether the store has the end of a snapshot: the index, and then a row for each of its versions. No write may be in progress.
+    /// The result is `false` if `proceed` ends the check.
+    pub(crate) fn has_whole_history(&self, proceed: &mut dyn FnMut() -> bool) -> Result<bool, StateError> {
+        const VERSIONS_AT_ONCE: usize = 1000;
+        let store = &*self.shared.store;
+        let mut last_key: Option<Vec<u8>> = None;
+        while proceed() {
+            let after = last_key.clone();
+            let range = (after.as_deref().map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+            let mut versions = Vec::new();
+            try_scan(store, Table::Index, range, Order::Asc, |key, record| {
+                versions.push(kv::version_of(key, record)?);
+                last_key = Some(key.to_vec());
+                Ok(kv::break_if(versions.len() == VERSIONS_AT_ONCE))
+            })?;
+            for version in &versions {
+                if kv::row_of(store, version)?.is_none() {
+                    return Ok(false);
+                }
+            }
+            if versions.is_empty() {
+                // The first revision is 1, and each later one has a version until it is compacted.
+                let has_history = self.revision() > self.compacted_revision().max(1);
+                return Ok(last_key.is_some() || !has_history);
+            }
+        }
+        Ok(false)
     }
 
     fn hash_rows(&self, pin: &Pin, proceed: &mut dyn FnMut() -> bool) -> Result<Option<u128>, ReadError> {

@@ -25,36 +25,27 @@ pub(crate) fn is_space_awaited() -> bool {
 
 /// Repeats the writes of one engine while the disk is full. It is disabled at first, because a start or a tool should fail at once.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct SpaceWait(Arc<Flags>);
-
-#[derive(Debug, Default)]
-struct Flags {
-    is_enabled: AtomicBool,
-    /// A wait was in vain. Further attempts fail at once, until one of them succeeds.
-    has_given_up: AtomicBool,
+pub(crate) struct SpaceWait {
+    is_enabled: Arc<AtomicBool>,
 }
 
 impl SpaceWait {
     /// `false` also ends a wait in progress.
     pub(crate) fn set_enabled(&self, is_enabled: bool) {
-        self.0.is_enabled.store(is_enabled, Ordering::Relaxed);
+        self.is_enabled.store(is_enabled, Ordering::Relaxed);
     }
 
     pub(crate) fn is_enabled(&self) -> bool {
-        self.0.is_enabled.load(Ordering::Relaxed)
+        self.is_enabled.load(Ordering::Relaxed)
     }
 
     /// Repeats `attempt` while its error is `is_full`. Returns the last result.
-    pub(crate) fn retry<E>(&self, attempt: impl FnMut() -> Result<(), E>, is_full: impl Fn(&E) -> bool) -> Result<(), E> {
-        self.retry_for(MAX_WAIT, attempt, is_full)
-    }
-
     #[expect(clippy::disallowed_methods, reason = "a bounded wait on the dedicated thread of an engine")]
-    fn retry_for<E>(&self, limit: Duration, mut attempt: impl FnMut() -> Result<(), E>, is_full: impl Fn(&E) -> bool) -> Result<(), E> {
+    pub(crate) fn retry<E>(&self, mut attempt: impl FnMut() -> Result<(), E>, is_full: impl Fn(&E) -> bool) -> Result<(), E> {
         let mut result = attempt();
-        if result.as_ref().is_err_and(&is_full) && self.is_enabled() && !self.0.has_given_up.load(Ordering::Relaxed) {
+        if result.as_ref().is_err_and(&is_full) && self.is_enabled() {
             tracing::warn!("the disk is completely full, a write waits for space: free disk space");
-            let deadline = Instant::now() + limit;
+            let deadline = Instant::now() + MAX_WAIT;
             WAITING.fetch_add(1, Ordering::Relaxed);
             while result.as_ref().is_err_and(&is_full) && self.is_enabled() && Instant::now() < deadline {
                 std::thread::sleep(INTERVAL);
@@ -62,7 +53,6 @@ impl SpaceWait {
             }
             WAITING.fetch_sub(1, Ordering::Relaxed);
         }
-        self.0.has_given_up.store(result.is_err(), Ordering::Relaxed);
         result
     }
 
@@ -82,6 +72,8 @@ pub(crate) struct Reservation {
     step_bytes: u64,
     /// The size of the file at the last allocation.
     file_bytes: Option<u64>,
+    /// The last renewal has failed. A further wait would delay the writes that can free the disk.
+    has_failed: bool,
 }
 
 impl Reservation {
@@ -89,6 +81,7 @@ impl Reservation {
         Reservation {
             step_bytes,
             file_bytes: None,
+            has_failed: false,
         }
     }
 
@@ -111,8 +104,14 @@ impl Reservation {
             }
             linux::allocate_without_growth(file, length, bytes)
         };
+        let result = if self.has_failed {
+            allocate()
+        } else {
+            wait.retry(allocate, is_full)
+        };
         // A file system that cannot allocate gets the next check after the same growth.
-        if !wait.retry(allocate, is_full).is_err_and(|error| is_full(&error)) {
+        self.has_failed = result.is_err_and(|error| is_full(&error));
+        if !self.has_failed {
             self.file_bytes = Some(length);
         }
     }
@@ -123,32 +122,33 @@ mod tests {
     use super::*;
 
     /// Returns the result and the number of attempts of a write that fails `failures` times.
-    fn write(wait: &SpaceWait, limit: Duration, failures: u32, kind: io::ErrorKind) -> (bool, u32) {
+    fn write(wait: &SpaceWait, failures: u32, kind: io::ErrorKind) -> (bool, u32) {
         let mut attempts = 0;
         let attempt = || {
             attempts += 1;
             if attempts > failures { Ok(()) } else { Err(kind.into()) }
         };
-        (wait.retry_for(limit, attempt, is_full).is_ok(), attempts)
+        (wait.retry(attempt, is_full).is_ok(), attempts)
     }
 
     #[test]
     fn only_a_lack_of_space_in_a_serving_member_is_retried() {
         let wait = SpaceWait::default();
-        assert_eq!(write(&wait, MAX_WAIT, 2, io::ErrorKind::StorageFull), (false, 1));
-        let wait = SpaceWait::default();
+        assert_eq!(write(&wait, 2, io::ErrorKind::StorageFull), (false, 1));
         wait.set_enabled(true);
-        assert_eq!(write(&wait, MAX_WAIT, 2, io::ErrorKind::StorageFull), (true, 3));
-        assert_eq!(write(&wait, MAX_WAIT, 2, io::ErrorKind::Other), (false, 1));
+        assert_eq!(write(&wait, 2, io::ErrorKind::StorageFull), (true, 3));
+        assert_eq!(write(&wait, 2, io::ErrorKind::Other), (false, 1));
     }
 
     #[test]
-    fn wait_in_vain_is_not_repeated_before_a_success() {
+    fn failed_reservation_is_not_awaited_again() {
+        let file = tempfile::tempfile().unwrap();
         let wait = SpaceWait::default();
+        let mut reservation = Reservation::new(1 << 60);
+        reservation.renew(&file, &wait);
         wait.set_enabled(true);
-        assert!(!write(&wait, INTERVAL, u32::MAX, io::ErrorKind::StorageFull).0);
-        assert_eq!(write(&wait, MAX_WAIT, 1, io::ErrorKind::StorageFull), (false, 1));
-        assert_eq!(write(&wait, MAX_WAIT, 0, io::ErrorKind::StorageFull), (true, 1));
-        assert_eq!(write(&wait, MAX_WAIT, 1, io::ErrorKind::StorageFull), (true, 2));
+        let begun = Instant::now();
+        reservation.renew(&file, &wait);
+        assert!(reservation.has_failed && begun.elapsed() < MAX_WAIT);
     }
 }

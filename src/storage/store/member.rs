@@ -2,6 +2,16 @@
 
 use super::{KvStore, MemoryStore, StoreError};
 
+/// The situation of a member that needs disk space.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Shortage {
+    /// The size of the keys and their history.
+    pub(crate) live_bytes: u64,
+    /// Whether the log outlasts a disk that is completely full for a moment.
+    #[cfg_attr(not(feature = "rocksdb"), expect(dead_code))]
+    pub(crate) can_log_wait: bool,
+}
+
 /// The store in the data directory of a member.
 pub(crate) trait MemberStore: KvStore {
     /// Returns the error if the engine has recovered to an older batch than its durability record.
@@ -20,11 +30,10 @@ pub(crate) trait MemberStore: KvStore {
     /// Suspends background work for which the disk has no space, or resumes it. Call it regularly.
     fn adapt_to_disk(&self) {}
 
-    /// Returns the disk space of deleted records to the file system. This can take long. `live_bytes` is the size of the keys and their
-    /// history.
+    /// Returns the disk space of deleted records to the file system. This can take long.
     ///
     /// After an error that [lacks space](StoreError::is_disk_full), the store works as before. Each other error is fatal.
-    fn reclaim_space(&self, _live_bytes: u64) -> Result<(), StoreError> {
+    fn reclaim_space(&self, _shortage: Shortage) -> Result<(), StoreError> {
         Ok(())
     }
 }

@@ -30,7 +30,7 @@ use self::space::{Compactions, Sizes};
 use self::sweeper::{FEW_TOMBSTONES, Sweeper, passed_tombstones};
 use super::files::{StoreDir, io_error, require_space};
 use super::tagged::{Change, lower_bound, tagged, upper_bound};
-use super::{KeyRange, KvStore, MemberStore, Order, StoreError, Table, Visitor, WriteBatch, check_keys};
+use super::{KeyRange, KvStore, MemberStore, Order, Shortage, StoreError, Table, Visitor, WriteBatch, check_keys};
 use crate::storage::disk::SpaceWait;
 
 const BLOCK_CACHE_BYTES: usize = 64 << 20;
@@ -132,6 +132,12 @@ impl RocksDbStore {
         drop(std::mem::replace(&mut *db, next));
         *batches = BatchNumbers::default();
         self.files.remove_other_generations()
+    }
+
+    /// A flush without space would also block the deletions.
+    fn flush_if_it_fits(&self) -> Result<(), StoreError> {
+        require_space("flushing", self.files.root(), self.property("rocksdb.cur-size-all-mem-tables"))?;
+        self.flush_numbered()
     }
 
     /// Makes all earlier batches and the number of the newest one durable.
@@ -314,12 +320,14 @@ impl KvStore for RocksDbStore {
     }
 
     fn sync(&self) -> Result<(), StoreError> {
-        // A flush without space would also block the deletions.
-        require_space("flushing", self.files.root(), self.property("rocksdb.cur-size-all-mem-tables"))?;
-        self.flush_numbered()
+        if !self.space.is_enabled() {
+            return self.flush_numbered();
+        }
+        self.space.retry(|| self.flush_if_it_fits(), StoreError::is_disk_full)
     }
 
     fn close(&self) -> Result<(), StoreError> {
+        self.space.set_enabled(false);
         self.flush_numbered()
     }
 
@@ -368,8 +376,8 @@ impl MemberStore for RocksDbStore {
         self.pause_or_resume_compactions();
     }
 
-    fn reclaim_space(&self, _live_bytes: u64) -> Result<(), StoreError> {
-        self.compact_deletions()
+    fn reclaim_space(&self, shortage: Shortage) -> Result<(), StoreError> {
+        self.compact_deletions(shortage)
     }
 }
 

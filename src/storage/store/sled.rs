@@ -40,7 +40,7 @@ use self::escape::{escape, unescape};
 use self::write::Writer;
 use super::files::{CleanClose, StoreDir, io_error, require_space, sync_dir};
 use super::tagged::{lower_bound, tagged, upper_bound};
-use super::{ATOMIC_SCAN_RECORDS, KeyRange, KvStore, MemberStore, Op, Order, StoreError, Table, Visitor, WriteBatch, check_keys};
+use super::{ATOMIC_SCAN_RECORDS, KeyRange, KvStore, MemberStore, Op, Order, Shortage, StoreError, Table, Visitor, WriteBatch, check_keys};
 use crate::storage::disk::{self, SpaceWait};
 use crate::storage::engines;
 use crate::telemetry::Progress;
@@ -73,6 +73,8 @@ pub struct SledStore {
     blob_bytes: AtomicU64,
     /// Whether the current generation has failed a read.
     has_failed_read: AtomicBool,
+    /// The size of the keys, in percent of the free space, with which the last copy of [`shrink`] has failed.
+    failed_percent: AtomicU64,
 }
 
 /// One generation: the database and a separate descriptor for syncing its file.
@@ -116,6 +118,7 @@ impl SledStore {
             buffer: RwLock::default(),
             blob_bytes: AtomicU64::new(0),
             has_failed_read: AtomicBool::new(false),
+            failed_percent: AtomicU64::new(u64::MAX),
         };
         store.measure_blobs();
         Ok(store)
@@ -133,6 +136,7 @@ impl SledStore {
         next.space = engine.space.clone();
         *engine = next;
         self.has_failed_read.store(false, Ordering::Relaxed);
+        self.failed_percent.store(u64::MAX, Ordering::Relaxed);
         Ok(())
     }
 
@@ -449,8 +453,8 @@ impl MemberStore for SledStore {
         engine.space.set_enabled(true);
     }
 
-    fn reclaim_space(&self, live_bytes: u64) -> Result<(), StoreError> {
-        self.shrink(live_bytes)
+    fn reclaim_space(&self, shortage: Shortage) -> Result<(), StoreError> {
+        self.shrink(shortage.live_bytes)
     }
 }
 

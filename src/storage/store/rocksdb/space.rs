@@ -5,7 +5,7 @@
 //!
 //! 1. The sizes of the files follow the default of `limits.min_free_disk`, so that an ordinary compaction fits into that margin.
 //! 2. Automatic compactions pause while the next one could fill the disk. RocksDB then also stops delaying writes for them.
-//! 3. After deletions, a manual compaction is tried in any case. Its output is small if enough keys were deleted.
+//! 3. After deletions, a manual compaction is tried even if its input does not fit. Its output is small if enough keys were deleted.
 
 use std::path::Path;
 
@@ -14,7 +14,7 @@ use rocksdb::{DB, Options};
 use super::{RocksDbStore, failed, flush_memtables, open_db, options};
 use crate::storage::disk::{self, Space};
 use crate::storage::store::files::{io_error, require_space};
-use crate::storage::store::{KvStore as _, StoreError};
+use crate::storage::store::{Shortage, StoreError};
 
 const MIN_FILE_BYTES: u64 = 1 << 20;
 const MAX_FILE_BYTES: u64 = 16 << 20;
@@ -24,6 +24,8 @@ const FILES_IN_FIRST_LEVEL: u64 = 4;
 const FILES_PER_COMPACTION: u64 = 8;
 /// The files of a new manifest, of the options and of RocksDB's own log.
 const BYTES_TO_REOPEN: u64 = 2 << 20;
+/// The space that a manual compaction leaves to a log that cannot wait.
+const BYTES_FOR_LOG: u64 = 4 << 20;
 
 /// The sizes for one disk.
 #[derive(Debug, Clone, Copy)]
@@ -99,8 +101,12 @@ impl RocksDbStore {
     }
 
     /// Moves all tombstones to the records that they delete.
-    pub(super) fn compact_deletions(&self) -> Result<(), StoreError> {
-        self.sync()?;
+    pub(super) fn compact_deletions(&self, shortage: Shortage) -> Result<(), StoreError> {
+        self.flush_if_it_fits()?;
+        if !shortage.can_log_wait {
+            let output_bytes = self.next_compaction_bytes().min(2 * shortage.live_bytes + self.sizes.file_bytes);
+            require_space("compacting", self.files.root(), output_bytes + BYTES_FOR_LOG)?;
+        }
         if self.has_failed_in_background() {
             self.reopen()?;
         }

@@ -3,9 +3,11 @@
 //! Reads continue during the copy, and writes wait. The buffer stays valid, because both trees have the same entries.
 
 use std::io;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::SledStore;
+use crate::storage::disk;
 use crate::storage::store::files::{io_error, require_space};
 use crate::storage::store::{KvStore as _, StoreError};
 
@@ -23,8 +25,12 @@ impl SledStore {
             return Ok(());
         }
         let root = self.files.root();
-        require_space("copying", root, live_bytes + MIN_FREE_BYTES)?;
-        // A writer can hold the lock while it waits for disk space.
+        let usable_bytes = disk::free_bytes(root).unwrap_or(0).saturating_sub(MIN_FREE_BYTES);
+        let percent = ((live_bytes + 1) * 100).div_ceil(usable_bytes.max(1));
+        // Deletions wait for a copy, so a failed one is repeated only with a clearly better chance.
+        if percent > 100 || percent > self.failed_percent.load(Ordering::Relaxed) / 4 * 3 + 1 {
+            return Err(io_error("copying", root, rustix::io::Errno::NOSPC.into()));
+        }
         let mut writer = self.writer.lock();
         if writer.check_open().is_err() {
             return Ok(());
@@ -48,6 +54,7 @@ impl SledStore {
                 Ok(())
             }
             Err(error) => {
+                self.failed_percent.store(percent, Ordering::Relaxed);
                 self.files.remove_other_generations()?;
                 if error.is_disk_full() {
                     return Err(error);

@@ -266,7 +266,7 @@ fn a_value_out_of_range_names_file_line_and_range() {
     );
     assert_eq!(
         refusal("[limits]\nmax_timeout = 60", &[], &[]),
-        "node.toml:2: limits.max_timeout: expected a duration with its unit, like \"10s\", found the number 60"
+        "node.toml:2: limits.max_timeout: expected a duration with its unit, like \"60s\", found the number 60"
     );
     for number in ["-1", "18446744073709551616", "9223372036854775807"] {
         let id = refusal("", &[("METCD__NODE__ID", number)], &[]);
@@ -699,4 +699,34 @@ fn the_three_node_files_are_one_cluster() {
         assert_eq!(config.advertise.peer_url, format!("http://127.0.0.1:{peer}"));
         assert_eq!(warnings, Vec::<String>::new());
     }
+}
+
+#[test]
+fn each_example_in_an_error_is_valid_for_its_key() {
+    let (mut section, mut checked) = ("", 0);
+    for line in DEFAULTS.lines() {
+        if let Some(name) = line.strip_prefix('[').and_then(|line| line.strip_suffix(']')) {
+            section = name;
+        }
+        let name = line.trim_start_matches(['#', ' ']).split(" = ").next().unwrap();
+        let path = format!("{section}.{name}");
+        if !line.contains(" = ") || name.contains(' ') {
+            continue;
+        }
+        let Err(error) = load("", &[], &[&format!("{path}=?")]) else {
+            continue;
+        };
+        let message = &error.problems[0].message;
+        let Some((_, examples)) = message.split_once("like ").or(message.split_once("the format ")) else {
+            continue;
+        };
+        for example in examples.split('"').skip(1).step_by(2) {
+            let problems = load("", &[], &[&format!("{path}={example}")]).err().map(|error| error.problems);
+            assert!(problems.is_none(), "{path} = {example}: {problems:?}");
+            let other_port = if path.contains("peer") { ":3379" } else { ":3380" };
+            assert!(!example.ends_with(other_port), "{path} = {example}");
+            checked += 1;
+        }
+    }
+    assert!(checked > 35, "{checked}");
 }

@@ -15,15 +15,15 @@ const KEEP_HISTORY = 'Do not compact the history, because the restore reads it. 
 
 /**
  * Returns the message for an error of a restore, with a remedy that keeps the history.
- * @param {{message: string, code?: string}} problem
+ * @param {{message: string, code?: string, body?: {shortage?: {cause: string}}}} problem
  */
-export function restoreError({ message, code }) {
+export function restoreError({ message, code, body }) {
   if (code === 'compacted') {
     return 'The history no longer has this revision. Use a backup, with “metcd snapshot restore” or “metcd backup restore”.';
   }
   if (code !== 'quota_exceeded') return message;
-  // The advice of the server follows the last colon.
-  const cause = message.replace(/: [^:]*compact[^:]*$/, '');
+  // A member before 0.7.0 sends no `shortage`. Its advice follows the last colon.
+  const cause = body?.shortage?.cause ?? message.replace(/: [^:]*compact[^:]*$/, '');
   return `${cause}. ${KEEP_HISTORY}`;
 }
 

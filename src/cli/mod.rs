@@ -134,7 +134,12 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
             if let Command::Client(client::ClientCommand::Put(put)) = &mut cli.command {
                 put.detect_literal(&args);
             }
-            run(&cli).map_err(|error| io::paths::explain_at_sign(error, &args))
+            let result = run(&cli).map_err(|error| io::paths::explain_at_sign(error, &args));
+            if let (Command::Client(_), Err(error)) = (&cli.command, &result) {
+                error.say_in_steps();
+                return ExitCode::from(error.exit_code());
+            }
+            result
         }
         Err(error) => usage::explain(error, &command, &args),
     };

@@ -138,7 +138,7 @@ pub fn peer_url(text: &str) -> Result<String, String> {
     if text.starts_with("unix") {
         return Err(format!("{text:?}: peers cannot use Unix sockets: use an http or https URL"));
     }
-    let (_, host, port) = parts(text)?;
+    let (_, host, port) = parts(text, 2380)?;
     Ok(match port {
         None | Some(80) => format!("http://{host}"),
         Some(port) => format!("http://{host}:{port}"),
@@ -150,18 +150,18 @@ fn client_url(text: &str) -> Result<String, String> {
     if text.starts_with("unix:") || text.starts_with("unixs:") {
         return Ok(text.to_owned());
     }
-    let (scheme, host, port) = parts(text)?;
+    let (scheme, host, port) = parts(text, 2379)?;
     Ok(format!(
         "{scheme}://{host}{}",
         port.map(|port| format!(":{port}")).unwrap_or_default()
     ))
 }
 
-/// Returns the scheme, the host and the explicit port.
-fn parts(text: &str) -> Result<(String, String, Option<u16>), String> {
+/// Returns the scheme, the host and the explicit port. `usual_port` is that of the example in the error.
+fn parts(text: &str, usual_port: u16) -> Result<(String, String, Option<u16>), String> {
     let mut url = Url::parse(text).map_err(|error| {
         let shown = without_password(text);
-        format!("{shown:?} is not a URL ({error}): use the format \"http://10.0.0.1:2380\"")
+        format!("{shown:?} is not a URL ({error}): use the format \"http://10.0.0.1:{usual_port}\"")
     })?;
     let has_port = (text.trim_end_matches('/').rsplit_once(':')).is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     let port = url.port().or(url.port_or_known_default().filter(|_| has_port));
@@ -171,6 +171,6 @@ fn parts(text: &str) -> Result<(String, String, Option<u16>), String> {
     } else {
         text
     };
-    texts::join_url(without_port_zero)?;
+    texts::member_url(without_port_zero, usual_port, Ok)?;
     Ok((url.scheme().to_owned(), url.host_str().unwrap_or_default().to_owned(), port))
 }

@@ -39,6 +39,18 @@ pub(super) struct Key {
     pub help: &'static [&'static str],
 }
 
+impl Key {
+    /// Returns a value for an error message. A general example can be outside of the range of this key, or conflict with other keys.
+    pub(super) fn example_value(&self) -> &'static str {
+        match self.example.or(self.default) {
+            // Zero disables a feature, and shows no unit.
+            Some("0") => "\"64MiB\"",
+            Some("\"0s\"") => "\"10s\"",
+            value => value.unwrap_or_default(),
+        }
+    }
+}
+
 /// Converts the expansion of `$(...)?` to an `Option`.
 const fn only(items: &[&'static str]) -> Option<&'static str> {
     match items {
@@ -117,9 +129,9 @@ configuration! {
     }
     listen: ListenConfig in "listen" {
         /// IP address and port for client requests. Port 0 selects a free port and requires `advertise.client_url`.
-        client: SocketAddr, default "127.0.0.1:3379", Text(texts::address);
+        client: SocketAddr, default "127.0.0.1:3379", Text(texts::client_address);
         /// IP address and port for peer traffic. Without `tls.peer`, use a network that only members can reach.
-        peer: SocketAddr, default "127.0.0.1:3380", Text(texts::address);
+        peer: SocketAddr, default "127.0.0.1:3380", Text(texts::peer_address);
         /// Additional listeners for client requests, such as "http://127.0.0.1:2379". An https URL uses `tls.client`. An http URL is
         /// plaintext and needs no client certificate.
         extra_client_urls: Vec<ListenUrl>, default [], TextList(texts::listen_url);
@@ -129,7 +141,7 @@ configuration! {
         /// Do not listen on `listen.client`. `--listen-client unix://PATH` sets this key and `listen.sockets`.
         sockets_only: bool, default false, Bool;
         /// Additional IP addresses and ports for peer traffic.
-        extra_peers: Vec<SocketAddr>, default [], TextList(texts::address);
+        extra_peers: Vec<SocketAddr>, default [], TextList(texts::extra_peer_address);
         /// Listeners that serve only `/metrics`, `/health`, `/livez` and `/readyz`, such as "http://127.0.0.1:3381". They need no
         /// credentials, even if authentication is enabled. An https URL uses `tls.client`.
         metrics_urls: Vec<ListenUrl>, default [], TextList(texts::listen_url);

@@ -71,13 +71,13 @@ impl Kind {
     /// Parses a value. Accepts unambiguous variants: `"yes"` for `true`, `"8"` for 8, a string for a list with one item.
     ///
     /// # Errors
-    /// Returns a message with the valid values. The caller adds the key name.
-    pub fn read(&self, value: &Value) -> Result<Value, String> {
+    /// Returns a message with the valid values. The caller adds the key name. `example` is from [`Key::example_value`](super::keys::Key::example_value).
+    pub fn read(&self, value: &Value, example: &str) -> Result<Value, String> {
         match self {
             Self::Bool => boolean(value).map(Value::from),
             Self::Integer(min, max) => in_range(whole(value)?, *min, *max, |n| n.to_string()).map(Value::from),
-            Self::Size(min, max) => in_range(size(value)?, *min, *max, format_size).map(Value::from),
-            Self::Duration(min, max) => duration(value, *min, *max),
+            Self::Size(min, max) => in_range(size(value, example)?, *min, *max, format_size).map(Value::from),
+            Self::Duration(min, max) => duration(value, *min, *max, example),
             Self::Choice(words) => choice(text(value)?, words).map(Value::from),
             Self::Text(read) => read(text(value)?).map(Value::from),
             Self::File | Self::Directory => texts::path(text(value)?).map(Value::from),
@@ -90,7 +90,7 @@ impl Kind {
     ///
     /// # Errors
     /// See [`read`](Self::read).
-    pub fn read_text(&self, raw: &str) -> Result<Value, String> {
+    pub fn read_text(&self, raw: &str, example: &str) -> Result<Value, String> {
         let raw = raw.trim();
         let is_list = matches!(self, Self::TextList(_) | Self::Members(_));
         let value = match raw.chars().next() {
@@ -99,12 +99,12 @@ impl Kind {
             Some('"' | '\'') if !is_list => parse_toml_value(raw)?,
             // `docker run --env-file` keeps the quotes, around the entire list or around each item.
             Some('"' | '\'') => match parse_toml_value(raw) {
-                Ok(Value::String(list)) => return self.read_text(&list),
+                Ok(Value::String(list)) => return self.read_text(&list, example),
                 _ => parse_toml_value(&format!("[{raw}]"))?,
             },
             _ => Value::from(raw),
         };
-        self.read(&value)
+        self.read(&value, example)
     }
 
     /// Converts a parsed value to its human-readable form.
@@ -153,11 +153,13 @@ fn whole(value: &Value) -> Result<i128, String> {
     number.ok_or_else(|| expected("an integer", value))
 }
 
-fn size(value: &Value) -> Result<i128, String> {
+fn size(value: &Value, example: &str) -> Result<i128, String> {
     match (value.as_integer(), value.as_str()) {
         (Some(bytes), _) => Ok(bytes.into()),
-        (_, Some(text)) => parse_size(text).map(i128::from),
-        (None, None) => Err(expected("a size like \"64MiB\"", value)),
+        (_, Some(text)) => parse_size(text).map(i128::from).map_err(|_| {
+            format!("{text:?} is not a size: write bytes, or a number with a unit such as KiB, MiB, GiB or MB, like {example}")
+        }),
+        (None, None) => Err(expected(&format!("a size like {example}"), value)),
     }
 }
 
@@ -169,11 +171,12 @@ fn in_range(number: i128, min: u64, max: u64, show: impl Fn(u64) -> String) -> R
     found.ok_or_else(|| out_of_range(&shown, &show(min), &show(max)))
 }
 
-fn duration(value: &Value, min: Duration, max: Duration) -> Result<Value, String> {
+fn duration(value: &Value, min: Duration, max: Duration, example: &str) -> Result<Value, String> {
     let duration = match (value.as_str(), value.as_integer()) {
-        (Some(text), _) => parse_duration(text)?,
+        (Some(text), _) => parse_duration(text)
+            .map_err(|_| format!("{text:?} is not a duration: write a number with the unit ms, s, m, h or d, like {example}"))?,
         (_, Some(0)) => Duration::ZERO,
-        (None, _) => return Err(expected("a duration with its unit, like \"10s\"", value)),
+        (None, _) => return Err(expected(&format!("a duration with its unit, like {example}"), value)),
     };
     if duration < min || duration > max {
         let [shown, min, max] = [duration, min, max].map(format_duration);
@@ -273,11 +276,11 @@ mod tests {
     use crate::config::names::find;
 
     fn read(path: &str, value: impl Into<Value>) -> Result<Value, String> {
-        find(path).expect(path).kind.read(&value.into())
+        find(path).expect(path).kind.read(&value.into(), "")
     }
 
     fn read_text(path: &str, text: &str) -> Result<Value, String> {
-        find(path).expect(path).kind.read_text(text)
+        find(path).expect(path).kind.read_text(text, "")
     }
 
     #[test]

@@ -11,7 +11,7 @@ use toml::de::{DeTable, DeValue, ValueDeserializer};
 use toml::{Spanned, Value};
 
 use super::error::{ConfigError, Problem};
-use super::keys::KEYS;
+use super::keys::{KEYS, Key};
 use super::kind::Kind;
 use super::names::{self, find, split};
 use super::{bare, environment};
@@ -58,7 +58,7 @@ impl Layer {
         let mut layer = Self::default();
         for key in KEYS {
             let Some(text) = key.default else { continue };
-            let value = key.kind.read_text(text);
+            let value = key.kind.read_text(text, key.example_value());
             layer.set(
                 key.path,
                 value.map_err(|message| ConfigError::one(key.path, message))?,
@@ -98,7 +98,7 @@ impl Layer {
                 format!("{section}.{name}")
             };
             if let Some(key) = find(&path) {
-                match read(&key.kind, value) {
+                match read(key, value) {
                     Ok(value) => self.set(key.path, file.resolved(&key.kind, value), &file.origin(&span)),
                     Err((span, message)) => problems.push((span, format!("{path}: {message}"))),
                 }
@@ -157,8 +157,8 @@ impl Layer {
         let key = find(path).ok_or_else(|| names::explain_unknown(path))?;
         let kind = kind.as_ref().unwrap_or(&key.kind);
         let value = match value {
-            FlagValue::Text(text) => kind.read_text(text)?,
-            FlagValue::List(items) => kind.read(&Value::from(items.clone()))?,
+            FlagValue::Text(text) => kind.read_text(text, key.example_value())?,
+            FlagValue::List(items) => kind.read(&Value::from(items.clone()), key.example_value())?,
         };
         self.set(key.path, value, origin);
         Ok(())
@@ -228,13 +228,13 @@ impl File<'_> {
 }
 
 /// Parses a value. For a list, the error points to the invalid item.
-fn read(kind: &Kind, value: Spanned<DeValue<'_>>) -> Result<Value, Located> {
+fn read(key: &Key, value: Spanned<DeValue<'_>>) -> Result<Value, Located> {
     let span = value.span();
     let items: Vec<Range<usize>> = value.get_ref().as_array().into_iter().flatten().map(Spanned::span).collect();
     let value =
         Value::deserialize(ValueDeserializer::from(value)).map_err(|e| (e.span().unwrap_or(span.clone()), e.message().to_owned()))?;
-    kind.read(&value).map_err(|message| {
-        let is_bad = |item: &Value| kind.read(&Value::Array(vec![item.clone()])).is_err();
+    key.kind.read(&value, key.example_value()).map_err(|message| {
+        let is_bad = |item: &Value| key.kind.read(&Value::Array(vec![item.clone()]), key.example_value()).is_err();
         let bad = value.as_array().and_then(|list| list.iter().position(is_bad));
         (bad.and_then(|at| items.get(at).cloned()).unwrap_or(span), message)
     })

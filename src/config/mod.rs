@@ -25,6 +25,7 @@ mod layer;
 mod load;
 pub(crate) mod log_targets;
 mod names;
+pub(crate) mod quoting;
 #[cfg(test)]
 mod rolling;
 mod settings;

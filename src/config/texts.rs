@@ -10,6 +10,9 @@ use super::{MAX_NAME_BYTES, filter};
 use crate::member_url::{Flaw, MemberUrl, without_password};
 use crate::socket_url::SocketUrl;
 
+const CLIENT_PORT: u16 = 3379;
+const PEER_PORT: u16 = 3380;
+
 pub(super) fn name(name: &str) -> Result<String, String> {
     if name.is_empty() || name.len() > MAX_NAME_BYTES || name.chars().any(char::is_control) {
         return Err(format!(
@@ -26,10 +29,23 @@ pub(super) fn path(path: &str) -> Result<String, String> {
     Ok(path.to_owned())
 }
 
-pub(super) fn address(text: &str) -> Result<String, String> {
-    let address = text.parse::<SocketAddr>().map_err(|_| {
-        format!("{text:?} is not an address to listen on: write an IP address and a port, like \"127.0.0.1:3379\" or \"[::1]:3379\"")
-    })?;
+pub(super) fn client_address(text: &str) -> Result<String, String> {
+    address(text, "\"127.0.0.1:3379\" or \"[::1]:3379\"")
+}
+
+pub(super) fn peer_address(text: &str) -> Result<String, String> {
+    address(text, "\"127.0.0.1:3380\" or \"[::1]:3380\"")
+}
+
+/// The example differs from the default of `listen.peer`.
+pub(super) fn extra_peer_address(text: &str) -> Result<String, String> {
+    address(text, "\"127.0.0.1:2380\"")
+}
+
+fn address(text: &str, examples: &str) -> Result<String, String> {
+    let address = text
+        .parse::<SocketAddr>()
+        .map_err(|_| format!("{text:?} is not an address to listen on: write an IP address and a port, like {examples}"))?;
     Ok(address.to_string())
 }
 
@@ -86,22 +102,23 @@ pub(super) fn client_url(text: &str) -> Result<String, String> {
     if let Some(socket) = SocketUrl::parse(text) {
         return socket.map(String::from);
     }
-    member_url(text, MemberUrl::reachable)
+    member_url(text, CLIENT_PORT, MemberUrl::reachable)
 }
 
 /// Validates an advertised peer URL. `http` and `https` are equivalent, because `tls.peer` selects the protocol.
 pub fn peer_url(text: &str) -> Result<String, String> {
-    member_url(text, |url| url.reachable().map(MemberUrl::of_peer))
+    member_url(text, PEER_PORT, |url| url.reachable().map(MemberUrl::of_peer))
 }
 
 /// Validates a client URL in `cluster.join`.
 pub(super) fn join_url(text: &str) -> Result<String, String> {
-    member_url(text, Ok)
+    member_url(text, CLIENT_PORT, Ok)
 }
 
-fn member_url(text: &str, check: fn(MemberUrl) -> Result<MemberUrl, Flaw>) -> Result<String, String> {
+/// `port` is that of the example in the error.
+pub(super) fn member_url(text: &str, port: u16, check: fn(MemberUrl) -> Result<MemberUrl, Flaw>) -> Result<String, String> {
     let shown = without_password(text);
-    let wrong = |why: &dyn Display| format!("{shown:?} {why}: use the format \"http://10.0.0.1:3380\"");
+    let wrong = |why: &dyn Display| format!("{shown:?} {why}: use the format \"http://10.0.0.1:{port}\"");
     let url = Url::parse(text).map_err(|error| wrong(&format!("is not a URL ({error})")))?;
     let checked = MemberUrl::parse(url.as_str()).and_then(check);
     checked.map(|url| url.to_string()).map_err(|flaw| {

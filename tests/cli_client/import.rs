@@ -1,6 +1,6 @@
 //! Input formats of `import`, and errors for the files of other programs.
 
-use crate::support::{Done, Server, metcd, run};
+use crate::support::{Done, Server, is_one_error, metcd, run};
 
 /// Output of `etcdctl get --prefix "" -w json`: `/a` has a lease, `bin` a binary value, and `empty` no value field.
 const ETCD: &str = concat!(
@@ -28,8 +28,13 @@ pub fn imports(server: &Server, args: &[&str], input: impl AsRef<[u8]>, count: u
 #[track_caller]
 pub fn rejects(server: &Server, args: &[&str], input: impl AsRef<[u8]>, why: &str) {
     let done = import(server, args, input);
+    // The undo of a partial import precedes the error.
+    let error = match done.stderr.split_once("to undo the partial import") {
+        Some((_, rest)) => rest.split_once('\n').unwrap().1,
+        None => &done.stderr,
+    };
     assert!(
-        done.code == 1 && done.stderr.contains(why) && done.stderr.lines().count() == 1,
+        done.code == 1 && error.contains(why) && is_one_error(error),
         "{why}: {}: {}",
         done.code,
         done.stderr

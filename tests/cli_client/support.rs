@@ -135,11 +135,11 @@ impl Server {
         serde_json::from_str(&text).unwrap_or_else(|error| panic!("{args:?}: {error}: {text}"))
     }
 
-    /// Asserts the exit code and a one-line error, and returns the line.
+    /// Asserts the exit code and a single error, and returns it.
     pub fn fails(&self, code: i32, args: &[&str]) -> String {
         let done = self.metcd(args);
         assert_eq!(done.code, code, "{args:?}: {}", done.stderr);
-        assert_eq!(done.stderr.lines().count(), 1, "{args:?}: {}", done.stderr);
+        assert!(is_one_error(&done.stderr), "{args:?}: {}", done.stderr);
         done.stderr
     }
 }
@@ -182,6 +182,14 @@ pub fn run(command: &mut Command, input: &[u8]) -> Done {
 /// Returns the commands that a message advises.
 pub fn advised_commands(message: &str) -> Vec<&str> {
     message.split('`').filter(|span| span.starts_with("metcd ")).collect()
+}
+
+/// Returns whether the output is one line, or one error with a line for each of its commands.
+pub fn is_one_error(stderr: &str) -> bool {
+    if advised_commands(stderr).len() < 2 {
+        return stderr.lines().count() == 1;
+    }
+    stderr.lines().all(|line| advised_commands(line).len() < 2) && stderr.lines().skip(1).all(|line| line.starts_with("  "))
 }
 
 /// Returns a shell that runs a printed command in a directory.

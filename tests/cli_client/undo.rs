@@ -1,5 +1,7 @@
 //! The online restore from the history, a snapshot file and the continuous backup, in a cluster that is in use.
 
+mod hints;
+mod import;
 mod messages;
 mod space;
 

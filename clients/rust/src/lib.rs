@@ -89,6 +89,7 @@ mod request;
 mod retry;
 mod scan;
 mod session;
+mod shortage;
 mod socket;
 mod status;
 mod stream;
@@ -99,7 +100,7 @@ mod usage;
 mod wait;
 pub mod watch;
 
-// Shared with the server, which requires the exact version of this crate. Hidden items can change in any release.
+// Shared with the server, which requires the exact version of this crate. Released `pub` items stay, also the hidden ones.
 #[doc(hidden)]
 pub mod member_url;
 #[doc(hidden)]
@@ -160,6 +161,7 @@ pub struct Client {
     credentials: Option<Credentials>,
     /// The name of the lock and the fencing token that writes require.
     fence: Option<(Vec<u8>, u64)>,
+    shortages: Arc<shortage::Shortages>,
 }
 
 impl Client {
@@ -178,6 +180,7 @@ impl Client {
             sends_idempotency_keys: true,
             credentials: None,
             fence: None,
+            shortages: Arc::default(),
         })
     }
 

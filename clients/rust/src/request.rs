@@ -192,6 +192,9 @@ impl Reply for RawResponse {
         let (head, body) = opened.response.into_parts();
         let body = read_whole(body).await;
         let body = body.map_err(|failure| client.attempt_error(call, opened.endpoint, failure))?;
+        if head.status == StatusCode::INSUFFICIENT_STORAGE {
+            client.shortages.note(&body);
+        }
         classify(call, head.status, head.headers, body)
     }
 }

@@ -19,6 +19,7 @@ use super::params::Params;
 use super::respond;
 use super::route::Route;
 use super::state::App;
+use crate::api::Shortage;
 use crate::api::{Api, FEATURE_LEVEL, Role};
 use crate::config::{Config, Ui};
 use crate::telemetry::LogHandle;
@@ -80,15 +81,35 @@ impl FromQuery for StatusOptions {
     }
 }
 
+/// The released [`Status`] cannot get a field.
+#[derive(serde::Serialize)]
+pub(crate) struct FullStatus {
+    #[serde(flatten)]
+    status: Status,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shortage: Option<Shortage>,
+}
+
+impl From<Status> for FullStatus {
+    fn from(status: Status) -> FullStatus {
+        let shortage = status.writes_refused.as_deref().and_then(Shortage::of);
+        FullStatus { status, shortage }
+    }
+}
+
 /// `GET /status`
-pub(crate) async fn status(State(app): State<Arc<App>>, caller: Requester, Query(options): Query<StatusOptions>) -> Reply<Json<Status>> {
+pub(crate) async fn status(
+    State(app): State<Arc<App>>,
+    caller: Requester,
+    Query(options): Query<StatusOptions>,
+) -> Reply<Json<FullStatus>> {
     let status = app.api.status(caller.identity())?;
     let samples = match options.samples {
         true => Some(describe_each(app.api.samples(caller.identity())?)),
         false => None,
     };
     let node = status.node;
-    Ok(Json(Status {
+    Ok(Json(FullStatus::from(Status {
         id: node.id,
         name: status.name,
         version: VERSION.to_owned(),
@@ -134,7 +155,7 @@ pub(crate) async fn status(State(app): State<Arc<App>>, caller: Requester, Query
         uptime_seconds: status.uptime.as_secs(),
         backup: status.backup.map(Into::into),
         samples,
-    }))
+    })))
 }
 
 fn describe_each<T, U: From<T>>(items: Vec<T>) -> Vec<U> {

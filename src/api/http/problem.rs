@@ -8,6 +8,7 @@ use serde::Serialize;
 use super::advice;
 use super::error::{ApiError, Problem};
 use super::objects::LockEntry;
+use crate::api::Shortage;
 
 #[derive(Serialize)]
 struct Document<'a> {
@@ -24,6 +25,8 @@ struct Document<'a> {
     compacted_revision: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     holder: Option<LockEntry<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shortage: Option<Shortage>,
     #[serde(flatten)]
     health: Option<Unhealthy<'a>>,
 }
@@ -46,6 +49,7 @@ impl<'a> Document<'a> {
             outcome: None,
             compacted_revision: error.problem.compacted_revision(),
             holder: None,
+            shortage: None,
             health: None,
         };
         if is_write {
@@ -53,6 +57,9 @@ impl<'a> Document<'a> {
         }
         if let Problem::LockHeld(holder) = &error.problem {
             document.holder = Some(LockEntry::of(holder));
+        }
+        if code == "quota_exceeded" {
+            document.shortage = Shortage::of(&error.problem.detail());
         }
         if error.health {
             document.health = Some(Unhealthy {

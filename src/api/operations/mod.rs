@@ -35,6 +35,7 @@ mod request;
 mod responder;
 mod samples;
 mod scans;
+mod shortage;
 mod status;
 mod top;
 mod txn;
@@ -74,6 +75,7 @@ pub use self::request::Request;
 pub use self::samples::Sample;
 use self::samples::Samples;
 use self::scans::blocking;
+pub(crate) use self::shortage::Shortage;
 pub use self::status::Status;
 pub use self::top::{Load, Top};
 #[cfg(any(feature = "fuzzing", debug_assertions))]

@@ -221,12 +221,17 @@ impl KeysArgs {
         }
     }
 
-    /// Returns the JSON fields that identify the keys in a permission.
-    fn describe(&self) -> Result<Value, CliError> {
-        let (name, bytes) = match self.prefix.or_key(self.key.as_ref())? {
+    /// Returns `key` or `prefix`, and the argument.
+    fn selection(&self) -> Result<(&'static str, &[u8]), CliError> {
+        Ok(match self.prefix.or_key(self.key.as_ref())? {
             Keys::One(key) => ("key", crate::cli::client::args::key(key)?),
             Keys::Prefix(prefix) => ("prefix", bytes(prefix)),
-        };
+        })
+    }
+
+    /// Returns the JSON fields that identify the keys in a permission.
+    fn describe(&self) -> Result<Value, CliError> {
+        let (name, bytes) = self.selection()?;
         let mut keys = json!({});
         set_bytes(&mut keys, name, bytes);
         Ok(keys)
@@ -278,7 +283,7 @@ async fn enable(session: &Session) -> Result<(), CliError> {
     let client = &session.client;
     if client.auth_status().await?["enabled"] == true {
         return Err(CliError::failed(
-            "authentication is already enabled: use `metcd token new` to create another token",
+            "authentication is already enabled: use `metcd token new root` to create another token",
         ));
     }
     if client.add_user(ROOT, &[ROOT.to_owned()]).await?.is_none() {
@@ -310,7 +315,11 @@ pub(crate) async fn user(session: &Session, command: &UserCommand) -> Result<(),
             } else {
                 client.add_user(name, roles).await?
             };
-            let user = added.ok_or_else(|| CliError::NotMet(format!("user {name} already exists: use `metcd user grant` to add roles")))?;
+            let user = added.ok_or_else(|| {
+                CliError::NotMet(format!(
+                    "user {name} already exists: use `metcd user grant {name} ROLE` to add roles"
+                ))
+            })?;
             if *certificate {
                 client.set_certificate_auth(name, true).await?
             } else {
@@ -355,11 +364,22 @@ pub(crate) async fn role(session: &Session, command: &RoleCommand) -> Result<(),
                 .await?
         }
         RoleCommand::Revoke { name, keys } => {
+            let (_, typed) = keys.selection()?;
             let keys = keys.describe()?;
-            let permits = |role: &Role| role.name == *name && role.permissions.iter().any(|permission| is_about(permission, &keys));
-            if !client.roles().await?.iter().any(permits) {
+            let existing = client.roles().await?;
+            let has_permission_for = |keys: &Value| {
+                let own = existing.iter().filter(|role| role.name == *name);
+                own.flat_map(|role| &role.permissions).any(|permission| is_about(permission, keys))
+            };
+            if !has_permission_for(&keys) {
+                let mut as_prefix = json!({});
+                set_bytes(&mut as_prefix, "prefix", typed);
+                let remedy = match has_permission_for(&as_prefix) {
+                    true => format!("use {} instead", prefix_flag(typed)),
+                    false => "see `metcd role list`".to_owned(),
+                };
                 return Err(CliError::NotMet(format!(
-                    "role {name} has no permission for exactly this key or prefix: see `metcd role list`"
+                    "role {name} has no permission for exactly this key or prefix: {remedy}"
                 )));
             }
             client

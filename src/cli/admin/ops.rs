@@ -42,10 +42,17 @@ pub struct HealthArgs {
 
 /// `metcd compact`
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  metcd compact 12000")]
+#[command(
+    after_help = "Examples:\n  metcd compact 12000\n  metcd compact --all\n\n`metcd log --prefix ''` lists the revisions with their times. A \
+                  compaction keeps the current values. A restore from the history cannot undo earlier changes afterwards.",
+    group(clap::ArgGroup::new("extent").args(["revision", "all"]).required(true))
+)]
 pub struct CompactArgs {
     /// Oldest revision to keep.
-    revision: u64,
+    revision: Option<u64>,
+    /// Delete the history up to the current revision.
+    #[arg(long)]
+    all: bool,
 }
 
 /// `metcd hash`
@@ -157,7 +164,7 @@ fn store_problem(writes_refused: Option<&str>, store_warning: Option<&str>) -> O
 
 /// Prints the warning, and the largest prefixes if the user can read all keys and the scan is fast.
 async fn warn_of_full_store(session: &Session, problem: &str) {
-    output::warn(&advice::with_flags(format!("warning: {problem}"), &session.flags));
+    output::warn_in_steps(&advice::with_flags(format!("warning: {problem}"), &session.flags));
     if is_failed_read(problem) {
         return;
     }
@@ -462,16 +469,20 @@ pub(crate) async fn health(session: &Session, args: &HealthArgs) -> Result<(), C
 }
 
 pub(crate) async fn compact(session: &Session, args: &CompactArgs) -> Result<(), CliError> {
-    let (response, already) = match session.client.compact(args.revision).await {
+    let revision = match args.revision {
+        Some(revision) => revision,
+        None => session.revision().await?,
+    };
+    let (response, already) = match session.client.compact(revision).await {
         Ok(response) => (response, ""),
         // The history is already compacted, which is the requested result.
         Err(error) if error.code() == Some("compacted") => {
             let known = error.problem().and_then(|problem| problem.compacted_revision);
-            (json!({"compacted_revision": known.unwrap_or(args.revision)}), " already")
+            (json!({"compacted_revision": known.unwrap_or(revision)}), " already")
         }
         Err(error) => return Err(error.into()),
     };
-    let compacted = response.get("compacted_revision").and_then(Value::as_u64).unwrap_or(args.revision);
+    let compacted = response.get("compacted_revision").and_then(Value::as_u64).unwrap_or(revision);
     let line = format!("compacted to revision {compacted}{already}");
     session.show(&response, &line, [("COMPACTED REVISION", &compacted)])
 }

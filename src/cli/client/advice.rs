@@ -15,7 +15,7 @@ const ADVICE: [(&str, &str); 7] = [
     ("`?consistency=serializable`", "--serializable"),
     ("`GET /status`", "`metcd status`"),
     ("`POST /v1/leases`", "`metcd lease grant TTL`"),
-    ("`POST /v1/auth/tokens`", "`metcd token new`"),
+    ("`POST /v1/auth/tokens`", "`metcd token new USER`"),
 ];
 const UNSUPPORTED: &str = "the server does not support this command: check whether it runs an older release";
 
@@ -38,19 +38,17 @@ pub(crate) fn for_same_cluster(error: CliError, flags: &str) -> CliError {
     error.map_message(|message| with_flags(message, flags))
 }
 
-/// Adds the flags that select the cluster to each client command in backticks, unless the message already has them.
+/// Adds the flags that select the cluster to each client command in backticks, unless the command already has them.
 pub(crate) fn with_flags(message: String, flags: &str) -> String {
     const START: &str = "`metcd ";
     let message = name_flags(message);
-    if message.contains(flags) {
-        return message;
-    }
     let mut parts = message.split(START);
     let first = parts.next().unwrap_or_default().to_owned();
     parts.fold(first, |done, rest| {
         let name = rest.split([' ', '`']).next().unwrap_or_default();
         let is_client = ClientCommand::has_subcommand(name) && !UNRELATED.contains(&name);
-        format!("{done}`metcd{} {rest}", if is_client { flags } else { "" })
+        let has_flags = rest.split('`').next().unwrap_or_default().contains(flags);
+        format!("{done}`metcd{} {rest}", if is_client && !has_flags { flags } else { "" })
     })
 }
 
@@ -81,5 +79,9 @@ mod tests {
         assert_eq!(with_flags(message.to_owned(), " --local=c"), expected);
         assert_eq!(with_flags(expected.to_owned(), " --local=c"), expected);
         assert_eq!(with_flags(message.to_owned(), ""), message);
+        assert_eq!(
+            with_flags("`metcd lease revoke 7 --local=c`, `metcd status`".to_owned(), " --local=c"),
+            "`metcd lease revoke 7 --local=c`, `metcd --local=c status`"
+        );
     }
 }

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::cli::io::output::{self, Format};
 use crate::cli::{CliError, shell};
-use crate::client::Client;
+use crate::client::{Client, ClientError};
 
 /// The client and the options of a command.
 #[derive(Debug, Clone)]
@@ -57,6 +57,14 @@ impl Session {
                 table.print()
             }
         }
+    }
+
+    /// Returns the current revision. An empty transaction needs no permission, and changes nothing.
+    pub(in crate::cli) async fn revision(&self) -> Result<u64, ClientError> {
+        let client = self.client.clone().without_idempotency_keys();
+        let response = client.txn(&serde_json::json!({"compare": [], "then": []})).await?;
+        let revision = response["revision"].as_u64();
+        revision.ok_or_else(|| ClientError::Protocol("a transaction has no revision".to_owned()))
     }
 
     /// Quotes a key for the shell in which the command was entered.

@@ -117,6 +117,12 @@ impl<T> Batch<T> {
         &self.writes
     }
 
+    /// Keeps the writes for which `keep` returns true. Calls it in their order.
+    pub(super) fn retain(&mut self, keep: impl FnMut(&Write<T>) -> bool) {
+        self.writes.retain(keep);
+        self.bytes = self.writes.iter().map(Write::bytes).sum();
+    }
+
     /// Adds a write. If the batch is full or contains the key, returns the earlier writes, which the caller must send first.
     #[must_use]
     pub(crate) fn push(&mut self, write: Write<T>) -> Option<Batch<T>> {

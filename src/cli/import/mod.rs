@@ -6,35 +6,42 @@
 //!
 //! *Invariants*
 //! - All formats except CSV are streamed, with one key and one transaction in memory.
+//! - A regular file is read twice. The first pass finds its errors, and writes nothing.
+//! - An import that fails after a write prints the command that undoes it.
 //! - No data is dropped silently. Unknown fields and truncated exports are errors, and unsupported attributes cause a warning.
 
 pub(super) mod batch;
+mod check;
 mod entry;
 mod env;
 mod flat;
+mod input;
 mod json;
 mod lists;
 mod live;
 pub(super) mod preview;
 pub(super) mod space;
 mod table;
+mod undo;
 
-use std::fs::File;
-use std::io::{self, BufReader, IsTerminal as _, Read};
+use std::io::{self, BufReader, IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 use serde_json::{Map, Value, json};
 
 use self::batch::{Batch, BatchError, BatchWriter, Change, KeyResult, Write};
+use self::check::Check;
 use self::entry::{Dialect, Entry};
 use self::flat::{Flat, Syntax};
+use self::input::{Input, unreadable};
 use self::json::InputError;
 use self::lists::{Item, JsonMap, Lists};
 use self::live::LiveArgs;
 use self::preview::{Counts, Preview};
 use self::space::Shortage;
 use self::table::TableArgs;
+use self::undo::Undo;
 use super::CliError;
 use super::client::Session;
 use super::client::args::bytes;
@@ -42,12 +49,12 @@ use super::export::{Unit, progress};
 use super::io::foreign::{self, Foreign};
 use super::io::output::{hint, warn};
 use super::keys::kv::shortened;
-use crate::client::Client;
 use crate::config::units::format_duration;
 use crate::text::Utf8Reader;
 
 /// The flag of `consul kv import` adds its prefix.
 const ONLY_SELECTS: &str = "In this format, --prefix selects keys. Only the formats env and properties put it before each name";
+const NOTHING_IMPORTED: &str = "no keys were imported";
 /// Number of oversized keys that are named.
 const NAMED: u64 = 10;
 /// Size of the read buffer.
@@ -61,6 +68,7 @@ const READ_BYTES: usize = 1 << 20;
   etcdctl get --prefix \"\" -w json | metcd import
   consul kv export | metcd import
   metcd import --format env settings.env --prefix app/ --dry-run
+  metcd import --format env settings.env --prefix app/ --skip-unchanged
   metcd import --format csv settings.csv
   metcd import --from-etcd http://10.0.0.1:2379
 
@@ -68,6 +76,9 @@ JSON input is the output of metcd export, metcd ls, etcdctl or consul, or a sequ
 {\"key\":\"a\",\"value\":\"b\",\"ttl\":\"30s\"}. Existing keys are overwritten and lose their lease. Keys that had a lease in the \
 input never expire, so use metcd restore --prefix to undo a mistake. If the output of metcd export lacks its last line, \
 {\"end\":true}, it counts as truncated and the exit code is 1.
+
+A regular file is checked before the first write. Input from a pipe is written while it is read. An import that fails after a write \
+prints the command that undoes it.
 
 An import is not atomic, and can write a key twice after a lost response. It skips the keys of locks and elections, and values that \
 are too large. A dry run needs read permission, and checks the space. Input can be UTF-8 or UTF-16. CSV can also be Windows-1252, and \
@@ -85,6 +96,9 @@ pub struct ImportArgs {
     /// Print the keys that would be created or overwritten, and write nothing.
     #[arg(long, conflicts_with = "from_etcd")]
     dry_run: bool,
+    /// Write only the keys that differ, so that the others cause no watch event. Needs read permission.
+    #[arg(long, conflicts_with = "from_etcd")]
+    skip_unchanged: bool,
     #[command(flatten)]
     table: TableArgs,
     #[command(flatten)]
@@ -135,7 +149,7 @@ enum Source<R> {
 }
 
 impl<R: io::BufRead> Source<R> {
-    fn new(format: FileFormat, options: &TableArgs, input: R) -> Result<Source<R>, InputError> {
+    fn new(format: FileFormat, options: &TableArgs, input: R, warnings: &mut Vec<String>) -> Result<Source<R>, InputError> {
         Ok(match format {
             FileFormat::Json => Self::Lists(Lists::new(input, None)),
             FileFormat::Etcd => Self::Lists(Lists::new(input, Some(Dialect::Etcd))),
@@ -143,12 +157,7 @@ impl<R: io::BufRead> Source<R> {
             FileFormat::JsonMap => Self::Map(JsonMap::new(input)),
             FileFormat::Env => Self::Flat(Flat::new(input, Syntax::Env)),
             FileFormat::Properties => Self::Flat(Flat::new(input, Syntax::Properties)),
-            FileFormat::Csv => {
-                let mut warnings = Vec::new();
-                let entries = table::read(input, options, &mut warnings)?;
-                warnings.iter().for_each(|warning| warn(&format!("warning: {warning}")));
-                Self::Table(entries.into_iter())
-            }
+            FileFormat::Csv => Self::Table(table::read(input, options, warnings)?.into_iter()),
         })
     }
 
@@ -173,112 +182,32 @@ pub(crate) async fn run(session: &Session, args: &ImportArgs) -> Result<(), CliE
     }
     // Report a usage error before the input is read.
     args.format(b"")?;
-    let name = match args.file == Path::new("-") {
-        true => "standard input".to_owned(),
-        false => args.file.display().to_string(),
-    };
-    let unreadable = |error: io::Error| CliError::Failed(format!("cannot read {name}: {error}: specify a file, or - for standard input"));
     if args.file == Path::new("-") && io::stdin().is_terminal() {
         hint("reading keys from the terminal: finish with Ctrl-D");
     }
-    let (input, size) = open(&args.file).map_err(unreadable)?;
-    let bar = progress("import", Unit::Bytes, size);
-    let mut input = bar.wrap_read(input);
-    let mut head = Vec::new();
-    let begun = (&mut input).take(foreign::HEAD_BYTES as u64).read_to_end(&mut head);
-    begun.map_err(unreadable)?;
-    if let Some(Foreign { what, way }) = foreign::recognise(&head) {
-        return Err(CliError::Failed(format!("{name} is {what}: {way}")));
-    }
-    let format = args.format(&head)?;
-    let text = Utf8Reader::new(head.chain(input));
-    let source = Source::new(format, &args.table, BufReader::with_capacity(READ_BYTES, text));
-    let mut source = source.map_err(|InputError { line, why }| CliError::Failed(format!("line {line}: {why}; no keys were imported")))?;
-    let prefix = args.live.prefix.as_ref().map(bytes).unwrap_or_default();
-    let mut import = Import::new(&session.client, format, prefix);
+    let input = Input::open(&args.file)?;
     if args.dry_run {
-        // The bar would overwrite the lines.
-        bar.set_draw_target(indicatif::ProgressDrawTarget::hidden());
-        import.preview = Some(Preview::new(session).await);
+        let preview = Sink::Preview(Preview::new(session, args.skip_unchanged).await);
+        let mut import = Import::new(session, args, preview);
+        import.pass(&input, true).await?;
+        return import.show();
     }
-    let result = import.read(&mut source).await;
-    bar.finish_and_clear();
-    if let Source::Flat(flat) = &source {
-        flat.warnings().for_each(|warning| warn(&format!("warning: {warning}")));
-        if result.is_ok() && import.read == 0 {
-            warn(&format!("warning: {name} contains no keys: check the program that wrote it"));
-        }
+    if input.is_repeatable() {
+        Import::new(session, args, Sink::Check(Check::new(session)))
+            .pass(&input, true)
+            .await?;
     }
-    if let Err(CliError::ReaderGone) = result {
-        return result;
-    }
-    result.map_err(|error| error.reworded(format!("{error}; {} before", import.so_far())))?;
-    if let Some(lost) = import.lost.warning() {
-        warn(&lost);
-    }
-    if import.outside > 0 {
-        if import.outside == import.read {
-            return Err(CliError::Failed(format!(
-                "no key of {name} starts with the prefix: check --prefix. {ONLY_SELECTS}"
-            )));
-        }
-        warn(&format!(
-            "keys outside of --prefix are not imported: {}. {ONLY_SELECTS}",
-            import.outside
-        ));
-    }
-    // `consul kv import` also accepts objects without `flags`, which cannot be told from those of metcd.
-    if format == FileFormat::Json && import.lost.looks_encoded == Some(true) && !source.needs_an_end(import.read) {
-        warn("warning: all stored values look like Base64. If the file is for Consul, add \"flags\": 0 to each object and import it again");
-    }
-    // Fail, so that a script does not mistake a partial restore for a complete one.
-    let truncated = import.end.missing(source.needs_an_end(import.read), &import);
-    let mut faults: Vec<String> = import
-        .too_large()
-        .into_iter()
-        .chain(truncated.map(|why| format!("{name} {why}")))
-        .collect();
-    if let Some(preview) = &import.preview
-        && let Some(Shortage { cause, remedy, .. }) = preview.space.shortage(session).await
+    // A repeated put has the same effect, and a full idempotency table would stop the writes of other clients.
+    let writer = BatchWriter::new(session.client.clone().without_idempotency_keys());
+    let mut import = Import::new(session, args, Sink::Cluster { writer, undo: None });
+    let result = import.pass(&input, !input.is_repeatable()).await;
+    if result.is_err()
+        && let Sink::Cluster { undo: Some(undo), .. } = &import.sink
     {
-        faults.push(format!("{cause}. Before the import, {remedy}"));
+        undo.print();
     }
-    if !faults.is_empty() {
-        return Err(CliError::Failed(faults.join("; ")));
-    }
-    if let Some(preview) = &import.preview {
-        let Counts {
-            created,
-            overwritten,
-            unchanged,
-            ..
-        } = &preview.counts;
-        let mut json = import.lost.with(json!(preview.counts));
-        json["dry_run"] = true.into();
-        let line = format!("dry run: {created} created, {overwritten} overwritten, {unchanged} unchanged");
-        return session.show(
-            &json,
-            &line,
-            [("CREATED", created), ("OVERWRITTEN", overwritten), ("UNCHANGED", unchanged)],
-        );
-    }
-    let json = import.lost.with(json!({"imported": import.imported}));
-    let line = format!("imported {} keys", import.imported);
-    session.show(&json, &line, [("IMPORTED", &import.imported)])
-}
-
-/// Opens a file, or standard input for `-`. Also returns the size, or 0 if it is unknown.
-fn open(path: &Path) -> io::Result<(Box<dyn Read>, u64)> {
-    if path == Path::new("-") {
-        return Ok((Box::new(io::stdin()), 0));
-    }
-    let file = File::open(path)?;
-    let found = file.metadata()?;
-    if found.is_dir() {
-        // Opening a directory succeeds, but reading it fails.
-        return Err(io::ErrorKind::IsADirectory.into());
-    }
-    Ok((Box::new(file), found.len()))
+    result?;
+    import.show()
 }
 
 /// The last item read, which determines whether the input is complete.
@@ -296,19 +225,22 @@ enum End {
 
 impl End {
     /// Returns an error message if the input is incomplete.
-    fn missing(self, needs_an_end: bool, import: &Import) -> Option<String> {
-        let so_far = import.so_far();
+    fn missing(self, needs_an_end: bool, import: &Import<'_>) -> Option<String> {
+        let so_far = match import.sink {
+            Sink::Check(_) => String::new(),
+            Sink::Preview(_) | Sink::Cluster { .. } => format!(" Its {}.", import.so_far()),
+        };
         match self {
             Self::Line | Self::List => None,
             Self::Open if !needs_an_end => None,
-            Self::Open if import.imported == 0 => Some("contains no keys and no end line: check the program that wrote it".to_owned()),
+            Self::Open if import.read == 0 => Some("contains no keys and no end line: check the program that wrote it".to_owned()),
             // The export may be truncated at a line boundary.
             Self::Open => Some(format!(
-                "has no end line and may be a truncated export. Its {so_far}. If it is complete, append \
+                "has no end line and may be a truncated export.{so_far} If it is complete, append \
                  {{\"end\":true}}"
             )),
             Self::Part(read, count) => Some(format!(
-                "is a list with {read} of {count} keys. Its {so_far}. To get all keys, use metcd export, or \
+                "is a list with {read} of {count} keys.{so_far} To get all keys, use metcd export, or \
                  etcdctl get without --limit"
             )),
         }
@@ -372,11 +304,22 @@ impl Lost {
     }
 }
 
-/// Writes the items of a source.
-struct Import {
-    writer: BatchWriter,
-    /// Set in a dry run.
-    preview: Option<Preview>,
+/// The receiver of the batches of one pass.
+enum Sink {
+    Check(Check),
+    Preview(Preview),
+    Cluster {
+        writer: BatchWriter,
+        /// Set before the first write.
+        undo: Option<Undo>,
+    },
+}
+
+/// One pass over the input.
+struct Import<'a> {
+    session: &'a Session,
+    args: &'a ImportArgs,
+    sink: Sink,
     prefix: Vec<u8>,
     /// The input has names instead of keys, so `prefix` precedes each of them.
     adds_prefix: bool,
@@ -388,6 +331,8 @@ struct Import {
     oversized: u64,
     read: u64,
     imported: u64,
+    /// Number of keys that `--skip-unchanged` has skipped.
+    unchanged: u64,
     lost: Lost,
     end: End,
     /// Reject input in which no key has a value. Cleared by the first value.
@@ -396,24 +341,153 @@ struct Import {
     without_value: u64,
 }
 
-impl Import {
-    fn new(client: &Client, format: FileFormat, prefix: &[u8]) -> Import {
+impl<'a> Import<'a> {
+    fn new(session: &'a Session, args: &'a ImportArgs, sink: Sink) -> Import<'a> {
         Import {
-            // A repeated put has the same effect, and a full idempotency table would stop the writes of other clients.
-            writer: BatchWriter::new(client.clone().without_idempotency_keys()),
-            preview: None,
-            prefix: prefix.to_vec(),
-            adds_prefix: matches!(format, FileFormat::Env | FileFormat::Properties),
+            session,
+            args,
+            sink,
+            prefix: args.live.prefix.as_ref().map(bytes).unwrap_or_default().to_vec(),
+            adds_prefix: matches!(args.format, Some(FileFormat::Env | FileFormat::Properties)),
             outside: 0,
             batch: Batch::default(),
             oversized: 0,
             read: 0,
             imported: 0,
+            unchanged: 0,
             lost: Lost::default(),
             end: End::Open,
-            needs_values: format != FileFormat::Etcd,
+            needs_values: args.format != Some(FileFormat::Etcd),
             without_value: 0,
         }
+    }
+
+    /// Reads the whole input. Only the first pass prints the warnings of the parser.
+    async fn pass(&mut self, input: &Input, is_first: bool) -> Result<(), CliError> {
+        let name = &input.name;
+        let label = if matches!(self.sink, Sink::Check(_)) { "check" } else { "import" };
+        let bar = progress(label, Unit::Bytes, input.size);
+        if self.args.dry_run {
+            // The bar would overwrite the lines.
+            bar.set_draw_target(indicatif::ProgressDrawTarget::hidden());
+        }
+        let mut reader = bar.wrap_read(input.reader().map_err(|error| unreadable(name, &error))?);
+        let mut head = Vec::new();
+        let begun = (&mut reader).take(foreign::HEAD_BYTES as u64).read_to_end(&mut head);
+        begun.map_err(|error| unreadable(name, &error))?;
+        if let Some(Foreign { what, way }) = foreign::recognise(&head) {
+            return Err(CliError::Failed(format!("{name} is {what}: {way}")));
+        }
+        let format = self.args.format(&head)?;
+        let text = BufReader::with_capacity(READ_BYTES, Utf8Reader::new(head.chain(reader)));
+        let mut warnings = Vec::new();
+        let source = Source::new(format, &self.args.table, text, &mut warnings);
+        let mut source = source.map_err(|InputError { line, why }| CliError::Failed(format!("line {line}: {why}; {NOTHING_IMPORTED}")))?;
+        let result = self.read(&mut source).await;
+        bar.finish_and_clear();
+        if let Source::Flat(flat) = &source {
+            warnings.extend(flat.warnings());
+            if result.is_ok() && self.read == 0 {
+                warnings.push(format!("{name} contains no keys: check the program that wrote it"));
+            }
+        }
+        if is_first {
+            warnings.iter().for_each(|warning| warn(&format!("warning: {warning}")));
+        }
+        match (result, &self.sink) {
+            (Ok(()), _) => self.conclude(name, format, source.needs_an_end(self.read)).await,
+            (Err(CliError::ReaderGone), _) => Err(CliError::ReaderGone),
+            (Err(error), Sink::Check(_)) => Err(error.reworded(format!("{error}; {NOTHING_IMPORTED}"))),
+            (Err(error), _) => Err(error.reworded(format!("{error}; {} before", self.so_far()))),
+        }
+    }
+
+    /// Reports the warnings and the errors that depend on the whole input.
+    async fn conclude(&self, name: &str, format: FileFormat, needs_an_end: bool) -> Result<(), CliError> {
+        if self.outside > 0 && self.outside == self.read {
+            return Err(CliError::Failed(format!(
+                "no key of {name} starts with the prefix: check --prefix. {ONLY_SELECTS}"
+            )));
+        }
+        let is_check = matches!(self.sink, Sink::Check(_));
+        if !is_check {
+            self.warn_of_omissions(format == FileFormat::Json && !needs_an_end);
+        }
+        // Fail, so that a script does not mistake a partial restore for a complete one.
+        let truncated = self.end.missing(needs_an_end, self).map(|why| format!("{name} {why}"));
+        let mut faults = Vec::from_iter(self.too_large().into_iter().chain(truncated));
+        let shortage = match &self.sink {
+            Sink::Check(check) => check.shortage().await,
+            Sink::Preview(preview) => preview.space.shortage(self.session).await,
+            Sink::Cluster { .. } => None,
+        };
+        if let Some(Shortage { cause, remedy, .. }) = shortage {
+            faults.push(format!("{cause}. Before the import, {remedy}"));
+        }
+        if faults.is_empty() {
+            return Ok(());
+        }
+        if is_check {
+            faults.push(NOTHING_IMPORTED.to_owned());
+        }
+        Err(CliError::Failed(faults.join("; ")))
+    }
+
+    fn warn_of_omissions(&self, can_be_for_consul: bool) {
+        if let Some(lost) = self.lost.warning() {
+            warn(&lost);
+        }
+        if self.outside > 0 {
+            warn(&format!(
+                "keys outside of --prefix are not imported: {}. {ONLY_SELECTS}",
+                self.outside
+            ));
+        }
+        // `consul kv import` also accepts objects without `flags`, which cannot be told from those of metcd.
+        if can_be_for_consul && self.lost.looks_encoded == Some(true) {
+            warn(
+                "warning: all stored values look like Base64. If the file is for Consul, add \"flags\": 0 to each object and import it again",
+            );
+        }
+    }
+
+    /// Prints the summary.
+    fn show(&self) -> Result<(), CliError> {
+        if let Sink::Preview(preview) = &self.sink {
+            return self.show_dry_run(&preview.counts);
+        }
+        let Import { imported, unchanged, .. } = self;
+        let mut json = self.lost.with(json!({"imported": imported}));
+        let line = format!("imported {imported} keys");
+        if !self.args.skip_unchanged {
+            return self.session.show(&json, &line, [("IMPORTED", imported)]);
+        }
+        json["unchanged"] = json!(unchanged);
+        let line = format!("{line}, {unchanged} unchanged");
+        self.session.show(&json, &line, [("IMPORTED", imported), ("UNCHANGED", unchanged)])
+    }
+
+    fn show_dry_run(&self, counts: &Counts) -> Result<(), CliError> {
+        let Counts {
+            created,
+            overwritten,
+            unchanged,
+            ..
+        } = counts;
+        if *unchanged > 0 && !self.args.skip_unchanged {
+            warn(&format!(
+                "note: the import writes the {unchanged} unchanged keys again, and watches get an event for each. --skip-unchanged \
+                 skips them"
+            ));
+        }
+        let mut json = self.lost.with(json!(counts));
+        json["dry_run"] = true.into();
+        let line = format!("dry run: {created} created, {overwritten} overwritten, {unchanged} unchanged");
+        self.session.show(
+            &json,
+            &line,
+            [("CREATED", created), ("OVERWRITTEN", overwritten), ("UNCHANGED", unchanged)],
+        )
     }
 
     async fn read<R: io::BufRead>(&mut self, source: &mut Source<R>) -> Result<(), CliError> {
@@ -422,7 +496,7 @@ impl Import {
             self.take(line, item).await?;
         }
         let last = std::mem::take(&mut self.batch);
-        self.write(&last).await
+        self.write(last).await
     }
 
     async fn take(&mut self, line: u64, item: Item) -> Result<(), CliError> {
@@ -476,18 +550,24 @@ impl Import {
             origin: number,
         };
         if let Some(full) = self.batch.push(write) {
-            self.write(&full).await?;
+            self.write(full).await?;
         }
         self.without_value += u64::from(!has_value);
         self.needs_values &= !has_value;
         Ok(())
     }
 
-    async fn write(&mut self, batch: &Batch<u64>) -> Result<(), CliError> {
+    async fn write(&mut self, mut batch: Batch<u64>) -> Result<(), CliError> {
         if self.needs_values && self.without_value > 0 {
             return Err(CliError::failed(
                 "no key has a value: run etcdctl without --keys-only, or use --format etcd if all values are empty",
             ));
+        }
+        if self.args.skip_unchanged && !self.args.dry_run {
+            self.unchanged += preview::skip_unchanged(self.session, &mut batch).await?;
+        }
+        if batch.writes().is_empty() {
+            return Ok(());
         }
         let count = |write: &Write<u64>, result| {
             let KeyResult::TooLarge(why) = result else {
@@ -499,11 +579,17 @@ impl Import {
                 warn(&format!("not imported: {}: {why}", described(write)));
             }
         };
-        if let Some(preview) = &mut self.preview {
-            return preview.add(batch, count).await;
-        }
-        self.writer.write(batch, count).await.map_err(|BatchError { first, last, error }| {
-            let error = match Shortage::of_error(&error) {
+        let (writer, undo) = match &mut self.sink {
+            Sink::Check(check) => return check.add(&batch, count).await,
+            Sink::Preview(preview) => return preview.add(&batch, count).await,
+            Sink::Cluster { writer, undo } => (writer, undo),
+        };
+        let undo = match undo {
+            Some(undo) => undo,
+            None => undo.insert(Undo::begin(self.session, self.session.revision().await?)),
+        };
+        undo.write(writer, &batch, count).await.map_err(|BatchError { first, last, error }| {
+            let error = match Shortage::of_error(self.session, &error) {
                 Some(Shortage { cause, remedy, .. }) => CliError::Failed(format!(
                     "{cause}: {remedy}. If the input is an export of an earlier revision, do not compact the history before it is in a file"
                 )),
@@ -517,20 +603,24 @@ impl Import {
     }
 
     fn so_far(&self) -> String {
-        let verb = if self.preview.is_some() { "would be" } else { "were" };
+        let verb = if self.args.dry_run { "would be" } else { "were" };
         format!("{} keys {verb} imported", self.imported)
     }
 
     /// Returns an error message if keys were skipped.
     fn too_large(&self) -> Option<String> {
         let oversized = self.oversized;
-        let so_far = self.so_far();
-        (oversized > 0).then(|| {
-            format!(
-                "{oversized} keys are too large for this cluster, and {so_far}: for large values, raise \
-                 limits.max_value_bytes and repeat the import"
-            )
-        })
+        if oversized == 0 {
+            return None;
+        }
+        // Only the server knows the limit of values.
+        if let Sink::Check(_) = self.sink {
+            return Some(format!("{oversized} keys are too large for this cluster: shorten them"));
+        }
+        Some(format!(
+            "{oversized} keys are too large for this cluster, and {}: for large values, raise limits.max_value_bytes and repeat the import",
+            self.so_far()
+        ))
     }
 }
 

@@ -1,4 +1,4 @@
-//! The lines of each dry run, and the comparison of `metcd import --dry-run`.
+//! The lines of each dry run, and the comparison of `metcd import --dry-run` and `--skip-unchanged`.
 
 use std::collections::HashMap;
 
@@ -10,6 +10,7 @@ use super::space::Space;
 use crate::cli::client::Session;
 use crate::cli::io::output::{Format, argument, warn};
 use crate::cli::{CliError, print};
+use crate::client::ClientError;
 
 const CONCURRENT_READS: usize = 16;
 
@@ -46,6 +47,48 @@ struct Content {
     has_lease: bool,
 }
 
+impl Content {
+    fn after(write: &Write<u64>) -> Content {
+        Content {
+            digest: blake3::hash(write.change.value().map_or(&[][..], |value| value)),
+            has_lease: matches!(write.change, Change::Expiring { .. }),
+        }
+    }
+
+    /// Whether a write of this content leaves a key as it is. A TTL gives the key a new lease.
+    fn keeps(self, old: Content) -> bool {
+        self == old && !self.has_lease
+    }
+}
+
+/// Returns the current state of the key of each write. A key above the size limit does not exist.
+async fn read_current(session: &Session, writes: &[Write<u64>]) -> Result<Vec<Option<Content>>, ClientError> {
+    // A stale read would skip a changed key.
+    let client = session.client.clone().with_serializable_reads(false);
+    let read = async |write: &Write<u64>| {
+        if write.check_key().is_err() {
+            return Ok::<_, ClientError>(None);
+        }
+        Ok(client.get(&write.key).await?.map(|kv| Content {
+            digest: blake3::hash(&kv.value),
+            has_lease: kv.lease.is_some(),
+        }))
+    };
+    let mut found = Vec::new();
+    for part in writes.chunks(CONCURRENT_READS) {
+        found.extend(try_join_all(part.iter().map(&read)).await?);
+    }
+    Ok(found)
+}
+
+/// Drops the writes that would leave their key as it is, and returns their number.
+pub(super) async fn skip_unchanged(session: &Session, batch: &mut Batch<u64>) -> Result<u64, ClientError> {
+    let count = batch.writes().len();
+    let mut current = read_current(session, batch.writes()).await?.into_iter();
+    batch.retain(|write| !current.next().flatten().is_some_and(|old| Content::after(write).keeps(old)));
+    Ok((count - batch.writes().len()) as u64)
+}
+
 #[derive(Default, Serialize)]
 pub(super) struct Counts {
     pub(super) created: u64,
@@ -58,6 +101,7 @@ pub(super) struct Counts {
 /// Takes the place of the writer in a dry run of an import.
 pub(super) struct Preview {
     session: Session,
+    skips_unchanged: bool,
     /// The earlier entries, because the input can repeat a key.
     planned: HashMap<blake3::Hash, Content>,
     pub(super) space: Space,
@@ -65,9 +109,10 @@ pub(super) struct Preview {
 }
 
 impl Preview {
-    pub(super) async fn new(session: &Session) -> Preview {
+    pub(super) async fn new(session: &Session, skips_unchanged: bool) -> Preview {
         Preview {
             session: session.clone(),
+            skips_unchanged,
             planned: HashMap::new(),
             space: Space::read(session).await,
             counts: Counts::default(),
@@ -76,41 +121,30 @@ impl Preview {
 
     /// Prints the effects of a batch, and reports the expected results.
     pub(super) async fn add(&mut self, batch: &Batch<u64>, mut report: impl FnMut(&Write<u64>, KeyResult)) -> Result<(), CliError> {
-        let mut writes = Vec::new();
-        for write in batch.writes() {
-            match write.check_key() {
-                Ok(()) => writes.push(write),
-                Err(why) => report(write, KeyResult::TooLarge(why)),
+        let found = read_current(&self.session, batch.writes()).await?;
+        for (write, current) in batch.writes().iter().zip(found) {
+            if let Err(why) = write.check_key() {
+                report(write, KeyResult::TooLarge(why));
+                continue;
             }
-        }
-        for part in writes.chunks(CONCURRENT_READS) {
-            let found = try_join_all(part.iter().map(|write| self.session.client.get(&write.key))).await?;
-            for (write, current) in part.iter().zip(found) {
-                let current = current.map(|kv| Content {
-                    digest: blake3::hash(&kv.value),
-                    has_lease: kv.lease.is_some(),
-                });
-                self.compare(write, current)?;
-                report(write, KeyResult::Written);
-            }
+            self.compare(write, current)?;
+            report(write, KeyResult::Written);
         }
         Ok(())
     }
 
     fn compare(&mut self, write: &Write<u64>, current: Option<Content>) -> Result<(), CliError> {
-        let value = write.change.value().cloned().unwrap_or_default();
-        // An import also writes unchanged values.
-        self.space.add(&write.key, Some(&value));
-        let new = Content {
-            digest: blake3::hash(&value),
-            has_lease: matches!(write.change, Change::Expiring { .. }),
-        };
-        let Some(old) = self.planned.insert(blake3::hash(&write.key), new).or(current) else {
+        let new = Content::after(write);
+        let old = self.planned.insert(blake3::hash(&write.key), new).or(current);
+        let is_unchanged = old.is_some_and(|old| new.keeps(old));
+        if !(is_unchanged && self.skips_unchanged) {
+            self.space.add(&write.key, write.change.value().map(|value| &value[..]));
+        }
+        let Some(old) = old else {
             self.counts.created += 1;
             return Effect::Create.print(&self.session, &write.key);
         };
-        // A TTL gives the key a new lease.
-        if old == new && !new.has_lease {
+        if is_unchanged {
             self.counts.unchanged += 1;
             return Ok(());
         }

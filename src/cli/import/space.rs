@@ -6,12 +6,17 @@
 
 use std::collections::BTreeMap;
 
+use serde::Deserialize;
+use serde_json::Value;
+
 use super::batch::Batch;
 use crate::api::http::ops::responses::Status;
 use crate::cli::admin::du;
 use crate::cli::client::Session;
+use crate::cli::client::advice::with_flags;
 use crate::cli::io::output::{argument, size, warn};
 use crate::client::ClientError;
+use crate::config::quoting::quota_arguments;
 use crate::config::units::format_size;
 use crate::state::compression::min_stored_len;
 use crate::state::usage::{UsageQuery, child_len};
@@ -19,6 +24,10 @@ use crate::v1::usage::Usage;
 
 /// Counted for each version, in addition to its key and value.
 const VERSION_BYTES: u64 = 64;
+/// Bounds the memory for a quota per child. Further children are left to the server.
+const MAX_COUNTERS: usize = 100_000;
+/// A member measures its memory and its disk at intervals, so it can accept an import that exceeds the free space by this much.
+const UNMEASURED_BYTES: u64 = 16 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Scope {
@@ -43,6 +52,8 @@ struct Growth {
     total_bytes: u64,
     /// The total after the last put. A limit rejects no deletion.
     needed_bytes: u64,
+    /// The last transaction of an import. The store accepts it as long as it is below its limit before.
+    last_bytes: u64,
 }
 
 #[derive(Debug, Default, Clone, Copy)]
@@ -61,18 +72,38 @@ pub(in crate::cli) struct Shortage {
     pub(in crate::cli) can_compaction_help: bool,
 }
 
+/// The field `shortage` of an error or a status.
+#[derive(Deserialize)]
+struct Reported {
+    limit: String,
+    cause: String,
+    remedy: String,
+}
+
 impl Shortage {
     /// Recognizes a rejected write, and drops the server's advice to compact the history.
-    pub(in crate::cli) fn of_error(error: &ClientError) -> Option<Shortage> {
+    pub(in crate::cli) fn of_error(session: &Session, error: &ClientError) -> Option<Shortage> {
         let problem = error.problem()?;
         if problem.code != "quota_exceeded" {
             return None;
         }
-        Some(Shortage::of_rejection(&problem.detail))
+        let field = session.client.shortage_of(error).unwrap_or_default();
+        Some(Shortage::of_rejection(&problem.detail, &field, &session.flags))
     }
 
-    fn of_rejection(detail: &str) -> Shortage {
-        // Each release puts its advice after the last colon. The advice for `limits.min_free_disk` is harmless.
+    fn of_rejection(detail: &str, field: &Value, flags: &str) -> Shortage {
+        let Ok(Reported { limit, cause, remedy }) = Reported::deserialize(field) else {
+            return Shortage::of_older_server(detail);
+        };
+        Shortage {
+            cause: format!("{cause} (quota_exceeded)"),
+            remedy: with_flags(remedy, flags),
+            can_compaction_help: limit != "disk",
+        }
+    }
+
+    fn of_older_server(detail: &str) -> Shortage {
+        // Each release before 0.7.0 puts its advice after the last colon. The advice for `limits.min_free_disk` is harmless.
         let (cause, advice) = detail.rsplit_once(": ").unwrap_or((detail, "add space"));
         let can_compaction_help = advice.contains("compact");
         let remedy = match can_compaction_help {
@@ -101,8 +132,10 @@ impl Shortage {
 #[derive(Default)]
 pub(in crate::cli) struct Space {
     limits: Vec<Limit>,
-    /// The reason why the member already rejects puts.
-    rejection: Option<String>,
+    /// The reason why the member already rejects puts, and its field `shortage`.
+    rejection: Option<(String, Value)>,
+    /// The writes follow without a request for this prediction, so only a certain rejection counts, and unknown limits cause no warning.
+    is_for_import: bool,
     has_puts: bool,
     free_memory_bytes: Option<u64>,
     free_disk_bytes: Option<u64>,
@@ -112,7 +145,25 @@ pub(in crate::cli) struct Space {
 
 impl Space {
     pub(in crate::cli) async fn read(session: &Session) -> Space {
-        let mut space = Space::default();
+        Space::default().with_limits(session).await
+    }
+
+    pub(super) async fn read_for_import(session: &Session) -> Space {
+        let space = Space {
+            is_for_import: true,
+            ..Space::default()
+        };
+        space.with_limits(session).await
+    }
+
+    fn warn_of_unknown(&self, text: &str) {
+        if !self.is_for_import {
+            warn(text);
+        }
+    }
+
+    async fn with_limits(self, session: &Session) -> Space {
+        let mut space = self;
         match session.client.quotas().await {
             Ok(listed) => space.limits.extend(listed.quotas.iter().map(|quota| Limit {
                 scope: if quota.per_child { Scope::EachChild } else { Scope::Prefix },
@@ -123,10 +174,11 @@ impl Space {
             })),
             // A release without quotas.
             Err(error) if error.problem().is_some_and(|problem| problem.status == 404) => {}
-            Err(error) => warn(&format!("warning: the quotas are not checked: {error}")),
+            Err(error) => space.warn_of_unknown(&format!("warning: the quotas are not checked: {error}")),
         }
         // The status is local, so it follows a linearizable read. Otherwise it could lack a compaction.
         let status = session.client.status().await.map_err(|error| error.to_string());
+        let field = status.as_ref().map(|status| status["shortage"].clone()).unwrap_or_default();
         match status.and_then(|status| serde_json::from_value::<Status>(status).map_err(|error| error.to_string())) {
             Ok(status) => {
                 space.free_memory_bytes = status.free_memory_bytes;
@@ -134,7 +186,7 @@ impl Space {
                 let max_bytes = status.store.max_bytes.unwrap_or(0);
                 // The limit of the store has a more precise remedy.
                 if max_bytes == 0 || status.store.bytes < max_bytes {
-                    space.rejection = status.writes_refused;
+                    space.rejection = status.writes_refused.map(|reason| (reason, field));
                 }
                 if max_bytes > 0 {
                     space.limits.push(Limit {
@@ -146,7 +198,7 @@ impl Space {
                     });
                 }
             }
-            Err(error) => warn(&format!("warning: limits.max_store_bytes is not checked: {error}")),
+            Err(error) => space.warn_of_unknown(&format!("warning: limits.max_store_bytes is not checked: {error}")),
         }
         space
     }
@@ -159,12 +211,29 @@ impl Space {
         }
     }
 
+    /// Adds a transaction of an import, which can be its last.
+    pub(super) fn add_import<T>(&mut self, batch: &Batch<T>) {
+        let before = self.growth_of_store().map_or(0, |growth| growth.total_bytes);
+        self.add_batch(batch);
+        if let Some(growth) = self.growth_of_store() {
+            growth.last_bytes = growth.total_bytes - before;
+        }
+    }
+
+    fn growth_of_store(&mut self) -> Option<&mut Growth> {
+        let store = self.limits.iter_mut().find(|limit| limit.scope == Scope::Store)?;
+        store.growth.values_mut().next()
+    }
+
     /// Adds a put, or without a value, a deletion.
     pub(in crate::cli) fn add(&mut self, key: &[u8], value: Option<&[u8]>) {
         self.has_puts |= value.is_some();
         self.stored_bytes += value.map_or(0, |value| (key.len() + min_stored_len(value)) as u64 + VERSION_BYTES);
         for limit in self.limits.iter_mut().filter(|limit| key.starts_with(&limit.prefix)) {
             let counter = limit.counter_of(key).to_vec();
+            if limit.growth.len() >= MAX_COUNTERS && !limit.growth.contains_key(&counter) {
+                continue;
+            }
             let growth = limit.growth.entry(counter).or_default();
             growth.total_bytes += (key.len() + value.unwrap_or_default().len()) as u64 + VERSION_BYTES;
             if value.is_some() {
@@ -190,8 +259,12 @@ impl Space {
         for limit in &self.limits {
             found.extend(self.shortage_of(limit, session).await);
         }
-        if self.has_puts {
-            found.extend(self.rejection.as_deref().map(Shortage::of_rejection));
+        // The member itself rejects the first write of an import, unless it has recovered.
+        if self.has_puts
+            && !self.is_for_import
+            && let Some((reason, field)) = &self.rejection
+        {
+            found.push(Shortage::of_rejection(reason, field, &session.flags));
         }
         if self.rejection.is_none() {
             let of_memory = self.shortage_of_machine(self.free_memory_bytes, "memory", "add memory");
@@ -209,12 +282,17 @@ impl Space {
 
     fn shortage_of_machine(&self, free_bytes: Option<u64>, resource: &str, remedy: &str) -> Option<Shortage> {
         let free_bytes = free_bytes.filter(|free_bytes| *free_bytes < self.stored_bytes)?;
+        let cause = format!(
+            "the writes need at least {} of {resource}, and the member has {} for them",
+            size(self.stored_bytes),
+            size(free_bytes)
+        );
+        if self.is_for_import && self.stored_bytes - free_bytes <= UNMEASURED_BYTES {
+            warn(&format!("warning: {cause}: {remedy}"));
+            return None;
+        }
         Some(Shortage {
-            cause: format!(
-                "the writes need at least {} of {resource}, and the member has {} for them (quota_exceeded)",
-                size(self.stored_bytes),
-                size(free_bytes)
-            ),
+            cause: format!("{cause} (quota_exceeded)"),
             remedy: remedy.to_owned(),
             can_compaction_help: false,
         })
@@ -227,7 +305,7 @@ impl Space {
         if suspects.is_empty() {
             return None;
         }
-        let usage = limit.usage(session).await;
+        let usage = limit.usage(self, session).await;
         let used = |counter: &[u8]| usage.get(counter).copied().unwrap_or_default();
         suspects.retain(|(counter, growth)| !limit.admits(used(counter).bytes, growth));
         // The new limit leaves other clients the free space that they have now, and at least a tenth of the old limit.
@@ -261,12 +339,12 @@ impl Limit {
     }
 
     fn admits(&self, used_bytes: u64, growth: &Growth) -> bool {
-        if growth.needed_bytes == 0 {
+        if growth.needed_bytes <= growth.last_bytes {
             return true;
         }
         match self.scope {
             // A store at its limit rejects the puts of all clients.
-            Scope::Store => used_bytes + growth.needed_bytes < self.max_bytes,
+            Scope::Store => used_bytes + growth.needed_bytes - growth.last_bytes < self.max_bytes,
             Scope::Prefix | Scope::EachChild => used_bytes + growth.needed_bytes <= self.max_bytes,
         }
     }
@@ -290,7 +368,7 @@ impl Limit {
     }
 
     /// Returns a lower bound of the usage of each counter.
-    async fn usage(&self, session: &Session) -> BTreeMap<Vec<u8>, Used> {
+    async fn usage(&self, space: &Space, session: &Session) -> BTreeMap<Vec<u8>, Used> {
         let query = UsageQuery {
             prefix: self.prefix.clone(),
             depth: usize::from(self.scope == Scope::EachChild),
@@ -306,7 +384,7 @@ impl Limit {
             };
             return BTreeMap::from([(self.prefix.clone(), used)]);
         }
-        let scanned = scanned.inspect_err(|error| warn(&format!("warning: a quota per child is not checked: {error}")));
+        let scanned = scanned.inspect_err(|error| space.warn_of_unknown(&format!("warning: a quota per child is not checked: {error}")));
         let mut counters = BTreeMap::<Vec<u8>, Used>::new();
         for entry in scanned.iter().flat_map(|usage| &usage.entries) {
             let used = counters.entry(self.counter_of(&entry.name.bytes()).to_vec()).or_default();
@@ -331,15 +409,13 @@ impl Limit {
 
     fn remedy(&self, bytes: u64, flags: &str) -> String {
         let unit = if bytes < 10 << 20 { 1 << 10 } else { 1 << 20 };
-        let max = format_size((bytes + 1).next_multiple_of(unit));
-        let scope = match self.scope {
-            Scope::Store => return format!("restart each member with limits.max_store_bytes of {max} if its memory and disk suffice"),
-            Scope::Prefix => "",
-            Scope::EachChild => " --per-child",
-        };
-        let separator = if self.prefix.starts_with(b"-") { " --" } else { "" };
-        let prefix = argument(&self.prefix);
-        format!("run `metcd{flags} quota set{scope}{separator} {prefix} {max}` as an administrator")
+        let max_bytes = (bytes + 1).next_multiple_of(unit);
+        if self.scope == Scope::Store {
+            let max = format_size(max_bytes);
+            return format!("restart each member with limits.max_store_bytes of {max} if its memory and disk suffice");
+        }
+        let arguments = quota_arguments(&self.prefix, self.scope == Scope::EachChild, max_bytes);
+        format!("run `metcd{flags} quota set {arguments}` as an administrator")
     }
 }
 
@@ -348,8 +424,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn full_memory_needs_memory_instead_of_a_higher_limit() {
-        let shortage = Shortage::of_rejection("the store has filled the memory: delete keys and compact the history, or add memory");
-        assert_eq!(shortage.remedy, "add memory");
+    fn the_fields_decide_and_not_the_wording() {
+        let field = serde_json::json!({"limit": "a_new_limit", "cause": "full: very", "remedy": "run `metcd quota list`"});
+        let shortage = Shortage::of_rejection("full: very: compact the history: now", &field, " --local");
+        assert_eq!(shortage.cause, "full: very (quota_exceeded)");
+        assert_eq!(shortage.remedy, "run `metcd --local quota list`");
+    }
+
+    #[test]
+    fn each_message_of_0_6_0_loses_its_advice_to_compact() {
+        let free = "find the largest prefixes with `metcd du`, then delete keys and compact the history";
+        let raise = "add space or raise the limit (for a prefix, with metcd quota set)";
+        for (cause, advice, remedy) in [
+            ("the store has filled the memory", &*format!("{free}, or add memory"), "add memory"),
+            ("the store holds 2 bytes", &*format!("{free} to write again"), raise),
+            (
+                "the prefix `a: b` would exceed its quota of 1KiB",
+                "delete keys and compact the history, or raise the quota with `metcd quota set`",
+                raise,
+            ),
+            (
+                "1 bytes are free",
+                "free disk space to resume writes",
+                "free disk space to resume writes",
+            ),
+        ] {
+            let shortage = Shortage::of_rejection(&format!("{cause}: {advice}"), &Value::Null, "");
+            assert_eq!(shortage.cause, format!("{cause} (quota_exceeded)"));
+            assert_eq!(shortage.remedy, remedy);
+        }
     }
 }

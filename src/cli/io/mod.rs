@@ -8,4 +8,5 @@ pub(super) mod paths;
 pub(super) mod process;
 pub(crate) mod remedies;
 pub(super) mod signals;
+mod steps;
 pub(super) mod watchdog;

@@ -16,8 +16,9 @@ use serde::Serialize;
 
 use crate::cli::CliError;
 use crate::cli::io::remedies::name_flags;
+pub(in crate::cli) use crate::config::quoting::{argument, is_unseen};
 pub(in crate::cli) use crate::text::escape::visible;
-use crate::text::escape::{Escape, escaped, is_unsafe, visible_json};
+use crate::text::escape::visible_json;
 
 /// `--output`
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -79,28 +80,6 @@ pub(crate) fn push_key(out: &mut Vec<u8>, key: &[u8]) {
     out.push(b'\n');
 }
 
-/// Quotes bytes as a shell argument. Uses `$'…'` (bash, zsh, ksh) for invisible characters.
-pub(in crate::cli) fn argument(bytes: &[u8]) -> String {
-    let is_plain = |c: char| c.is_alphanumeric() || "-._/:@%+=,".contains(c);
-    let is_seen = |c: char| !c.is_control() && !is_unseen(c);
-    match std::str::from_utf8(bytes) {
-        Ok(text) if !text.is_empty() && text.chars().all(is_plain) => return text.to_owned(),
-        Ok(text) if text.chars().all(is_seen) => return format!("'{}'", text.replace('\'', r"'\''")),
-        Ok(_) | Err(_) => {}
-    }
-    let text = escaped(bytes, |c| match c {
-        '\'' | '\\' => Escape::Backslash,
-        c if !is_seen(c) => Escape::Bytes,
-        _ => Escape::None,
-    });
-    format!("$'{text}'")
-}
-
-/// Returns whether the character is invisible or looks like an ASCII space.
-pub(crate) fn is_unseen(c: char) -> bool {
-    !c.is_control() && (is_unsafe(c) || c.is_whitespace() && !c.is_ascii() || matches!(c, '\u{ad}' | '\u{200c}' | '\u{200d}'))
-}
-
 /// Whether escape sequences may go to stdout: it is a terminal, and `NO_COLOR` is not set.
 pub(crate) fn colours() -> bool {
     let failed = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
@@ -121,6 +100,13 @@ pub(crate) fn print_styled(text: &str) -> Result<(), CliError> {
 /// Prints a line on stderr.
 pub fn warn(text: &str) {
     print_error(&format!("metcd: {}", name_flags(text)));
+}
+
+/// Like [`warn`], but each of several advised commands gets its own line.
+pub(in crate::cli) fn warn_in_steps(text: &str) {
+    for (number, line) in super::steps::lines(&name_flags(text)).iter().enumerate() {
+        print_error(&format!("{} {line}", if number == 0 { "metcd:" } else { " " }));
+    }
 }
 
 /// Prints a line on stderr only if stderr is a terminal.
@@ -262,9 +248,20 @@ pub(in crate::cli) fn one_line(text: &str) -> String {
 impl CliError {
     /// Prints the message, if any, as one line on stderr.
     pub(in crate::cli) fn say(&self) {
-        if !matches!(self, Self::Reported(_) | Self::Interrupted(_) | Self::ReaderGone) {
+        if !self.is_silent() {
             warn(&one_line(&self.to_string()));
         }
+    }
+
+    /// Like [`say`](Self::say), but each of several advised commands gets its own line. The error of a server stays one line of its log.
+    pub(in crate::cli) fn say_in_steps(&self) {
+        if !self.is_silent() {
+            warn_in_steps(&one_line(&self.to_string()));
+        }
+    }
+
+    fn is_silent(&self) -> bool {
+        matches!(self, Self::Reported(_) | Self::Interrupted(_) | Self::ReaderGone)
     }
 }
 

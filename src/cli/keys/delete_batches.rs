@@ -2,6 +2,7 @@
 
 use crate::cli::CliError;
 use crate::cli::client::Session;
+use crate::cli::client::args::prefix_flag;
 use crate::client::{ClientError, Deleted, ListOptions, Range};
 use crate::state::command::KeySpan;
 
@@ -22,11 +23,16 @@ fn is_too_large(error: &ClientError) -> bool {
 }
 
 /// Adds the remedy to the error of an atomic delete.
-pub(crate) fn with_remedy(error: ClientError) -> CliError {
+pub(crate) fn with_remedy(error: ClientError, prefix: &[u8]) -> CliError {
     match is_too_large(&error) {
         true => CliError::Failed(format!("{error}: add --batches to delete the keys in several revisions")),
-        false => error.into(),
+        false => with_prefix(error, prefix),
     }
+}
+
+/// The server does not repeat the prefix in the command that it advises.
+fn with_prefix(error: ClientError, prefix: &[u8]) -> CliError {
+    CliError::from(error).map_message(|message| message.replace("--prefix P ", &format!("{} ", prefix_flag(prefix))))
 }
 
 /// Deletes the keys of a prefix in key order. Returns their number with the last revision, and the first revision that deleted keys.
@@ -41,10 +47,13 @@ pub(crate) async fn delete(session: &Session, prefix: &[u8]) -> Result<(Deleted,
             let first_revision = first_revision.unwrap_or(last.revision);
             Ok((Deleted { deleted: total, ..last }, first_revision))
         }
-        Err(error) if total == 0 => Err(error.into()),
-        Err(error) => Err(CliError::from(error.clone()).reworded(format!(
-            "{error}: at least {total} keys were deleted, repeat the command for the rest"
-        ))),
+        Err(error) if total == 0 => Err(with_prefix(error, prefix)),
+        Err(error) => {
+            let error = with_prefix(error, prefix);
+            Err(error.reworded(format!(
+                "{error}: at least {total} keys were deleted, repeat the command for the rest"
+            )))
+        }
     }
 }
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 use clap::{ArgGroup, Args};
 use similar::TextDiff;
 
-use super::kv::{shortened, similar_key_hint};
+use super::kv::shortened;
+use super::missing::{self, Lookup};
 use crate::backup::{Target, format_time};
 use crate::cli::backup::online::args::{OnlineArgs, requires_prefix};
 use crate::cli::backup::online::moment::revision_of_key_at;
@@ -112,7 +113,7 @@ pub(crate) async fn log(session: &Session, args: &LogArgs) -> Result<(), CliErro
 
 async fn no_history(session: &Session, keys: &Keys<'_>) -> CliError {
     let what = match keys {
-        Keys::One(typed) => session.key_as_typed(bytes(typed)) + &similar_key_hint(session, bytes(typed)).await,
+        Keys::One(typed) => session.key_as_typed(bytes(typed)) + &missing::hint(session, bytes(typed), Lookup::History).await,
         Keys::Prefix(typed) => format!("the prefix {}", session.key_as_typed(bytes(typed))),
     };
     let note = compaction_note(session).await.map(|note| format!(": {note}"));
@@ -171,7 +172,11 @@ pub(crate) async fn diff(session: &Session, args: &DiffArgs) -> Result<(), CliEr
     let key = key(&args.key)?;
     let (from, to) = (at(session, key, Some(args.from)).await?, at(session, key, args.to).await?);
     if from.is_none() && to.is_none() {
-        let (typed, hint) = (session.key_as_typed(key), similar_key_hint(session, key).await);
+        let hint = match missing::prefix_hint(session, key, Lookup::History).await {
+            Some(hint) => format!(" ({hint} with metcd log)"),
+            None => missing::hint(session, key, Lookup::History).await,
+        };
+        let typed = session.key_as_typed(key);
         return Err(CliError::NotMet(format!("{typed} did not exist at either revision{hint}")));
     }
     if session.format == Format::Json {
@@ -222,6 +227,28 @@ async fn at(session: &Session, key: &[u8], revision: Option<u64>) -> Result<Opti
     Err(failed.into())
 }
 
+async fn no_change_before(session: &Session, key: &[u8], time_ms: u64) -> CliError {
+    let typed = session.key_as_typed(key);
+    let separator = if key.starts_with(b"-") { "-- " } else { "" };
+    let other_source = format!("specify a --revision from `metcd log {separator}{typed}`, or use a backup");
+    let options = HistoryOptions {
+        limit: Some(1),
+        keys_only: true,
+        ..HistoryOptions::default()
+    };
+    let is_key = session
+        .client
+        .key_history(key, &options)
+        .await
+        .is_ok_and(|page| !page.changes.is_empty());
+    let remedy = match is_key {
+        true => other_source,
+        false => missing::prefix_hint(session, key, Lookup::History).await.unwrap_or(other_source),
+    };
+    let time = format_time(time_ms);
+    CliError::Failed(format!("the history has no change of {typed} at or before {time}: {remedy}"))
+}
+
 /// Restores a single key.
 pub(crate) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(), CliError> {
     let Some(typed) = &args.key else {
@@ -232,18 +259,18 @@ pub(crate) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
     let key = key(typed)?;
     let revision = match args.online.target() {
         Target::Revision(revision) => revision,
-        Target::Time(time_ms) => revision_of_key_at(session, key, time_ms).await?.ok_or_else(|| {
-            CliError::Failed(format!(
-                "the history has no change of {} at or before {}: specify a --revision from `metcd log KEY`, or use a backup",
-                session.key_as_typed(key),
-                format_time(time_ms)
-            ))
-        })?,
+        Target::Time(time_ms) => match revision_of_key_at(session, key, time_ms).await? {
+            Some(revision) => revision,
+            None => return Err(no_change_before(session, key, time_ms).await),
+        },
         Target::Latest => return Err(CliError::usage("specify --revision or --at")),
     };
     args.online.note_relative_time(revision);
     let Some(old) = at(session, key, Some(revision)).await? else {
-        let (typed, hint) = (session.key_as_typed(key), similar_key_hint(session, key).await);
+        let (typed, hint) = (
+            session.key_as_typed(key),
+            missing::hint(session, key, Lookup::Keys(Some(revision))).await,
+        );
         return Err(CliError::NotMet(format!("{typed} did not exist at revision {revision}{hint}")));
     };
     let now = at(session, key, None).await?;
@@ -280,7 +307,7 @@ pub(crate) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
         ..PutOptions::default()
     };
     let put = session.client.put_with(key, old.value, &options).await;
-    let put = put.map_err(|error| match Shortage::of_error(&error) {
+    let put = put.map_err(|error| match Shortage::of_error(session, &error) {
         Some(shortage) => no_space::for_key(session, &args.online, revision, &shortage),
         None => error.into(),
     })?;

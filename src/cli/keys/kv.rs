@@ -6,10 +6,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
-use futures_util::future::join_all;
 use rustix::fs::FileType;
 
 use super::list::{list, print_all};
+use super::missing::{self, Lookup};
 use super::{delete_batches, undo};
 use crate::cli::client::Session;
 use crate::cli::client::args::{
@@ -21,8 +21,8 @@ use crate::client::{Condition, GetOptions, KeyValue, ListOptions, PutOptions, Ra
 use crate::config::MAX_VALUE_BYTES;
 use crate::config::units::format_duration;
 
-/// Time limit for finding a similar key to suggest.
-const HINT_TIMEOUT: Duration = Duration::from_millis(500);
+/// Number of missing keys of one `get` for which a hint is looked up.
+const HINTED_KEYS: usize = 4;
 
 /// `metcd put`
 #[derive(Debug, Args)]
@@ -233,7 +233,11 @@ pub(crate) async fn get(session: &Session, args: &GetArgs) -> Result<(), CliErro
         Some(wait) => match session.client.wait(key, args.since, wait).await? {
             Waited::Changed(kv) => Some(kv),
             Waited::Absent => None,
-            Waited::TimedOut => return Err(CliError::NotMet("the key did not change before --wait expired".to_owned())),
+            Waited::TimedOut => {
+                let hint = missing::watch_hint(session, key).await;
+                let hint = hint.map(|hint| format!(" ({hint} with metcd watch)")).unwrap_or_default();
+                return Err(CliError::NotMet(format!("the key did not change before --wait expired{hint}")));
+            }
         },
         None => {
             let options = GetOptions {
@@ -244,7 +248,7 @@ pub(crate) async fn get(session: &Session, args: &GetArgs) -> Result<(), CliErro
         }
     };
     let Some(kv) = found else {
-        return Err(no_such_key(session, key).await);
+        return Err(no_such_key(session, key, args.revision).await);
     };
     match session.format {
         Format::Plain => output::value(&kv.value),
@@ -255,7 +259,7 @@ pub(crate) async fn get(session: &Session, args: &GetArgs) -> Result<(), CliErro
 
 /// Reads the keys at one revision and prints them like `ls --values`.
 async fn get_several(session: &Session, keys: &[OsString], mut revision: Option<u64>) -> Result<(), CliError> {
-    let (mut found, mut missing) = (Vec::new(), Vec::new());
+    let (mut found, mut absent) = (Vec::new(), Vec::new());
     for typed in keys {
         let key = key(typed)?;
         let only = Range::Between {
@@ -269,15 +273,24 @@ async fn get_several(session: &Session, keys: &[OsString], mut revision: Option<
         let page = session.client.list(&only, &options).await?;
         revision = revision.or(Some(page.revision));
         if page.kvs.is_empty() {
-            missing.push(session.key_as_typed(key));
+            absent.push(key);
         }
         found.extend(page.kvs);
     }
     print_all(session, true, revision.unwrap_or_default(), found.len() as u64, &found)?;
-    match missing.is_empty() {
-        true => Ok(()),
-        false => Err(CliError::NotMet(format!("no such key: {}", missing.join(", ")))),
+    if absent.is_empty() {
+        return Ok(());
     }
+    let mut names = Vec::new();
+    for (number, key) in absent.into_iter().enumerate() {
+        names.push(session.key_as_typed(key));
+        if number < HINTED_KEYS
+            && let Some(hint) = missing::prefix_hint(session, key, Lookup::Keys(revision)).await
+        {
+            names[number] += &format!(" ({hint})");
+        }
+    }
+    Err(CliError::NotMet(format!("no such key: {}", names.join(", "))))
 }
 
 async fn get_prefix(session: &Session, typed: &OsStr, revision: Option<u64>) -> Result<(), CliError> {
@@ -295,38 +308,9 @@ async fn get_prefix(session: &Session, typed: &OsStr, revision: Option<u64>) -> 
     }
 }
 
-async fn no_such_key(session: &Session, key: &[u8]) -> CliError {
-    let (typed, hint) = (session.key_as_typed(key), similar_key_hint(session, key).await);
+async fn no_such_key(session: &Session, key: &[u8], revision: Option<u64>) -> CliError {
+    let (typed, hint) = (session.key_as_typed(key), missing::hint(session, key, Lookup::Keys(revision)).await);
     CliError::NotMet(format!("no such key: {typed}{hint}"))
-}
-
-/// Suggests an existing key that differs from `key` only by surrounding whitespace or a leading slash. Returns an empty string if there is
-/// none.
-pub(crate) async fn similar_key_hint(session: &Session, key: &[u8]) -> String {
-    if let Some(hint) = wildcard_hint(key) {
-        return format!(" ({hint})");
-    }
-    let trimmed = key.trim_ascii();
-    let slashed = match trimmed.strip_prefix(b"/") {
-        Some(rest) => rest.to_vec(),
-        None => [b"/", trimmed].concat(),
-    };
-    let client = session.client.clone().with_serializable_reads(true).with_timeout(HINT_TIMEOUT);
-    let options = ListOptions {
-        limit: Some(1),
-        keys_only: true,
-        ..ListOptions::default()
-    };
-    // An exact match sorts first among the keys with its prefix.
-    let beginnings = [key.to_vec(), trimmed.to_vec(), slashed];
-    let looks = beginnings.map(|beginning| {
-        let (client, options) = (&client, &options);
-        async move { client.list(&Range::Prefix(beginning), options).await }
-    });
-    let found = join_all(looks).await.into_iter().flatten().flat_map(|page| page.kvs);
-    let bare = |key: &[u8]| key.trim_ascii().strip_prefix(b"/").unwrap_or(key.trim_ascii()).to_vec();
-    let alike = found.map(|kv| kv.key).find(|found| found != key && bare(found) == bare(key));
-    alike.map_or_else(String::new, |found| format!(" (did you mean {}?)", session.key_as_typed(&found)))
 }
 
 pub(crate) async fn del(session: &Session, args: &DelArgs) -> Result<(), CliError> {
@@ -343,7 +327,11 @@ pub(crate) async fn del(session: &Session, args: &DelArgs) -> Result<(), CliErro
                 first_revision = Some(first);
                 deleted
             } else {
-                session.client.delete_range(&range).await.map_err(delete_batches::with_remedy)?
+                session
+                    .client
+                    .delete_range(&range)
+                    .await
+                    .map_err(|error| delete_batches::with_remedy(error, bytes(typed)))?
             };
             warn_of_unmatched_wildcard(&range, deleted.deleted);
             deleted
@@ -352,7 +340,7 @@ pub(crate) async fn del(session: &Session, args: &DelArgs) -> Result<(), CliErro
             let (key, condition) = (key(typed)?, args.if_match.unwrap_or_default());
             match session.client.delete(key, condition).await? {
                 Some(deleted) => deleted,
-                None => return Err(no_such_key(session, key).await),
+                None => return Err(no_such_key(session, key, None).await),
             }
         }
     };

@@ -8,6 +8,7 @@ pub(super) mod kv;
 pub(super) mod lease;
 pub(super) mod list;
 pub(super) mod lock;
+mod missing;
 pub(super) mod txn;
 pub(super) mod undo;
 pub(super) mod watch;

@@ -101,6 +101,11 @@ pub(crate) async fn run(session: &Session, args: &WatchArgs, stop: impl Future<O
         Some(initial) => initial.start().await?,
         None => session.client.watch(options).await?,
     };
+    if let Keys::One(single) = keys
+        && let Some(hint) = super::missing::watch_hint(session, bytes(single)).await
+    {
+        output::warn(&format!("warning: the key does not exist yet: {hint}"));
+    }
     let mut left = args.count.unwrap_or(u64::MAX);
     let (mut runs, mut failed) = (0, 0);
     if session.format == Format::Table && !args.runs_a_command() {

@@ -210,7 +210,7 @@ fn run_interactive(session: &Session, runtime: &Rc<Runtime>) -> Result<(), CliEr
         match execute(session, runtime, &line, ctrl_c()) {
             Ok(Next::Line) => {}
             Ok(Next::Exit) => break,
-            Err(error) => error.say(),
+            Err(error) => error.say_in_steps(),
         }
     }
     if let Some(history) = &history {
@@ -247,7 +247,7 @@ fn run_script(session: &Session, runtime: &Runtime) -> Result<(), CliError> {
             Err(CliError::ReaderGone) => break,
             Err(CliError::Interrupted(signal)) => return Err(CliError::Interrupted(signal)),
             Err(error) => {
-                error.say();
+                error.say_in_steps();
                 first = first.or(Some(error.exit_code()));
             }
         }

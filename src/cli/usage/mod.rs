@@ -9,6 +9,7 @@ pub(super) mod habits;
 pub(super) mod help;
 
 use std::ffi::OsString;
+use std::path::Path;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
@@ -142,6 +143,8 @@ struct ErrorPosition<'a> {
     words: Vec<String>,
     /// The complete invalid argument. clap truncates flags.
     typed: Option<&'a str>,
+    /// The argument after the command is a file or has the name of a snapshot.
+    names_a_file: bool,
 }
 
 impl<'a> ErrorPosition<'a> {
@@ -160,7 +163,10 @@ impl<'a> ErrorPosition<'a> {
             None => level,
         });
         words.extend(after.iter().filter(|arg| !arg.starts_with('-')).map(|arg| arg.to_lowercase()));
+        let operand = args.iter().skip_while(|arg| **arg != level.get_name()).nth(1);
+        let is_file = |arg: &&str| Path::new(arg).is_file() || [".snap", ".db", ".metcd"].iter().any(|end| arg.ends_with(end));
         ErrorPosition {
+            names_a_file: operand.is_some_and(is_file),
             level,
             words,
             typed: after.first().copied(),
@@ -246,9 +252,12 @@ fn by_position(error: &clap::Error, command: &clap::Command, place: &ErrorPositi
         let Some(ContextValue::Strings(missing)) = error.get(ContextKind::InvalidArg) else {
             return None;
         };
-        // `restore` restores a backup in other tools, and an old value in metcd.
         if place.words.first().is_some_and(|word| word == "restore") && missing.iter().any(|name| name.contains("--revision")) {
-            return habits::command(&place.words).map(|usage| format!("did you mean '{}'? metcd {usage}", habits::name(usage)));
+            // `restore` restores a backup in other tools, and an old value in metcd.
+            return match place.names_a_file {
+                true => habits::command(&place.words).map(|usage| format!("did you mean '{}'? metcd {usage}", habits::name(usage))),
+                false => Some("metcd log lists the revisions of a key, and with --prefix, those of a prefix".to_owned()),
+            };
         }
         let from_input = match command.is_no_binary_name_set() {
             true => "",

@@ -38,6 +38,8 @@ mod stages;
 mod tests;
 mod time_of_day;
 
+pub(crate) use quotas::{FREE_PREFIX, RAISE_QUOTA};
+
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::pin::pin;

@@ -14,6 +14,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{NodeShared, ProposeError};
+use crate::config::quoting::quota_arguments;
 use crate::config::units::format_size;
 use crate::state::StateError;
 use crate::state::command::Body;
@@ -66,7 +67,7 @@ impl PrefixQuotas {
         }
         growth
             .exceeded(&self.usage.borrow())
-            .map(|(counter, max_bytes)| message(counter, max_bytes))
+            .map(|(counter, max_bytes)| message(counter, max_bytes, growth.bytes_added_to(counter)))
     }
 
     fn note_rejection(&self, reason: &str) {
@@ -79,16 +80,22 @@ impl PrefixQuotas {
     }
 }
 
+/// Starts the first remedy of a full prefix.
+pub(crate) const RAISE_QUOTA: &str = "raise the quota with ";
+/// Ends the message of a full prefix. The command line of 0.6.0 expects the word `compact` after the last colon.
+pub(crate) const FREE_PREFIX: &str = ", or delete keys and compact the history with `metcd compact --all`";
+
 /// Omits the usage, because the caller may lack the permission to read the prefix.
-fn message(counter: &Counter, max_bytes: u64) -> String {
+fn message(counter: &Counter, max_bytes: u64, added_bytes: u64) -> String {
     let (prefix, max) = (visible(&counter.prefix, false), format_size(max_bytes));
     let quota = match counter.parent() {
         Some(parent) => format!("{max} per child of `{}`", visible(parent, false)),
         None => max,
     };
-    format!(
-        "the prefix `{prefix}` would exceed its quota of {quota}: delete keys and compact the history, or raise the quota with `metcd quota set`"
-    )
+    let enough = max_bytes.max(added_bytes).saturating_mul(2);
+    let enough = enough.checked_next_multiple_of(1 << 10).unwrap_or(enough);
+    let set = quota_arguments(counter.parent().unwrap_or(&counter.prefix), counter.parent().is_some(), enough);
+    format!("the prefix `{prefix}` would exceed its quota of {quota}: {RAISE_QUOTA}`metcd quota set {set}`{FREE_PREFIX}")
 }
 
 impl NodeShared {

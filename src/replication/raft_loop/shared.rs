@@ -39,7 +39,7 @@ const CONFIRM_CUT_OFF: Duration = Duration::from_millis(500);
 /// The threshold of the warning, equal to that of the alert in `config/prometheus`.
 const NEARLY_FULL_PERCENT: u64 = 80;
 /// The remedy for a full store.
-const FREE_SPACE: &str = "find the largest prefixes with `metcd du`, then delete keys and compact the history";
+const FREE_SPACE: &str = "find the largest prefixes with `metcd du`, then delete keys and compact the history with `metcd compact --all`";
 
 /// The warning for [`StorageQuota::is_disk_too_small`].
 pub(crate) const DISK_TOO_SMALL: &str = "the disk is too small for a snapshot of the keys, so the log will fill it: enlarge the disk";
@@ -433,7 +433,7 @@ impl StorageQuota {
         let max = self.max_store_bytes;
         if max > 0 && bytes >= max {
             return Some(format!(
-                "the store holds {bytes} bytes and limits.max_store_bytes is {max}: {FREE_SPACE} to write again"
+                "the store holds {bytes} bytes and limits.max_store_bytes is {max}: {FREE_SPACE}"
             ));
         }
         let memory = self.memory();

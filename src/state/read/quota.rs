@@ -141,6 +141,11 @@ impl Growth {
         self.exceeded_with(usage, 0)
     }
 
+    /// Returns the bytes that the command adds to a counter.
+    pub(crate) fn bytes_added_to(&self, counter: &Counter) -> u64 {
+        self.added.get(counter).map_or(0, |added| added.bytes)
+    }
+
     /// Returns whether a newer `usage` is unnecessary for [`exceeded`](Self::exceeded). That is the case far from the limits, even if all
     /// uncounted writes went to these counters, and beyond a limit without a new compaction.
     pub fn is_decided_by(&self, usage: &QuotaUsage) -> bool {

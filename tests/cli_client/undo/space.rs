@@ -1,8 +1,9 @@
 //! Restores that meet a limit of space. Each test follows the printed advice.
 
-use super::{Fault, Source, TXN, assert_result, command, enable_auth, prepare, proxy, restore, result_of, revision_of, values};
+use super::{Fault, Source, TXN, assert_result, command, enable_auth, port_of, prepare, proxy, restore, result_of, revision_of, values};
 use crate::import::imports;
-use crate::support::{Server, advised_commands, as_printed, free_port, metcd, run, succeeds};
+use crate::program::request;
+use crate::support::{Server, advised_commands, as_printed, free_port, is_one_error, metcd, run, succeeds, until};
 
 /// The state before an accident.
 struct Good {
@@ -30,6 +31,7 @@ fn rejected(server: &Server, source: &[&str]) -> String {
     let result = restore(source, &server.url, &[]);
     assert_result(&result, 1, &[], "Nothing was written");
     assert_eq!(revision_of(server), before);
+    assert!(is_one_error(&result.0.stderr), "{}", result.0.stderr);
     result.0.stderr
 }
 
@@ -73,6 +75,7 @@ fn the_advised_quotas_suffice_for_the_restore_and_for_other_writers() {
     prepare(&server, &["quota set app/ 100KiB --per-child", "quota set app/a/0 150KiB"]);
     let error = rejected(&server, &["restore", &good.flag]);
     assert!(!error.contains("Alternatively"), "a compaction would not suffice: {error}");
+    assert!(advised_commands(&error)[0].contains(" quota set "), "{error}");
     assert!(error.contains("history.retain") && error.contains("snapshot save"), "{error}");
     follow(&error, &[]);
     assert_result(&restore(&["restore", &good.flag], &server.url, &[]), 0, &[("written", 150)], "");
@@ -125,7 +128,8 @@ fn a_limit_that_appears_during_a_restore_gets_the_same_advice() {
     set_quota.env("METCD_ENDPOINTS", &server.url);
     let fault = Fault::Before(TXN, Box::new(move || drop(succeeds(&mut set_quota))));
     let result = restore(&["restore", &good.flag], &proxy(&server, fault), &[]);
-    assert_result(&result, 1, &[], "0 keys written and 0 deleted. Do not compact");
+    assert_result(&result, 1, &[], "0 keys written and 0 deleted.\n  To make space");
+    assert!(result.0.stderr.contains("Do not compact") && !result.0.stderr.contains("--all"));
     follow(alternative(&result.0.stderr), &[]);
     assert!(values(&server) == good.values);
 }
@@ -218,4 +222,63 @@ fn a_single_value_can_fill_the_store_and_a_repetition_keeps_its_moment() {
         "{}",
         done.stderr
     );
+}
+
+#[test]
+fn each_command_in_the_error_of_a_full_prefix_makes_space() {
+    let server = Server::start();
+    let value = "v".repeat(1500);
+    for (prefix, scope) in [("app/", &[][..]), ("-it's: a/", &["--per-child"])] {
+        for remedy in ["quota set", "compact"] {
+            let key = format!("{prefix}child/{remedy}");
+            server.ok(&["compact", "--all"]);
+            server.ok(&[&["quota", "set"], scope, &["--", prefix, "2KiB"]].concat());
+            server.ok(&["put", "--", &key, &value]);
+            server.ok(&["del", "--", &key]);
+            let error = server.fails(1, &["--endpoints", &server.url, "put", "--", &key, &value]);
+            let [raise, compact] = advised_commands(&error)[..] else {
+                panic!("{error}")
+            };
+            succeeds(&mut as_printed(if remedy == "compact" { compact } else { raise }, "/".as_ref()));
+            server.ok(&["put", "--", &key, &value]);
+            server.ok(&["del", "--", &key]);
+        }
+    }
+}
+
+#[test]
+fn the_commands_in_the_error_of_a_full_store_make_space() {
+    let server = Server::start_with(&["--set=limits.max_store_bytes=1MiB"]);
+    assert_eq!(server.metcd_with(&["put", "a", "-"], &vec![b'v'; 1_100_000]).code, 0);
+    server.ok(&["del", "a"]);
+    follow(&server.fails(1, &["--endpoints", &server.url, "put", "b", "v"]), &[]);
+    server.ok(&["put", "b", "v"]);
+}
+
+#[test]
+fn each_rejection_has_its_cause_and_a_harmless_remedy_in_fields() {
+    let full = Server::start_with(&["--set=limits.max_store_bytes=1MiB"]);
+    assert_eq!(full.metcd_with(&["put", "a", "-"], &vec![b'v'; 1_100_000]).code, 0);
+    let limited = Server::start();
+    limited.ok(&["quota", "set", "a:", "1"]);
+    let without_disk = Server::start_with(&["--set=limits.min_free_disk=1000TiB"]);
+    until("the disk is measured", || without_disk.metcd(&["put", "a", "v"]).code == 1);
+    for (server, limit) in [(&full, "store"), (&limited, "prefix_quota"), (&without_disk, "disk")] {
+        let body_of = |line, body| -> serde_json::Value {
+            let response = request(port_of(server), line, body).unwrap();
+            serde_json::from_str(&response[response.find('{').unwrap()..]).unwrap()
+        };
+        let problem = body_of("PUT /a:b", "v");
+        let [cause, remedy] = ["cause", "remedy"].map(|field| problem["shortage"][field].as_str().unwrap());
+        assert_eq!(problem["shortage"]["limit"], limit);
+        assert!(problem["detail"].as_str().unwrap().starts_with(cause), "{problem}");
+        assert!(!cause.contains("compact") && !remedy.contains("compact"), "{problem}");
+        let error = server.metcd_with(&["import", "--format=env", "--prefix=a:"], b"b=v").stderr;
+        assert!(error.contains(remedy), "{error}");
+        if limit != "prefix_quota" {
+            assert_eq!(body_of("GET /status", "")["shortage"]["limit"], limit);
+            let error = server.metcd_with(&["import", "--format=env", "--dry-run"], b"b=v").stderr;
+            assert!(error.contains("(quota_exceeded)") && !error.contains("compact"), "{error}");
+        }
+    }
 }

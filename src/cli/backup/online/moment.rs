@@ -13,7 +13,8 @@ use crate::cli::io::output::warn;
 use crate::client::{ClientError, HistoryOptions, KeyValue, ListOptions, Range};
 use crate::config::units::read_duration;
 
-pub(super) const OTHER_SOURCES: &str = "use `metcd snapshot restore` or `metcd backup restore` with --prefix and --into";
+pub(super) const OTHER_SOURCES: &str =
+    "use `metcd snapshot restore FILE --prefix PREFIX --into URL`, or `metcd backup restore BACKUP --prefix PREFIX --into URL`";
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Moment {

@@ -17,7 +17,7 @@ pub(super) const NOTHING_WRITTEN: &str = "Nothing was written";
 fn keep_history(session: &Session, revision: u64) -> String {
     format!(
         "Do not compact the history, because the restore reads it. It also expires (history.retain), so before a delay, keep a copy with \
-         `metcd{} snapshot save FILE`, or export the keys with --revision {revision}",
+         `metcd{} snapshot save revision-{revision}.snap`, or export the keys with --revision {revision}",
         session.flags
     )
 }
@@ -34,18 +34,21 @@ pub(in crate::cli) fn for_key(session: &Session, args: &OnlineArgs, revision: u6
     CliError::Failed(format!(
         "{}. {NOTHING_WRITTEN}. {}. {}",
         shortage.cause,
-        keep_history(session, revision),
-        make_space(shortage, args, revision)
+        make_space(shortage, args, revision),
+        keep_history(session, revision)
     ))
 }
 
 /// `so_far` is a sentence about the earlier writes.
 pub(super) fn for_prefix(cluster: &Cluster<'_>, old: &OldKeys, shortage: &Shortage, so_far: &str) -> CliError {
-    let mut sentences = vec![shortage.cause.clone(), so_far.to_owned()];
+    let mut sentences = vec![
+        shortage.cause.clone(),
+        so_far.to_owned(),
+        make_space(shortage, cluster.args, old.revision),
+    ];
     if old.is_from_history {
         sentences.push(keep_history(&cluster.session, old.revision));
     }
-    sentences.push(make_space(shortage, cluster.args, old.revision));
     if shortage.can_compaction_help {
         sentences.push(match old.is_from_history {
             true => through_snapshot(cluster, old.revision),
@@ -75,18 +78,20 @@ fn through_snapshot(cluster: &Cluster<'_>, revision: u64) -> String {
         restore += " --include-leased";
     }
     let read_history = format!("ls {keys} --count");
-    let commands = [
+    let steps = [
         // After the compaction, this command fails, so that a repetition does not replace the file.
-        read_history.clone(),
-        format!("snapshot save {file}"),
+        ("Check that the history has the keys", read_history.clone()),
+        ("Save it", format!("snapshot save {file}")),
         // If the history still has the revision, then so does the file.
-        read_history,
-        format!("compact {current}"),
-        restore,
+        ("Check it again", read_history),
+        ("Only after the snapshot save, free its space", format!("compact {current}")),
+        ("Restore the keys from the file", restore),
     ];
     format!(
-        "Alternatively, an administrator runs these commands, and stops at an error: {}. After the compaction, the file is the only \
-         copy, so repeat only the last command",
-        commands.map(|command| format!("`metcd{flags} {command}`")).join(", ")
+        "Alternatively, an administrator takes these steps, and stops at an error. {}. After the compaction, the file is the only copy, \
+         so repeat only the last step",
+        steps
+            .map(|(purpose, command)| format!("{purpose}: `metcd{flags} {command}`"))
+            .join(". ")
     )
 }

@@ -125,7 +125,7 @@ fn write(cluster: &Cluster<'_>, plan: &mut Plan<'_>) -> Result<(), CliError> {
             argument(&failure.first.key),
             plan.summary.so_far()
         );
-        if let Some(shortage) = Shortage::of_error(&failure.error) {
+        if let Some(shortage) = Shortage::of_error(&cluster.session, &failure.error) {
             return Err(no_space::for_prefix(cluster, plan.old, &shortage, &format!("The {stopped}")));
         }
         let error = CliError::from(failure.error);

@@ -90,7 +90,7 @@ pub(super) async fn run(session: &Session, args: &LiveArgs, urls: &str) -> Resul
         number = &mut stop => return Err(CliError::Interrupted(number)),
         begun = begin(session, args, source, target, &report) => begun,
     };
-    let mut mirror = begun?;
+    let (mut mirror, start_revision) = begun?;
     let renewals = mirror.leases.clone().keep(mirror.source.clone(), mirror.target.clone());
     let caught_up = tokio::select! {
         never = renewals => match never {},
@@ -101,6 +101,10 @@ pub(super) async fn run(session: &Session, args: &LiveArgs, urls: &str) -> Resul
         Err(error) => Err(error),
     };
     report.end();
+    if result.is_err() {
+        let prefix = args.prefix.as_ref().map(bytes).unwrap_or_default();
+        super::undo::print_command(&session.flags, start_revision, prefix, true);
+    }
     match result {
         Ok(end) => end.tell(session, &mirror),
         Err(error @ (CliError::Failed(_) | CliError::Unauthenticated(_))) => Err(error.reworded(format!("{error}; {}", so_far(&mirror)))),
@@ -116,8 +120,8 @@ fn so_far(mirror: &Mirror) -> String {
     format!("the copy is not complete (at revision {position} of etcd): run the import again to copy the rest")
 }
 
-/// Validates source and target before the first change.
-async fn begin(session: &Session, args: &LiveArgs, mut source: Source, target: Target, report: &Report) -> Result<Mirror, CliError> {
+/// Validates source and target before the first change. Also returns the revision of the target.
+async fn begin(session: &Session, args: &LiveArgs, mut source: Source, target: Target, report: &Report) -> Result<(Mirror, u64), CliError> {
     let prefix = args.prefix.as_ref().map(bytes).unwrap_or_default();
     let span = Span::prefix(prefix);
     let (keys, _) = source.count(&span).await.map_err(Fault::Source)?;
@@ -135,7 +139,7 @@ async fn begin(session: &Session, args: &LiveArgs, mut source: Source, target: T
         ));
     }
     report.begin(keys.cast_unsigned());
-    Ok(Mirror::new(source, target, report.clone(), span, args.delete, there))
+    Ok((Mirror::new(source, target, report.clone(), span, args.delete, there), there.1))
 }
 
 /// Copies all keys. Unless `once` is set, follows changes until `stop` resolves.

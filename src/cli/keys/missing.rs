@@ -1,0 +1,115 @@
+//! Hints for a key that does not exist: a similar key, or the keys that `--prefix` would select.
+
+use std::time::Duration;
+
+use futures_util::future::{join, join_all};
+
+use crate::cli::client::Session;
+use crate::cli::client::args::wildcard_hint;
+use crate::client::{Client, ClientError, HistoryOptions, ListOptions, Range};
+
+/// Time limit of each lookup.
+const TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The place where the command would look with `--prefix`.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Lookup {
+    /// The keys at a revision, or the current keys.
+    Keys(Option<u64>),
+    History,
+}
+
+/// Returns the text that follows the name of a missing key, which is empty without a hint.
+pub(super) async fn hint(session: &Session, key: &[u8], lookup: Lookup) -> String {
+    if let Some(hint) = wildcard_hint(key) {
+        return format!(" ({hint})");
+    }
+    let (similar, mut prefix) = join(similar_key(session, key), prefix_hint(session, key, lookup)).await;
+    // `--prefix` would find the same key, with its trailing whitespace.
+    if similar.as_ref().is_some_and(|found| found.starts_with(key)) {
+        prefix = None;
+    }
+    let similar = similar.map(|found| format!("did you mean {}?", session.key_as_typed(&found)));
+    similar.into_iter().chain(prefix).map(|hint| format!(" ({hint})")).collect()
+}
+
+/// Names `--prefix` if longer keys start with `key`. If that is unknown, a final slash decides.
+pub(super) async fn prefix_hint(session: &Session, key: &[u8], lookup: Lookup) -> Option<String> {
+    let found = has_longer_keys(&hurried(session), key, lookup).await;
+    if !found.unwrap_or(key.ends_with(b"/")) {
+        return None;
+    }
+    let separator = if key.starts_with(b"-") { '=' } else { ' ' };
+    let typed = session.key_as_typed(key);
+    Some(format!(
+        "to select the keys that start with it, use --prefix{separator}{typed} instead"
+    ))
+}
+
+/// Like [`prefix_hint`], for a command that waits for the key. It can exist, or be created later.
+pub(super) async fn watch_hint(session: &Session, key: &[u8]) -> Option<String> {
+    let only = Range::Between {
+        start: Some(key.to_vec()),
+        end: Some([key, b"\0"].concat()),
+    };
+    if hurried(session).count(&only, None).await.ok()?.count > 0 {
+        return None;
+    }
+    prefix_hint(session, key, Lookup::Keys(None)).await
+}
+
+fn hurried(session: &Session) -> Client {
+    session.client.clone().with_serializable_reads(true).with_timeout(TIMEOUT)
+}
+
+fn first_keys(limit: u64, revision: Option<u64>) -> ListOptions {
+    ListOptions {
+        limit: Some(limit),
+        keys_only: true,
+        revision,
+        ..ListOptions::default()
+    }
+}
+
+async fn has_longer_keys(client: &Client, key: &[u8], lookup: Lookup) -> Result<bool, ClientError> {
+    let range = Range::prefix(key);
+    let revision = match lookup {
+        Lookup::Keys(revision) => revision,
+        Lookup::History => {
+            let options = HistoryOptions {
+                limit: Some(1),
+                keys_only: true,
+                ..HistoryOptions::default()
+            };
+            let page = client.history(&range, &options).await?;
+            if page
+                .changes
+                .iter()
+                .flat_map(|change| &change.events)
+                .any(|event| event.kv.key != key)
+            {
+                return Ok(true);
+            }
+            // The last change of a key can be compacted.
+            None
+        }
+    };
+    let page = client.list(&range, &first_keys(2, revision)).await?;
+    Ok(page.kvs.iter().any(|kv| kv.key != key))
+}
+
+/// Returns an existing key that differs from `key` only by surrounding whitespace or a leading slash.
+async fn similar_key(session: &Session, key: &[u8]) -> Option<Vec<u8>> {
+    let trimmed = key.trim_ascii();
+    let slashed = match trimmed.strip_prefix(b"/") {
+        Some(rest) => rest.to_vec(),
+        None => [b"/", trimmed].concat(),
+    };
+    let (client, options) = (&hurried(session), &first_keys(1, None));
+    // An exact match sorts first among the keys with its prefix.
+    let beginnings = [key.to_vec(), trimmed.to_vec(), slashed];
+    let looks = beginnings.map(|beginning| async move { client.list(&Range::Prefix(beginning), options).await });
+    let found = join_all(looks).await.into_iter().flatten().flat_map(|page| page.kvs);
+    let bare = |key: &[u8]| key.trim_ascii().strip_prefix(b"/").unwrap_or(key.trim_ascii()).to_vec();
+    found.map(|kv| kv.key).find(|found| found != key && bare(found) == bare(key))
+}

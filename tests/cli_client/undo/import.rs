@@ -1,0 +1,229 @@
+//! An import of a file writes all of its keys or none, and each partial import can be undone.
+
+use std::io::Write as _;
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::{Command, Stdio};
+
+use super::{enable_auth, prepare, revision_of, values};
+use crate::import::imports;
+use crate::program::{output_of, signal};
+use crate::support::{Done, Server, advised_commands, as_printed, run, succeeds, until};
+
+/// Returns 250 lines for the keys `K000` and up.
+fn lines(line: impl Fn(&str) -> String) -> Vec<String> {
+    (0..250).map(|number| line(&format!("K{number:03}")) + "\n").collect()
+}
+
+fn settings(value: &str) -> String {
+    lines(|name| format!("{name}={value}")).concat()
+}
+
+fn objects(value: &str) -> Vec<String> {
+    lines(|name| format!(r#"{{"key":"app/{name}","value":"{value}"}}"#))
+}
+
+fn with_line_180(mut lines: Vec<String>, line: &str) -> String {
+    lines[179] = format!("{line}\n");
+    lines.concat()
+}
+
+const ENV: [&str; 2] = ["--format=env", "--prefix=app/"];
+
+fn import_file(mut command: Command, flags: &[&str], content: &str) -> Done {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, content).unwrap();
+    run(command.arg("import").arg(file.path()).args(flags), b"")
+}
+
+fn with_token(server: &Server, token: &str) -> Command {
+    let mut command = server.command();
+    command.env("METCD_TOKEN", token);
+    command
+}
+
+#[track_caller]
+fn assert_nothing_imported(done: &Done, why: &str) {
+    let error = &done.stderr;
+    assert!(done.code == 1 && error.contains(why), "{why}: {error}");
+    assert!(error.contains("no keys were imported") && !error.contains("undo"), "{error}");
+}
+
+#[track_caller]
+fn follow_undo(server: &Server, stderr: &str) {
+    let line = stderr.lines().find(|line| line.contains("to undo")).expect(stderr);
+    let command = &line[line.find("metcd restore").unwrap()..];
+    succeeds(as_printed(command, "/".as_ref()).env("METCD_ENDPOINTS", &server.url));
+}
+
+#[test]
+fn an_error_in_a_file_of_any_format_is_found_before_the_first_write() {
+    let server = Server::start();
+    let pairs = || lines(|name| format!("{name}=v"));
+    let exported = lines(|name| format!(r#"{{"key":"{name}","value":"v","create_revision":2,"mod_revision":2,"version":1}}"#));
+    let map = with_line_180(lines(|name| format!(r#""{name}":"v","#)), r#""a":null,"#);
+    let list = format!(r#"{{"revision":2,"count":300,"kvs":[{}]}}"#, objects("v").join(","));
+    for (format, content, why) in [
+        ("env", with_line_180(pairs(), "K179 v"), "line 180"),
+        ("env", with_line_180(pairs(), &format!("{}=v", "k".repeat(5000))), "line 180"),
+        ("properties", with_line_180(pairs(), r"K179=\u12"), "line 180"),
+        ("csv", with_line_180(lines(|name| format!("{name},v")), ",v"), "line 180"),
+        ("json", with_line_180(objects("v"), r#"{"key":"a","valu":"v"}"#), "line 180"),
+        ("metcd", with_line_180(objects("v"), r#"{"key":"","value":"v"}"#), "line 180"),
+        (
+            "etcd",
+            with_line_180(lines(|name| format!(r#"{{"key":"{name}"}}"#)), "{"),
+            "line 18",
+        ),
+        ("json-map", format!("{{{map}\"b\":1}}"), "line 180"),
+        ("json", exported.concat(), "has no end line"),
+        ("json", exported.concat() + r#"{"end":true,"count":251}"#, "expected 251 keys"),
+        ("json", list, "250 of 300 keys"),
+    ] {
+        let preview = import_file(server.command(), &["--format", format, "--dry-run"], &content);
+        assert!(preview.code == 1 && preview.stderr.contains(why), "{format}: {}", preview.stderr);
+        assert_nothing_imported(&import_file(server.command(), &["--format", format], &content), why);
+        assert_eq!(revision_of(&server), "1", "{format}");
+    }
+}
+
+#[test]
+fn a_file_on_standard_input_is_checked_from_its_current_position() {
+    let (server, dir) = (Server::start(), tempfile::tempdir().unwrap());
+    let import = |content: String| {
+        std::fs::write(dir.path().join("file"), format!("a title\n{content}")).unwrap();
+        let mut shell = as_printed("{ read -r title; metcd import --format env; } < file", dir.path());
+        run(shell.env("METCD_ENDPOINTS", &server.url), b"")
+    };
+    assert_nothing_imported(&import(settings("v") + "typo\n"), "line 251");
+    assert_eq!(revision_of(&server), "1");
+    assert_eq!(import(settings("v")).text(), "imported 250 keys\n");
+}
+
+#[test]
+fn a_file_that_exceeds_a_quota_is_imported_after_the_advised_command() {
+    for quota in ["app/", "app/ --per-child"] {
+        let server = Server::start();
+        prepare(&server, &[&format!("quota set {quota} 15KiB")]);
+        let done = import_file(server.command(), &ENV, &settings("v"));
+        assert_nothing_imported(&done, "(quota_exceeded)");
+        assert_eq!(values(&server), "");
+        succeeds(as_printed(advised_commands(&done.stderr)[0], "/".as_ref()).env("METCD_ENDPOINTS", &server.url));
+        assert_eq!(import_file(server.command(), &ENV, &settings("v")).code, 0);
+    }
+}
+
+#[test]
+fn the_last_transaction_of_a_file_can_fill_the_store() {
+    let server = Server::start_with(&["--set=limits.max_store_bytes=1MiB"]);
+    let done = import_file(server.command(), &ENV, &settings(&"v".repeat(5200)));
+    assert_nothing_imported(&done, "limits.max_store_bytes");
+    // The server confirms that 200 of these keys fill the store.
+    let other = Server::start_with(&["--set=limits.max_store_bytes=1MiB"]);
+    let piped = other.metcd_with(&["import", ENV[0], ENV[1]], settings(&"v".repeat(5200)).as_bytes());
+    assert!(piped.stderr.contains("200 keys were imported"), "{}", piped.stderr);
+
+    let done = import_file(server.command(), &ENV, &settings(&"v".repeat(5100)));
+    assert!(done.code == 0 && done.stderr.contains("rejects puts"), "{}", done.stderr);
+}
+
+#[test]
+fn the_check_needs_only_the_write_permission_and_finds_a_missing_one() {
+    let server = Server::start();
+    prepare(
+        &server,
+        &[
+            "quota set app/ 1GiB --per-child",
+            "role add deploy",
+            "role grant deploy write --prefix app/",
+            "role grant deploy write single",
+            "user add bob --role deploy",
+        ],
+    );
+    let root = enable_auth(&server).root;
+    let bob = succeeds(with_token(&server, &root).args(["token", "new", "bob"])).text();
+    let foreign = with_line_180(objects("v"), r#"{"key":"single/other","value":"v"}"#);
+    assert_nothing_imported(
+        &import_file(with_token(&server, &bob), &[], &foreign),
+        "line 180: permission denied",
+    );
+    assert_eq!(succeeds(with_token(&server, &root).args(["ls", "--count"])).text(), "0\n");
+
+    let piped = run(with_token(&server, &bob).arg("import"), foreign.as_bytes()).stderr;
+    assert!(piped.contains("--revision 1 --delete-new --prefix app/K0\n"), "{piped}");
+
+    let own = with_line_180(objects("v"), r#"{"key":"single","value":"v"}"#);
+    let done = import_file(with_token(&server, &bob), &[], &own);
+    assert_eq!((done.text().as_str(), done.stderr.as_str()), ("imported 250 keys\n", ""));
+}
+
+#[test]
+fn the_printed_command_undoes_a_partial_import() {
+    let server = Server::start_with(&["--set=limits.max_value_bytes=1KiB"]);
+    imports(&server, &[], objects("old")[50..].concat(), 200);
+    prepare(&server, &["put bystander 1"]);
+    let before = values(&server);
+    let mut with_ttl = objects("new");
+    with_ttl[0] = r#"{"key":"app/session","value":"v","ttl":3600}"#.to_owned();
+    let oversized = with_line_180(objects("new"), &format!(r#"{{"key":"app/big","value":"{}"}}"#, "v".repeat(2000)));
+    let piped = |content: String| server.metcd_with(&["import"], content.as_bytes());
+    let attempts: [&dyn Fn() -> Done; 3] = [
+        &|| piped(with_line_180(objects("new"), "typo")),
+        &|| piped(with_line_180(with_ttl.clone(), "typo")),
+        &|| import_file(server.command(), &[], &oversized),
+    ];
+    for attempt in attempts {
+        let done = attempt();
+        assert!(done.code == 1 && values(&server) != before, "{}", done.stderr);
+        server.ok(&["put", "bystander", "2"]);
+        follow_undo(&server, &done.stderr);
+        assert_eq!(server.ok(&["put", "bystander", "1", "--prev"]), "2");
+        assert!(values(&server) == before, "{}", done.stderr);
+    }
+}
+
+#[test]
+fn an_interrupted_import_prints_its_undo_while_it_waits_for_input() {
+    let server = Server::start();
+    let mut command = server.command();
+    command.args(["import", ENV[0], ENV[1]]);
+    let mut child = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut stdin = child.stdin.take().unwrap();
+    stdin.write_all(settings(&"v".repeat(100)).as_bytes()).unwrap();
+    until("the first keys are written", || server.ok(&["ls", "--count"]) == "200\n");
+    assert!(signal(child.id(), "TERM"));
+    let output = output_of(child);
+    assert_eq!(output.status.signal(), Some(15));
+    follow_undo(&server, &String::from_utf8_lossy(&output.stderr));
+    assert_eq!(values(&server), "");
+}
+
+#[test]
+fn unchanged_keys_are_written_as_announced_unless_they_are_skipped() {
+    let server = Server::start();
+    let import = |flags: &[&str]| import_file(server.command(), &[&ENV, flags].concat(), &settings("v"));
+    assert_eq!(import(&["--skip-unchanged"]).text(), "imported 250 keys, 0 unchanged\n");
+    let note = import(&["--dry-run"]).stderr;
+    assert!(note.contains("writes the 250 unchanged keys again"), "{note}");
+    assert_eq!(import(&[]).text(), "imported 250 keys\n");
+    assert_eq!(server.json(&["get", "app/K000"])["version"], 2);
+
+    // Only the three keys that differ fit.
+    prepare(&server, &["put app/K001 other", "put app/K150 v --ttl=1h", "del app/K249"]);
+    prepare(&server, &["compact --all", "quota set app/ 20KiB"]);
+    let preview = import(&["--skip-unchanged", "--dry-run"]);
+    assert!(
+        preview.text().ends_with("1 created, 2 overwritten, 247 unchanged\n"),
+        "{}",
+        preview.stderr
+    );
+    assert!(!preview.stderr.contains("again"), "{}", preview.stderr);
+    assert_eq!(import(&["--skip-unchanged"]).text(), "imported 3 keys, 247 unchanged\n");
+    assert_eq!(server.json(&["get", "app/K000"])["version"], 2);
+    assert!(server.json(&["get", "app/K150"])["lease"].is_null());
+    let revision = revision_of(&server);
+    assert_eq!(
+        import(&["--skip-unchanged", "-ojson"]).text(),
+        "{\"imported\":0,\"unchanged\":250}\n"
+    );
+    assert_eq!(revision_of(&server), revision);
+}

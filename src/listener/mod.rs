@@ -173,6 +173,8 @@ fn listener_state(tls: Option<Arc<Acceptor>>, limits: ServeLimits, stats: Arc<Se
 const LAST_ACCEPTS: Duration = Duration::from_millis(5);
 /// Time limit for the rest of the backlog, which a flood of connections would never leave empty.
 const BACKLOG_WITHIN: Duration = Duration::from_secs(1);
+/// The connections that Linux queues by default. They are accepted after the time limit too, because a starved process needs longer.
+const BACKLOG_CONNECTIONS: usize = 4097;
 
 impl Listener<Listening> {
     fn local(&self, limits: &ServeLimits) -> Option<LocalListener> {
@@ -192,11 +194,13 @@ impl Listener<Listening> {
 /// Accepts the queued connections, and closes the socket.
 async fn accept_backlog<S: HttpService>(listener: Listener<Listening>, service: S, shared: &Arc<ListenerShared>, deadline: Instant) {
     let local = listener.local(&shared.limits);
+    let mut accepted = 0;
     // Without `unconstrained`, the end of the task's budget would look like an empty queue.
-    while Instant::now() < deadline
+    while (accepted < BACKLOG_CONNECTIONS || Instant::now() < deadline)
         && let Some(Ok((stream, remote))) = unconstrained(listener.socket.accept()).now_or_never()
     {
         start_connection(stream, remote, local, listener.protocol(), service.clone(), shared).await;
+        accepted += 1;
     }
 }
 

@@ -203,15 +203,16 @@ async fn data_directory_on_tmpfs_logs_a_warning_at_every_start() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn burst_of_connections_is_queued_and_served_before_a_shutdown() {
-    // A starved member reaches the time limits of its shutdown, so one complete round suffices.
-    let mut errors = Vec::new();
-    while let Err(error) = burst_before_shutdown().await {
-        errors.push(error);
-        assert!(errors.len() < 5, "{errors:?}");
+    // A starved member reaches the time limit of its shutdown. Only a measured overload permits another round.
+    for _ in 0..5 {
+        if burst_before_shutdown().await.is_some() {
+            return;
+        }
     }
+    panic!("each round has lost responses");
 }
 
-async fn burst_before_shutdown() -> std::io::Result<()> {
+async fn burst_before_shutdown() -> Option<()> {
     let limit: usize = std::fs::read_to_string("/proc/sys/net/core/somaxconn")
         .unwrap()
         .trim()
@@ -237,8 +238,11 @@ async fn burst_before_shutdown() -> std::io::Result<()> {
     for mut client in clients {
         let mut start = [0; 12];
         client.set_read_timeout(Some(SOON)).unwrap();
-        client.read_exact(&mut start)?;
+        let read = client.read_exact(&mut start);
+        if let Err(error) = read {
+            return cluster.unless_overloaded(false, &format!("a response was lost ({error})"));
+        }
         assert_eq!(&start, b"HTTP/1.1 200");
     }
-    Ok(())
+    Some(())
 }

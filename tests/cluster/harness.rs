@@ -354,7 +354,7 @@ impl Cluster {
     /// Returns the warnings of all members that neither `warnings.rs` nor the setup permits.
     pub fn unexpected_warnings(&self) -> Vec<String> {
         let logs: Vec<String> = self.nodes.iter().map(Node::log_text).collect();
-        let unexpected = warnings::unexpected(&logs, &self.setup.permitted_warnings, self.host.was_overloaded());
+        let unexpected = warnings::unexpected(&logs, &self.setup.permitted_warnings, |time| self.host.was_overloaded_at(time));
         unexpected.into_iter().map(str::to_owned).collect()
     }
 

@@ -1,5 +1,8 @@
 //! The warnings that a documented procedure or a plain fault may cause. Each other warning is a false diagnosis, or a real problem.
 
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
 /// Passages of the permitted lines.
 const PERMITTED: &[&str] = &[
     // A member is stopped, paused or not started yet.
@@ -21,7 +24,7 @@ const PERMITTED: &[&str] = &[
     "slow disk",
 ];
 
-/// These warnings are permitted only if the harness has measured an overload.
+/// These warnings are permitted only if the harness has measured an overload at their time.
 const EFFECTS_OF_OVERLOAD: &[&str] = &[
     "has been stalled for",
     "this leader is impaired",
@@ -36,13 +39,19 @@ fn has_any(line: &str, passages: &[&str]) -> bool {
     passages.iter().any(|passage| line.contains(passage))
 }
 
+fn time_of(line: &str) -> Option<OffsetDateTime> {
+    line.split(' ').find_map(|word| OffsetDateTime::parse(word, &Rfc3339).ok())
+}
+
 /// Returns the warnings and errors that are not permitted in the logs of one cluster.
-pub fn unexpected<'a>(logs: &'a [String], also_permitted: &[&str], was_overloaded: bool) -> Vec<&'a str> {
+pub fn unexpected<'a>(
+    logs: &'a [String],
+    also_permitted: &[&str],
+    was_overloaded_at: impl Fn(Option<OffsetDateTime>) -> bool,
+) -> Vec<&'a str> {
     let lines = logs.iter().flat_map(|log| log.lines());
     let mut warnings: Vec<&str> = lines.filter(|line| has_any(line, &[" WARN ", " ERROR "])).collect();
-    if was_overloaded {
-        warnings.retain(|line| !has_any(line, EFFECTS_OF_OVERLOAD));
-    }
+    warnings.retain(|line| !(has_any(line, EFFECTS_OF_OVERLOAD) && was_overloaded_at(time_of(line))));
     warnings.retain(|line| !has_any(line, PERMITTED) && !has_any(line, also_permitted));
     warnings
 }
@@ -51,9 +60,13 @@ pub fn unexpected<'a>(logs: &'a [String], also_permitted: &[&str], was_overloade
 fn diagnosis_of_a_member_excuses_no_warning() {
     let effects = [
         " WARN the disk of member 1 has been stalled for 3 s",
-        " WARN graceful shutdown timed out",
+        "1970-01-01T00:00:00.000000Z  WARN graceful shutdown timed out",
     ];
     let logs = [" WARN slow disk".to_owned(), effects.join("\n")];
-    assert_eq!(unexpected(&logs, &[], false), effects);
-    assert_eq!(unexpected(&logs, &[], true), [""; 0]);
+    assert_eq!(unexpected(&logs, &[], |_| false), effects);
+    assert_eq!(unexpected(&logs, &[], |_| true), [""; 0]);
+    assert_eq!(
+        unexpected(&logs, &[], |time| time == Some(OffsetDateTime::UNIX_EPOCH)),
+        effects[..1]
+    );
 }

@@ -60,7 +60,10 @@ impl World {
 
     /// Stops a random minority in the state that the faults have left, and expects a write from the remaining majority.
     pub fn check_availability(&mut self) {
-        let Some(voters) = self.settled_voters() else { return };
+        let Some(voters) = self.settled_voters() else {
+            self.stats.skipped_majorities.changing += 1;
+            return;
+        };
         let (mut lost, mut majority): (Vec<usize>, Vec<usize>) = voters
             .iter()
             .partition(|&&slot| self.machines[slot].is_gone || self.machines[slot].is_corrupted);
@@ -71,11 +74,13 @@ impl World {
             lost.push(majority.remove(position));
         }
         if majority.len() <= voters.len() / 2 || !self.has_all_data(&majority) {
+            self.stats.skipped_majorities.incomplete += 1;
             return;
         }
         // A new voter takes part in elections only if a member of the majority knows that its promotion is committed.
         let informed = majority.iter().filter(|&&slot| self.has_voters(slot, &voters)).count();
         if informed == 0 {
+            self.stats.skipped_majorities.uninformed += 1;
             return;
         }
         self.stats.outdated_majorities += u64::from(informed < majority.len());

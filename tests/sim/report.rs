@@ -225,6 +225,11 @@ fn tell(stats: &Stats, seeds: u64, wall: f64) {
         stats.replaced, stats.replaced_alive
     );
     println!("availability: {} checks, {} schedules", stats.availability_checks, stats.schedules);
+    let skipped = &stats.skipped_majorities;
+    println!(
+        "skipped majorities: {} with changing voters, {} without all data, {} without a member that knows the voters",
+        skipped.changing, skipped.incomplete, skipped.uninformed
+    );
     println!("faults: {:?}", stats.faults);
 }
 

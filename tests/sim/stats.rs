@@ -4,6 +4,17 @@ use std::collections::BTreeMap;
 
 use crate::plan::{FaultKind, Micros};
 
+/// The runs whose random majority the availability oracle has not checked.
+#[derive(Debug, Clone, Default)]
+pub struct SkippedMajorities {
+    /// The voters were changing.
+    pub changing: u64,
+    /// Too few intact voters remained, or they lacked data.
+    pub incomplete: u64,
+    /// None of its members knew the final voters.
+    pub uninformed: u64,
+}
+
 #[derive(Debug, Clone, Default)]
 pub struct Stats {
     pub simulated: Micros,
@@ -53,6 +64,7 @@ pub struct Stats {
     pub impairments: u64,
     /// Checks of the availability oracle.
     pub availability_checks: u64,
+    pub skipped_majorities: SkippedMajorities,
     /// Members that a successor replaced automatically.
     pub replaced: u64,
     /// Replaced members that were running when their successor was added.
@@ -107,6 +119,9 @@ impl Stats {
         self.impairments += other.impairments;
         self.schedules += other.schedules;
         self.availability_checks += other.availability_checks;
+        self.skipped_majorities.changing += other.skipped_majorities.changing;
+        self.skipped_majorities.incomplete += other.skipped_majorities.incomplete;
+        self.skipped_majorities.uninformed += other.skipped_majorities.uninformed;
         self.replaced += other.replaced;
         self.replaced_alive += other.replaced_alive;
         self.witness_snapshots += other.witness_snapshots;

@@ -2,6 +2,7 @@
 //!
 //! The functions are never called. `examples/client.rs` is the example to run.
 #![allow(dead_code, reason = "the file is only compiled")]
+#![allow(clippy::type_complexity, reason = "the types are the test")]
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -12,6 +13,10 @@ use metcd::client::{
     ByteStream, Changes, Client, ClientError, Condition, DEFAULT_ENDPOINT, DEFAULT_TIMEOUT, Deleted, GetOptions, HistoryOptions, KeyValue,
     Leader, Lease, LeaseDetail, ListOptions, Member, Members, NewMember, NewToken, Outcome, Page, PastChange, Problem, Put, PutOptions,
     Range, Role, Scan, Token, User, Waited, delete_operation, percent_encode, put_operation,
+};
+use metcd::client::{
+    Compare, CompareOp, Health, KeptLease, Key, Keys, LocalCopy, Lock, LockError, Membership, Observer, Op, Status, TrustError, Txn,
+    TxnResponse,
 };
 use metcd::tls::Trust;
 use serde::Serialize;
@@ -91,6 +96,79 @@ fn connection(pem: &[u8], trust: Trust) -> Checked {
     Ok(())
 }
 
+fn credentials(client: Client, pem: &[u8]) -> Result<(), TrustError> {
+    let _: Client = client
+        .clone()
+        .with_token_fn(|| async { Ok::<String, std::io::Error>(String::new()) });
+    let _: Result<Client, ClientError> = client.with_certificate(pem, "key");
+    let _: fn() -> Trust = Trust::system;
+    let _: [fn(&[u8]) -> Result<Trust, TrustError>; 2] = [Trust::only, Trust::exactly];
+    let _: Trust = Trust::system().with_identity(pem, pem)?;
+    Ok(())
+}
+
+async fn one_key(client: &Client, value: Bytes) -> Checked {
+    let _: [Key<'_>; 2] = [client.key("text"), client.key(&b"bytes"[..])];
+    let key = || client.key("key");
+    let _: [Option<KeyValue>; 2] = [key().get().await?, key().get_with(&GetOptions::default()).await?];
+    let _: [Put; 2] = [key().put("value").await?, key().put_with(value, &PutOptions::default()).await?];
+    let _: Option<Deleted> = key().delete(Condition::Always).await?;
+    let _: Waited = key().wait(Some(1u64), TTL).await?;
+    let _: (Watch, Observer) = (key().watch().await?, key().observe().await?);
+    let _: [Result<Lock, LockError>; 2] = [key().lock(TTL).await, key().campaign("value", TTL).await];
+    let _: Result<Option<Lock>, LockError> = key().try_lock(TTL).await;
+    Ok(())
+}
+
+async fn transactions(client: &Client, op: CompareOp) -> Checked {
+    let keys: Keys = Range::prefix("prefix").into();
+    let _: [Compare; 5] = [
+        Compare::value("key", op, "value"),
+        Compare::version(b"key", op, 1u64),
+        Compare::create_revision(Range::prefix(b"prefix"), op, 1u64),
+        Compare::mod_revision(keys, op, 1u64),
+        Compare::lease("key", op, 1u64),
+    ];
+    let _: [Op; 4] = [
+        Op::put("key", b"value"),
+        Op::get("key"),
+        Op::list(Range::prefix(""), &ListOptions::default()),
+        Op::delete(Range::prefix("prefix")),
+    ];
+    let _: (fn(Txn) -> Op, fn(Op, u64) -> Op, fn(Op) -> Op) = (Op::txn, Op::with_lease, Op::with_prev);
+    let _: fn(Txn, Compare) -> Txn = Txn::when;
+    let _: [fn(Txn, Op) -> Txn; 2] = [Txn::then, Txn::or_else];
+    let _: TxnResponse = client.transact(&Txn::new()).await?;
+    Ok(())
+}
+
+async fn locks(client: &Client, name: &[u8]) -> Result<(), LockError> {
+    let _: fn(Client, &[u8], u64) -> Client = Client::with_fence;
+    let _: Option<Lock> = client.try_lock(name, TTL).await?;
+    let _: Lock = client.campaign(name, "value", TTL).await?;
+    let lock: Lock = client.lock(name, TTL).await?;
+    let _: (u64, &[u8], u64, Client) = (lock.fencing_token(), lock.key(), lock.lease(), lock.fenced());
+    let _: LockError = lock.lost().await;
+    let _: Result<(), LockError> = lock.proclaim(name).await;
+    lock.release().await
+}
+
+async fn observers(client: &Client, name: &[u8]) -> Checked {
+    let _: Vec<KeyValue> = client.contenders(name).await?;
+    let mut observer: Observer = client.observe(name).await?;
+    let _: Result<Option<KeyValue>, ClientError> = observer.next().await;
+    let mut copy: LocalCopy = client.local_copy(Range::prefix(name)).await?;
+    let _: (Option<KeyValue>, Option<Vec<u8>>) = (copy.get(name), copy.value("key"));
+    let _: (bool, Vec<KeyValue>, u64) = (copy.is_current(), copy.entries(), copy.revision());
+    copy.changed().await
+}
+
+async fn kept_leases(client: &Client) -> Checked {
+    let lease: KeptLease = client.keep_lease(TTL).await?;
+    let _: (u64, String) = (lease.id(), lease.lost().await);
+    lease.revoke().await
+}
+
 async fn keys(client: &Client) -> Checked {
     let _: Put = client.put(b"key", "value").await?;
     let _: Put = client.put_with(b"key", "value", &PutOptions::default()).await?;
@@ -139,6 +217,11 @@ async fn leases(client: &Client) -> Checked {
 }
 
 async fn members(client: &Client) -> Checked {
+    let _: (Membership, Status, Health) = (
+        client.membership().await?,
+        client.member_status().await?,
+        client.member_health().await?,
+    );
     let _: Members = client.members().await?;
     let _: (Member, bool) = client.add_member(&NewMember::default()).await?;
     let _: (Member, bool) = client.replace_member(1, &NewMember::default()).await?;
@@ -172,6 +255,7 @@ async fn users_and_roles(client: &Client, roles: &[String], permissions: &[Value
     let _: (Vec<User>, Vec<Role>) = (client.users().await?, client.roles().await?);
     let _: Option<User> = client.add_user("user", roles).await?;
     let _: Option<User> = client.add_user_with_password("user", roles, "password").await?;
+    let _: User = client.set_certificate_auth("user", true).await?;
     let _: User = client.set_password("user", Some("old"), "new").await?;
     let _: User = client.edit_roles_of("user", Vec::<String>::clear).await?;
     let _: Option<Role> = client.add_role("role", permissions).await?;

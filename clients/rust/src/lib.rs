@@ -101,6 +101,7 @@ mod wait;
 pub mod watch;
 
 // Shared with the server, which requires the exact version of this crate. Released `pub` items stay, also the hidden ones.
+// A new public type is `#[non_exhaustive]`.
 #[doc(hidden)]
 pub mod member_url;
 #[doc(hidden)]

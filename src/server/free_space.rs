@@ -145,9 +145,12 @@ fn rejection(Space { free, total }: Space, min_free: u64, frees_in_place: bool) 
     Some(if total <= min_free {
         format!("{says}, but the disk size is only {total}: lower or unset limits.min_free_disk")
     } else if frees_in_place {
-        format!("{says}: delete keys and compact the history, or free disk space to resume writes")
+        format!("{says}: delete keys and compact the history with `metcd compact --all`, or free disk space to resume writes")
     } else {
-        format!("{says}: delete keys and compact the history until the rest fits into the free space, or free disk space to resume writes")
+        format!(
+            "{says}: delete keys and compact the history with `metcd compact --all` until the rest fits into the free space, or free \
+             disk space to resume writes"
+        )
     })
 }
 
@@ -182,6 +185,8 @@ mod tests {
         let reason = |free, total| rejection(Space { free, total }, 10, true).unwrap_or_default();
         assert_eq!(reason(10, 100), "");
         assert!(reason(9, 100).ends_with("free disk space to resume writes"));
+        let shortage = serde_json::json!(crate::api::Shortage::of(&reason(9, 100)));
+        assert_eq!(shortage["remedy"], "free disk space or enlarge the disk");
         assert!(reason(9, 9).ends_with("lower or unset limits.min_free_disk"));
     }
 }

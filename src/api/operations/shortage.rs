@@ -47,7 +47,12 @@ impl Shortage {
             return Some(shortage(Limit::Store, cause, remedy));
         }
         if cause.contains("limits.min_free_disk") {
-            return Some(shortage(Limit::Disk, cause, advice));
+            // If the disk is smaller than the setting, the advice names only the setting.
+            let remedy = match advice.contains("limits.min_free_disk") {
+                true => advice,
+                false => "free disk space or enlarge the disk",
+            };
+            return Some(shortage(Limit::Disk, cause, remedy));
         }
         None
     }

@@ -1,15 +1,16 @@
 //! Validates the files that a configuration refers to.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
 use super::certificate::DAY;
 use super::reload::Schedule;
 use super::{ServerError, backup_destination, certificate, first_admin, join, peer_tls};
-use crate::config::Config;
+use crate::config::{Config, PeersWithoutCa};
 use crate::tls::{
-    Description, describe_ca_pem, describe_pem, describe_server_pem, expired_lists, unsupported_in_ca_file, unsupported_in_chain,
+    Description, Usage, describe_ca_pem, describe_pem, describe_server_pem, expired_lists, rejection_of_chain, unsupported_in_ca_file,
+    without_usage_in_ca_file,
 };
 
 /// Returns an error for each unusable file.
@@ -41,10 +42,19 @@ pub fn certificate_warnings(config: &Config) -> Vec<String> {
     warnings.extend(flaws("tls.peer.cert", &config.tls_peer.cert, describe_pem));
     warnings.extend(flaws("cluster.join_ca", &config.cluster.join_ca, describe_ca_pem));
     warnings.extend(trust_warnings(config));
-    warnings.extend(unsupported_peer_chains(config));
-    // The CA of the clients has usually issued the certificate of the server too.
-    if let (Some(cert), Some(ca)) = (&config.tls_client.cert, &config.tls_client.ca) {
-        warnings.extend(unsupported_chain("tls.client.cert", cert, ca));
+    for (key, ca, usage) in [
+        ("tls.client.ca", &config.tls_client.ca, Usage::Client),
+        ("cluster.join_ca", &config.cluster.join_ca, Usage::Server),
+    ] {
+        warnings.extend(flaws(key, ca, |pem| without_usage_in_ca_file(pem, usage)));
+    }
+    warnings.extend(rejected_peer_chains(config));
+    // The CA of the clients has usually issued the certificate of the server too, and is the same on all members.
+    for (key, cert, usage) in [
+        ("tls.client.cert", &config.tls_client.cert, Usage::Server),
+        ("cluster.join_cert", &config.cluster.join_cert, Usage::Client),
+    ] {
+        warnings.extend(rejected_chain(key, cert.as_ref(), config.tls_client.ca.as_ref(), usage));
     }
     warnings
 }
@@ -55,23 +65,33 @@ pub(crate) fn unsupported_certificates(config: &Config) -> Vec<String> {
     let of_client_cas = flaws("tls.client.ca", &config.tls_client.ca, unsupported_in_ca_file)
         .into_iter()
         .map(|flaw| format!("{flaw}. If no client has a certificate from this CA, remove it from that file instead"));
-    of_client_cas.chain(unsupported_peer_chains(config)).collect()
+    of_client_cas.chain(rejected_peer_chains(config)).collect()
 }
 
-fn unsupported_peer_chains(config: &Config) -> impl Iterator<Item = String> {
-    let separate = config.as_etcd.as_ref().and_then(|etcd| etcd.peer_client.as_ref());
-    let chains = [
-        ("tls.peer.cert", config.tls_peer.cert.as_ref()),
-        ("--peer-client-cert-file", separate.map(|(cert, _key)| cert)),
-    ];
-    chains
-        .into_iter()
-        .filter_map(|(key, cert)| unsupported_chain(key, cert?, config.tls_peer.ca.as_ref()?))
+fn rejected_peer_chains(config: &Config) -> Vec<String> {
+    let peer = &config.tls_peer;
+    let check = |key, cert, usage| rejected_chain(key, cert, peer.ca.as_ref(), usage);
+    let as_server = check("tls.peer.cert", peer.cert.as_ref(), Usage::Server);
+    let etcd = config.as_etcd.as_ref();
+    let without_ca = etcd.filter(|_| peer.ca.is_none()).map(|etcd| etcd.peers_without_ca);
+    let as_client = match without_ca {
+        Some(PeersWithoutCa::Unverified) => return Vec::new(),
+        Some(PeersWithoutCa::ServerOnly) => None,
+        Some(PeersWithoutCa::Mutual) | None => match etcd.and_then(|etcd| etcd.peer_client.as_ref()) {
+            Some((cert, _key)) => check("--peer-client-cert-file", Some(cert), Usage::Client),
+            None => check("tls.peer.cert", peer.cert.as_ref(), Usage::Client),
+        },
+    };
+    let mut rejections = Vec::from_iter(as_server.into_iter().chain(as_client));
+    rejections.dedup();
+    rejections
 }
 
-fn unsupported_chain(key: &str, cert: &Path, ca: &Path) -> Option<String> {
+fn rejected_chain(key: &str, cert: Option<&PathBuf>, ca: Option<&PathBuf>, usage: Usage) -> Option<String> {
+    let cert = cert?;
     // `problems` reports unreadable files.
-    let cause = unsupported_in_chain(&std::fs::read(cert).ok()?, &std::fs::read(ca).ok()?)?;
+    let ca = ca.map(std::fs::read).transpose().ok()?;
+    let cause = rejection_of_chain(&std::fs::read(cert).ok()?, ca.as_deref(), usage)?;
     Some(format!(
         "{key}: members and the command line reject {}, because {cause}",
         cert.display()

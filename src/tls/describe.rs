@@ -4,16 +4,16 @@ use std::net::IpAddr;
 
 use time::OffsetDateTime;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::{CertificateError, RootCertStore};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 use x509_parser::x509::X509Version;
 
-use super::anchors::{Anchors, can_sign, parse};
+use super::anchors::{Anchors, Usage, can_sign, has_usage, parse};
 use super::chain::verify_name;
 use super::pem::leading_certificates;
 use super::time::now;
-use super::trust::verify_server;
 use super::unsupported::{Feature, Unsupported};
 
 const WARN_DAYS: i64 = 30;
@@ -65,14 +65,40 @@ pub(crate) fn unsupported_in_ca_file(pem: &[u8]) -> Vec<Description> {
     all.iter().filter_map(|certificate| parse(certificate).ok()).map(describe).collect()
 }
 
-/// Returns the unsupported feature for which a verifier with this CA file would reject the chain. Both arguments are PEM.
-pub(crate) fn unsupported_in_chain(chain: &[u8], ca: &[u8]) -> Option<Unsupported> {
-    let anchors = Anchors::new(leading_certificates(ca)).ok()?;
+/// Like [`describe_ca_pem`], with only the flaw that a CA cannot vouch for this usage.
+pub(crate) fn without_usage_in_ca_file(pem: &[u8], usage: Usage) -> Vec<Description> {
+    let name = match usage {
+        Usage::Server => "serverAuth",
+        Usage::Client => "clientAuth",
+    };
+    let describe = |certificate: X509Certificate<'_>| Description {
+        flaws: vec![format!(
+            "it has an extendedKeyUsage without {name}, so each certificate below it is rejected for this purpose: if the CA is meant \
+             for it, issue the CA certificate again with the same key and this usage"
+        )],
+        ..describe_one(&certificate)
+    };
+    let all = leading_certificates(pem);
+    let parsed = all.iter().filter_map(|certificate| parse(certificate).ok());
+    parsed.filter(|ca| can_sign(ca) && !has_usage(ca, usage)).map(describe).collect()
+}
+
+/// Returns the unsupported feature or the restriction for which the other side would reject the chain. `ca` is its probable CA file, and
+/// defaults to the system's CAs. Both files are PEM.
+pub(crate) fn rejection_of_chain(chain: &[u8], ca: Option<&[u8]>, usage: Usage) -> Option<Unsupported> {
     let chain = leading_certificates(chain);
     let (leaf, intermediates) = chain.split_first()?;
-    // The name is verified last, and its error is ignored.
-    let any_name = ServerName::from(IpAddr::from([0; 4]));
-    let error = verify_server(&anchors, leaf, intermediates, &any_name, UnixTime::now()).err()?;
+    let verify = |all: Vec<CertificateDer<'static>>| {
+        // An issuer that is no CA is included, so that the error names it.
+        let mut issuers = RootCertStore::empty();
+        issuers.add_parsable_certificates(all.iter().cloned());
+        Anchors { issuers, all }.verify(leaf, intermediates, usage, UnixTime::now())
+    };
+    let mut error = verify(ca.map_or_else(Anchors::system, leading_certificates)).err()?;
+    // The other side has another CA. The restrictions within the chain apply nevertheless.
+    if error == CertificateError::UnknownIssuer.into() {
+        error = verify(vec![intermediates.last()?.clone()]).err()?;
+    }
     Unsupported::of(&error).cloned()
 }
 

@@ -20,6 +20,7 @@ mod tests;
 pub(crate) mod time;
 mod verify;
 
+pub(crate) use metcd_client::tls::anchors::Usage;
 pub use metcd_client::tls::provider;
 pub(crate) use metcd_client::tls::unsupported::Unsupported;
 use metcd_client::tls::{anchors, chain, connect, keys, pem, trust, unsupported};
@@ -28,7 +29,7 @@ pub use policy::{Policy, cipher_suites};
 
 pub use connect::{Connection, Connector, Socket, secure};
 pub use describe::{Description, describe, describe_ca_pem, describe_pem, describe_server_pem};
-pub(crate) use describe::{unsupported_in_ca_file, unsupported_in_chain};
+pub(crate) use describe::{rejection_of_chain, unsupported_in_ca_file, without_usage_in_ca_file};
 pub use files::{CertError, CertFiles, Contents, Usable};
 pub use issue::{Authority, IssueError, Issued, SERVER_DAYS, self_signed};
 pub use peer::{PeerFiles, PeerKeyError, PeerKeys, Verification};

@@ -5,14 +5,12 @@ use std::sync::Arc;
 
 use tokio_rustls::rustls::client::danger::HandshakeSignatureValid;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use tokio_rustls::rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 
 use super::anchors::{Anchors, Usage, parse};
-use super::chain::Chain;
 use super::revocation::Revoked;
 use super::{Policy, chain, provider, trust, verify_signatures};
 
@@ -27,8 +25,6 @@ struct NameNotAllowed;
 #[derive(Debug)]
 pub struct CaVerifier {
     anchors: Anchors,
-    /// `None` if the file contains no CA.
-    chains: Option<Arc<dyn ClientCertVerifier>>,
     hints: Vec<DistinguishedName>,
     revoked: Revoked,
     /// All names are allowed if the list is empty.
@@ -40,9 +36,7 @@ impl CaVerifier {
     /// Returns `None` if `authorities` contains an unusable certificate.
     pub(super) fn new(authorities: Vec<CertificateDer<'static>>, revoked: Revoked, policy: &Policy) -> Option<CaVerifier> {
         let anchors = Anchors::new(authorities).ok()?;
-        let chains = WebPkiClientVerifier::builder_with_provider(Arc::new(anchors.issuers.clone()), provider());
         Some(CaVerifier {
-            chains: chains.build().ok(),
             // The names of the system's CAs would fill the handshake.
             hints: if policy.uses_system_cas { Vec::new() } else { anchors.hints() },
             anchors,
@@ -112,19 +106,7 @@ impl ClientCertVerifier for CaVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let by_issuer = || match &self.chains {
-            Some(chains) => chains.verify_client_cert(leaf, intermediates, now).map(drop),
-            None => Err(CertificateError::UnknownIssuer.into()),
-        };
-        if let Err(error) = self.anchors.verify_listed(leaf, Usage::Client, now).unwrap_or_else(by_issuer) {
-            let anchors = &self.anchors.all;
-            Chain {
-                leaf,
-                intermediates,
-                anchors,
-            }
-            .reconsider(error, Usage::Client, now)?;
-        }
+        self.anchors.verify(leaf, intermediates, Usage::Client, now)?;
         self.check_lists(leaf, intermediates).map(|()| ClientCertVerified::assertion())
     }
 

@@ -107,6 +107,12 @@ impl Files {
 
     /// Starts a cluster and waits until it is ready. Returns the processes, and the ports of the first member.
     fn serve(&self, count: usize) -> (Vec<Running>, [u16; 2]) {
+        let (running, ports) = self.start(count);
+        until("the cluster is ready", || self.curl(ports[0], "/readyz", &["-f"]).is_some());
+        (running, ports)
+    }
+
+    fn start(&self, count: usize) -> (Vec<Running>, [u16; 2]) {
         let ports: Vec<[u16; 2]> = (0..count).map(|_| free_ports()).collect();
         let members = (1..)
             .zip(&ports)
@@ -120,7 +126,6 @@ impl Files {
             Running(command.stdout(Stdio::null()).stderr(log).spawn().unwrap())
         };
         let running = (1..).zip(&ports).map(start).collect();
-        until("the cluster is ready", || self.curl(ports[0][0], "/readyz", &["-f"]).is_some());
         (running, ports[0])
     }
 
@@ -445,4 +450,96 @@ fn critical_policy_constraint_is_named_with_a_working_remedy() {
     assert_eq!(files.check_as_etcd().code, 0);
     let (_running, [port, _]) = files.serve(2);
     assert_eq!(files.health(port, "ca.pem").code, 0);
+}
+
+#[test]
+fn restriction_of_an_issuer_is_enforced_and_named_with_a_working_remedy() {
+    let Some(files) = Files::new() else { return };
+    files.create("ca", EC, "ca", CA);
+    files.create("middle", EC, "ca", CA);
+    let both = ["tls.client.cert", "tls.peer.cert"];
+    // The second verifier decides on a leaf with `CA:TRUE`.
+    for leaf in [LEAF, "basicConstraints=CA:TRUE\nsubjectAltName=IP:127.0.0.1"] {
+        files.create("own", EC, "middle", leaf);
+        files.sh("cp own.pem alone.pem");
+        for (restricted, extensions, cause, keys) in [
+            ("ca", "basicConstraints=CA:TRUE,pathlen:0", "pathlen:0", &both[..]),
+            (
+                "middle",
+                "basicConstraints=CA:TRUE\nkeyUsage=digitalSignature",
+                "without keyCertSign",
+                &both,
+            ),
+            (
+                "ca",
+                "basicConstraints=CA:TRUE\nextendedKeyUsage=clientAuth",
+                "without serverAuth",
+                &both,
+            ),
+            (
+                "ca",
+                "basicConstraints=CA:TRUE\nextendedKeyUsage=serverAuth",
+                "without clientAuth",
+                &["tls.client.ca", "tls.peer.cert"],
+            ),
+        ] {
+            files.sign(restricted, "ca", extensions);
+            files.sh("cat alone.pem middle.pem >own.pem");
+            files.configure("own", "ca.pem", "");
+            let (_, text) = files.check();
+            let lines = Vec::from_iter(
+                text.lines()
+                    .filter(|line| line.contains(cause) && line.contains(&format!("CN={restricted}"))),
+            );
+            assert!(
+                lines.len() == keys.len() && keys.iter().all(|key| lines.iter().any(|line| line.contains(key))),
+                "{text}"
+            );
+            let done = files.check_as_etcd();
+            assert!(done.code == 1 && done.text().contains(cause), "{}", done.text());
+
+            let (running, ports) = files.serve(1);
+            let [rejects_client, rejects_server] = ["serverAuth", "clientAuth"].map(|other| !cause.contains(other));
+            assert_eq!(files.is_accepted("own", ports), [!rejects_client; 2], "{cause}");
+            if rejects_client {
+                files.expect_log(cause);
+            }
+            let error = files.health(ports[0], "ca.pem").stderr;
+            assert_eq!(error.contains(cause), rejects_server, "{cause}: {error}");
+            drop(running);
+
+            files.sign(restricted, "ca", &CA.replace("TRUE", "TRUE,pathlen:1"));
+            files.sh("cat alone.pem middle.pem >own.pem");
+            assert_eq!(files.check(), (0, "c.toml: ok\n".to_owned()), "{cause}");
+        }
+        let (_running, [port, _]) = files.serve(2);
+        assert_eq!(files.health(port, "ca.pem").code, 0);
+    }
+}
+
+#[test]
+fn member_does_not_connect_to_a_peer_whose_ca_is_only_for_clients() {
+    let Some(files) = Files::new() else { return };
+    files.create("ca", EC, "ca", &format!("{CA}extendedKeyUsage=clientAuth"));
+    files.create("own", EC, "ca", LEAF);
+    files.configure("own", "ca.pem", "");
+    let _running = files.start(2);
+    files.expect_log("without serverAuth");
+}
+
+#[test]
+fn config_check_names_a_restriction_without_the_ca_file() {
+    let Some(files) = Files::new() else { return };
+    files.write("c.toml", "[tls.client]\ncert = \"own.pem\"\nkey = \"own.key\"\n");
+    files.create("ca", EC, "ca", CA);
+    for (extensions, cause) in [
+        ("basicConstraints=CA:TRUE\nkeyUsage=digitalSignature", "without keyCertSign"),
+        (CA, "c.toml: ok"),
+    ] {
+        files.create("middle", EC, "ca", extensions);
+        files.create("own", EC, "middle", LEAF);
+        files.sh("cat middle.pem >>own.pem");
+        let (_, text) = files.check();
+        assert!(text.lines().next().unwrap().contains(cause), "{text}");
+    }
 }

@@ -10,6 +10,9 @@ use x509_parser::parse_x509_certificate;
 use x509_parser::time::ASN1Time;
 use x509_parser::x509::X509Version;
 
+use super::chain::Chain;
+use super::web_pki;
+
 /// The side that presents a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Usage {
@@ -40,6 +43,26 @@ impl Anchors {
         let mut all = rustls_native_certs::load_native_certs().certs;
         all.retain(|certificate| Anchors::new(vec![certificate.clone()]).is_ok());
         all
+    }
+
+    /// Verifies the chain of a client or a server, except for its host name.
+    pub fn verify(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        usage: Usage,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let by_issuer = || web_pki::verify(self, leaf, intermediates, usage, now);
+        let Err(error) = self.verify_listed(leaf, usage, now).unwrap_or_else(by_issuer) else {
+            return Ok(());
+        };
+        let chain = Chain {
+            leaf,
+            intermediates,
+            anchors: &self.all,
+        };
+        chain.reconsider(error, usage, now)
     }
 
     /// Checks the dates and the usage of a certificate that is in the file. Returns `None` for any other certificate.

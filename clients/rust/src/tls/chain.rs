@@ -1,5 +1,5 @@
-//! Accepts the certificates that etcd accepts and WebPKI rejects: version 1, `CA:TRUE`, the usage `anyExtendedKeyUsage`, critical
-//! certificate policies, and a wildcard for a single label such as `*.etcd`.
+//! The second verifier. It accepts the certificates that etcd accepts and WebPKI rejects: version 1, `CA:TRUE`, the usage
+//! `anyExtendedKeyUsage`, critical certificate policies, and a wildcard for a single label such as `*.etcd`.
 //!
 //! *Invariant*: a chain with an extension that is not evaluated here, such as name constraints, is rejected.
 
@@ -15,10 +15,10 @@ use x509_parser::oid_registry::OID_X509_EXT_NAME_CONSTRAINTS;
 use x509_parser::time::ASN1Time;
 use x509_parser::x509::X509Version;
 
-use super::anchors::{Usage, can_sign, has_usage, parse};
-use super::provider;
+use super::anchors::{Usage, has_usage, parse};
 use super::signatures::{element, is_signed};
-use super::unsupported::{explain, is_evaluated};
+use super::unsupported::{Unsupported, explain, is_evaluated};
+use super::{provider, restriction};
 
 /// Bounds the signature checks for one handshake.
 const MAX_INTERMEDIATES: usize = 6;
@@ -31,13 +31,63 @@ pub struct Chain<'a> {
 }
 
 impl Chain<'_> {
-    /// Decides on a chain that WebPKI has rejected with `error`. If the cause is an unsupported feature, the returned error names it.
+    /// Decides on a chain that WebPKI has rejected with `error`. If the cause is an unsupported feature or a restriction of an issuer, the
+    /// returned error names it.
     pub fn reconsider(&self, error: Error, usage: Usage, now: UnixTime) -> Result<(), Error> {
-        if is_trusted(self.leaf, self.intermediates, self.anchors, usage, now) {
+        let Err(violation) = self.find_path(usage, now) else {
             return Ok(());
+        };
+        if Unsupported::of(&error).is_some() {
+            return Err(error);
         }
         let intermediates = &self.intermediates[..self.intermediates.len().min(MAX_INTERMEDIATES)];
-        Err(explain(error, self.leaf, intermediates, self.anchors))
+        let error = explain(error, self.leaf, intermediates, self.anchors);
+        // The restrictions of an unknown CA are irrelevant.
+        if error == CertificateError::UnknownIssuer.into() {
+            return Err(error);
+        }
+        Err(violation.unwrap_or(error))
+    }
+
+    /// Searches for a CA among the anchors that has issued the leaf, directly or through some of the intermediates. The error has the
+    /// restriction that has ended the search, if any.
+    fn find_path(&self, usage: Usage, now: UnixTime) -> Result<(), Option<Error>> {
+        let Some(now) = i64::try_from(now.as_secs()).ok().and_then(|now| ASN1Time::from_timestamp(now).ok()) else {
+            return Err(None);
+        };
+        if !parse(self.leaf).is_ok_and(|leaf| is_usable(&leaf, now) && has_usage(&leaf, usage)) {
+            return Err(None);
+        }
+        let mut subject = self.leaf;
+        // `below` counts the intermediates between the leaf and the next issuer.
+        for below in 0..=MAX_INTERMEDIATES {
+            let parsed = parse(subject).map_err(|_| None)?;
+            let mut violation = None;
+            let mut is_issuer = |issuer: &X509Certificate<'_>| {
+                if !has_signed(issuer, subject, &parsed) {
+                    return false;
+                }
+                if let Err(error) = restriction::check(issuer, below, usage) {
+                    violation = Some(error);
+                    return false;
+                }
+                is_usable(issuer, now)
+            };
+            if self
+                .anchors
+                .iter()
+                .any(|anchor| parse(anchor).is_ok_and(|anchor| is_issuer(&anchor)))
+            {
+                return Ok(());
+            }
+            // Only an anchor can be a CA of version 1.
+            let mut candidates = self.intermediates.iter().take(MAX_INTERMEDIATES).filter(|one| *one != subject);
+            match candidates.find(|one| parse(one).is_ok_and(|one| one.version() == X509Version::V3 && is_issuer(&one))) {
+                Some(issuer) => subject = issuer,
+                None => return Err(violation),
+            }
+        }
+        Err(None)
     }
 }
 
@@ -51,60 +101,26 @@ pub fn verify_name(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> R
     verify_server_name(&parsed, name)
 }
 
-/// Whether a CA among the anchors has issued `leaf`, directly or through some of the intermediates.
-fn is_trusted(
-    leaf: &CertificateDer<'_>,
-    intermediates: &[CertificateDer<'_>],
-    anchors: &[CertificateDer<'_>],
-    usage: Usage,
-    now: UnixTime,
-) -> bool {
-    let Some(now) = i64::try_from(now.as_secs()).ok().and_then(|now| ASN1Time::from_timestamp(now).ok()) else {
-        return false;
-    };
-    let is_usable = |certificate: &X509Certificate<'_>| is_usable(certificate, usage, now);
-    let mut subject = leaf;
-    // `below` counts the intermediates between the leaf and the next issuer.
-    for below in 0..=MAX_INTERMEDIATES {
-        let Some(parsed) = parse(subject).ok().filter(is_usable) else {
-            return false;
-        };
-        let has_issued = |issuer: &X509Certificate<'_>| is_usable(issuer) && has_issued(issuer, subject, &parsed, below);
-        if anchors.iter().any(|anchor| parse(anchor).is_ok_and(|anchor| has_issued(&anchor))) {
-            return true;
-        }
-        // Only an anchor can be a CA of version 1.
-        let mut candidates = intermediates.iter().take(MAX_INTERMEDIATES).filter(|one| *one != subject);
-        match candidates.find(|one| parse(one).is_ok_and(|one| one.version() == X509Version::V3 && has_issued(&one))) {
-            Some(issuer) => subject = issuer,
-            None => return false,
-        }
-    }
-    false
-}
-
-fn is_usable(certificate: &X509Certificate<'_>, usage: Usage, now: ASN1Time) -> bool {
+fn is_usable(certificate: &X509Certificate<'_>, now: ASN1Time) -> bool {
     let mut extensions = certificate.extensions().iter();
     let is_understood =
         extensions.all(|extension| is_evaluated(extension) || !extension.critical && extension.oid != OID_X509_EXT_NAME_CONSTRAINTS);
-    is_understood && has_usage(certificate, usage) && certificate.validity().is_valid_at(now)
+    is_understood && certificate.validity().is_valid_at(now)
 }
 
-fn has_issued(issuer: &X509Certificate<'_>, encoded: &[u8], subject: &X509Certificate<'_>, below: usize) -> bool {
-    if issuer.subject().as_raw() != subject.issuer().as_raw() || !can_sign(issuer) {
+fn has_signed(issuer: &X509Certificate<'_>, encoded: &[u8], subject: &X509Certificate<'_>) -> bool {
+    if issuer.subject().as_raw() != subject.issuer().as_raw() {
         return false;
     }
-    let limit = (issuer.basic_constraints().ok().flatten()).and_then(|constraints| constraints.value.path_len_constraint);
     let signature_type = element(encoded, 1);
     let algorithms = provider().signature_verification_algorithms.all.iter().copied();
     let algorithms = algorithms.filter(|algorithm| signature_type == Some(algorithm.signature_alg_id().as_ref()));
-    limit.is_none_or(|limit| below <= limit as usize)
-        && is_signed(
-            algorithms,
-            issuer.public_key(),
-            subject.tbs_certificate.as_ref(),
-            &subject.signature_value.data,
-        )
+    is_signed(
+        algorithms,
+        issuer.public_key(),
+        subject.tbs_certificate.as_ref(),
+        &subject.signature_value.data,
+    )
 }
 
 /// Whether an alternative name matches the host name or IP address.

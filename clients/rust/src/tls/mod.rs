@@ -3,6 +3,7 @@
 //! *Invariants*
 //! - The crypto provider is always passed explicitly, so the process-wide default of an application has no effect.
 //! - The server certificate is verified before any data is sent. Verification errors include a remedy.
+//! - A chain is valid if one of two verifiers accepts it, so each rule must be in both. `tests/compat/chains` compares them with Go.
 
 pub mod anchors;
 pub mod chain;
@@ -11,9 +12,11 @@ pub mod connect;
 mod curves;
 pub mod keys;
 pub mod pem;
+mod restriction;
 pub mod signatures;
 pub mod trust;
 pub mod unsupported;
+mod web_pki;
 
 use std::sync::{Arc, LazyLock};
 

@@ -5,9 +5,7 @@ use std::io;
 use std::sync::{Arc, LazyLock, OnceLock};
 
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use tokio_rustls::rustls::client::verify_server_cert_signed_by_trust_anchor;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::rustls::{
     self, AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, InvalidMessage, OtherError, RootCertStore,
@@ -15,7 +13,7 @@ use tokio_rustls::rustls::{
 };
 
 use super::anchors::{self, Usage};
-use super::chain::{Chain, verify_name};
+use super::chain::verify_name;
 use super::unsupported::Unsupported;
 use super::{keys, pem, provider};
 use crate::{remedy, verify_signatures};
@@ -187,7 +185,7 @@ fn client_config(anchors: &Anchors, identity: Option<Arc<CertifiedKey>>) -> Resu
         Anchors::System => {
             let all = rustls_native_certs::load_native_certs().certs;
             let mut issuers = RootCertStore::empty();
-            // Skip legacy system certificates that cannot be parsed.
+            // Skip legacy system certificates that cannot be parsed. Only the issuer of a server is checked for its restrictions.
             issuers.add_parsable_certificates(all.iter().cloned());
             if issuers.is_empty() {
                 return Err(TrustError::NoSystem);
@@ -215,25 +213,7 @@ pub fn verify_server(
     name: &ServerName<'_>,
     now: UnixTime,
 ) -> Result<(), rustls::Error> {
-    let by_issuer = || {
-        let algorithms = provider().signature_verification_algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(
-            &ParsedCertificate::try_from(leaf)?,
-            &anchors.issuers,
-            intermediates,
-            now,
-            algorithms,
-        )
-    };
-    if let Err(error) = anchors.verify_listed(leaf, Usage::Server, now).unwrap_or_else(by_issuer) {
-        let anchors = &anchors.all;
-        Chain {
-            leaf,
-            intermediates,
-            anchors,
-        }
-        .reconsider(error, Usage::Server, now)?;
-    }
+    anchors.verify(leaf, intermediates, Usage::Server, now)?;
     verify_name(leaf, name)
 }
 

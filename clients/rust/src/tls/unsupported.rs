@@ -1,7 +1,7 @@
 //! Names the features of a certificate that etcd can accept and the verifiers reject, with a remedy. Nothing here accepts a certificate.
 
-use std::io;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::{CertificateError, Error, OtherError};
@@ -34,15 +34,24 @@ pub enum Feature {
     Key(String),
 }
 
-/// The cause of a failed verification.
+/// The cause of a failed verification: a [`Feature`], or a restriction of an issuer.
 #[derive(Debug, Clone, thiserror::Error)]
-#[error("the certificate {subject:?} has {feature}")]
+#[error("the certificate {subject:?} has {property}")]
 pub struct Unsupported {
     subject: String,
-    feature: Feature,
+    property: String,
 }
 
 impl Unsupported {
+    /// Returns the error of a verifier with this cause.
+    pub(super) fn error(certificate: &X509Certificate<'_>, property: &dyn fmt::Display) -> Error {
+        let cause = Unsupported {
+            subject: certificate.subject().to_string(),
+            property: property.to_string(),
+        };
+        CertificateError::Other(OtherError(Arc::new(cause))).into()
+    }
+
     /// Returns the cause that a verifier has attached to its error.
     pub fn of(error: &Error) -> Option<&Unsupported> {
         let Error::InvalidCertificate(CertificateError::Other(OtherError(cause))) = error else {
@@ -83,8 +92,7 @@ impl Feature {
     }
 
     fn into_error(self, certificate: &X509Certificate<'_>) -> Error {
-        let subject = certificate.subject().to_string();
-        CertificateError::Other(OtherError(Arc::new(Unsupported { subject, feature: self }))).into()
+        Unsupported::error(certificate, &self)
     }
 }
 

@@ -2,7 +2,7 @@
 
 import { administers } from './account.js';
 import { call, get, getTagged } from './api.js';
-import { pathIn, readable } from './bytes.js';
+import { bytesOf, pathIn, pathOf, readable } from './bytes.js';
 import { button, h, notify, table } from './dom.js';
 import { accessView, askToChange, nameInput } from './users.js';
 import { writeButton } from './writable.js';
@@ -10,12 +10,46 @@ import { writeButton } from './writable.js';
 const BUILT_IN = { root: 'everything', monitor: 'metrics', backup: 'backups and hashes, and therefore all data', join: 'joining as a member, and therefore all data' };
 const urlOf = name => `v1/auth/roles/${encodeURIComponent(name)}`;
 
+/** Returns a text that is equal for permissions on the same keys. Keys are never empty, so etcdctl starts "all keys" at the zero byte. */
+function keysOf(permission) {
+  const [key, prefix, start, end] = ['key', 'prefix', 'start', 'end'].map(name => pathIn(permission, name));
+  const range = (from, to) => `${from || '%00'} ${to ?? ''}`;
+  if (key !== undefined) return range(key, `${key}%00`);
+  if (prefix === undefined) return range(start, end);
+  const bytes = bytesOf(prefix);
+  const last = bytes.findLastIndex(byte => byte < 0xff);
+  return range(prefix, pathOf(bytes.slice(0, last + 1).map((byte, at) => (at === last ? byte + 1 : byte))));
+}
+
+const ALL_KEYS = keysOf({ prefix: '' });
+
+/** Groups the permissions that are on the same keys. */
+function bySameKeys(permissions) {
+  const groups = new Map();
+  for (const permission of permissions) groups.set(keysOf(permission), [...(groups.get(keysOf(permission)) ?? []), permission]);
+  return [...groups.values()];
+}
+
+/** Returns the one permission that a group amounts to. */
+function united([first, ...others]) {
+  const access = others.every(other => other.access === first.access) ? first.access : 'readwrite';
+  return keysOf(first) === ALL_KEYS ? { access, prefix: '' } : { ...first, access };
+}
+
+/** Returns the permissions of the editor's rows. As in a grant, a new or changed row replaces the stored permissions on its keys. */
+function savedFrom(rows) {
+  const isChanged = ({ stored, read }) => !stored.length || read().access !== united(stored).access || keysOf(read()) !== keysOf(stored[0]);
+  const granted = new Set(rows.filter(isChanged).map(row => keysOf(row.read())));
+  return rows.flatMap(row => (isChanged(row) ? [row.read()] : row.stored.filter(permission => !granted.has(keysOf(permission)))));
+}
+
 /** Renders a permission as a phrase. */
 function describe(permission) {
+  if (keysOf(permission) === ALL_KEYS) return `${permission.access} on all keys`;
   const [key, prefix, start, end] = ['key', 'prefix', 'start', 'end'].map(name => pathIn(permission, name));
   const shown = path => h('code', { class: 'key' }, readable(path));
   if (key !== undefined) return [`${permission.access} on the key `, shown(key)];
-  if (prefix !== undefined) return prefix ? [`${permission.access} on the prefix `, shown(prefix)] : `${permission.access} on all keys`;
+  if (prefix !== undefined) return [`${permission.access} on the prefix `, shown(prefix)];
   return [`${permission.access} on the keys from `, start ? shown(start) : 'the first key', end ? [' to ', shown(end), ' (exclusive)'] : ' to the last key'];
 }
 
@@ -60,21 +94,23 @@ function permissionRow(permission, remove) {
 async function editRole({ name } = { name: undefined }) {
   const isNew = name === undefined;
   const blank = { access: 'read', prefix: '', isNew: true };
-  const [role, tag] = isNew ? [{ permissions: [blank] }, ''] : await getTagged(urlOf(name));
+  const [role, tag] = isNew ? [{ permissions: [] }, ''] : await getTagged(urlOf(name));
   const [newName, list, rows] = [nameInput(), h('ul', { class: 'plain permissions' }), new Set()];
-  const more = button('Add permission', () => add(blank).querySelector('input').focus());
-  function add(permission) {
-    const row = permissionRow(permission, () => {
+  const more = button('Add permission', () => add([]).querySelector('input').focus());
+  function add(stored) {
+    const remove = () => {
       rows.delete(row);
       row.node.remove();
       more.focus();
-    });
+    };
+    const row = { stored, ...permissionRow(stored.length ? united(stored) : blank, remove) };
     rows.add(row);
     return list.appendChild(row.node);
   }
-  role.permissions.forEach(add);
-  const body = h('div', {}, isNew && h('label', {}, 'Name', newName), h('fieldset', {}, h('legend', {}, 'Permissions'), list, more));
-  const act = () => call('PUT', urlOf(name ?? newName.value), { permissions: [...rows].map(row => row.read()) }, undefined, isNew ? { 'If-None-Match': '*' } : { 'If-Match': tag });
+  (isNew ? [[]] : bySameKeys(role.permissions)).forEach(add);
+  const rule = !isNew && h('p', { class: 'quiet' }, 'A new permission replaces the existing one for the same keys.');
+  const body = h('div', {}, isNew && h('label', {}, 'Name', newName), h('fieldset', {}, h('legend', {}, 'Permissions'), list, more), rule);
+  const act = () => call('PUT', urlOf(name ?? newName.value), { permissions: savedFrom([...rows]) }, undefined, isNew ? { 'If-None-Match': '*' } : { 'If-Match': tag });
   if (await askToChange({ title: isNew ? 'Add role' : `Edit the role ${name}`, body, yes: 'Save', act }, isNew)) notify(`Saved the role ${name ?? newName.value}.`);
 }
 

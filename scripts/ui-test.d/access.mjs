@@ -95,6 +95,41 @@ export const access = {
     assert.equal((await as('', 'POST', '/v1/auth/login', JSON.stringify({ user: 'alice', password: PASSWORD }))).status, 201);
   },
 
+  /** All permissions on the same keys are one row, in any spelling. Lowering, replacing or removing it leaves none of them. */
+  async sameKeys({ page, alone }) {
+    const { member, auth } = await startWithUsers(alone);
+    const dialog = page.getByRole('dialog');
+    const ofEtcdctl = { access: 'readwrite', start: '\0' };
+    const split = ['read', 'write'].map(access => ({ access, prefix: 'app/' }));
+    const readAll = { access: 'read', prefix: '' };
+    const lower = () => dialog.getByLabel('Access').selectOption('read');
+    const remove = () => button(dialog, 'Remove this permission').click();
+    const addReadAll = async () => {
+      await button(dialog, 'Add permission').click();
+      await dialog.getByLabel('Scope').last().selectOption('all keys');
+    };
+    await open(page, member, '#/roles');
+    await logIn(page);
+    for (const [number, [permissions, edit, expected]] of [
+      [[ofEtcdctl], lower, [readAll]],
+      [[ofEtcdctl, readAll], lower, [readAll]],
+      [split, lower, [split[0]]],
+      [[ofEtcdctl, ...split], addReadAll, [...split, readAll]],
+      [[ofEtcdctl, readAll], remove, []],
+      [[{ access: 'write', start: '', end: '\x01' }, { access: 'read', prefix: '\0' }], remove, []],
+      [[ofEtcdctl, readAll], () => dialog.waitFor(), [ofEtcdctl, readAll]],
+    ].entries()) {
+      const name = `same${number}`;
+      await auth('PUT', `/roles/${name}`, { permissions });
+      await page.reload();
+      await button(page, `Edit… ${name}`).click();
+      await edit();
+      await confirm(page, 'Save');
+      await shows(page, `Saved the role ${name}.`);
+      assert.deepEqual((await auth('GET', `/roles/${name}`)).permissions, expected, name);
+    }
+  },
+
   /** A limited user starts at a readable prefix, sees full key names, and meets no permission error. */
   async limited({ page, alone }) {
     const { member, auth, root, as } = await startWithUsers(alone);

@@ -21,6 +21,7 @@ mod lock_command;
 mod logs;
 #[path = "../common/noise.rs"]
 mod noise;
+mod permissions;
 #[path = "../common/ports.rs"]
 mod ports;
 #[path = "../common/program.rs"]

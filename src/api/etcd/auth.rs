@@ -340,10 +340,10 @@ impl Handlers {
             self.api.roles(&context).await.map_err(error::refused)?;
         } else {
             let grant = |permissions: &mut Vec<Permission>| {
-                match permissions.iter_mut().find(|known| known.span == granted.span) {
-                    Some(known) => known.access = granted.access,
-                    None => permissions.push(granted.clone()),
-                }
+                let is_replaced = |known: &Permission| known.span.has_same_keys(&granted.span);
+                let position = permissions.iter().position(is_replaced).unwrap_or(permissions.len());
+                permissions.retain(|known| !is_replaced(known));
+                permissions.insert(position, granted.clone());
                 true
             };
             let done = self.api.edit_permissions(&context, &name, grant).await;
@@ -358,7 +358,7 @@ impl Handlers {
         let span = range::span(key, range_end);
         let revoke = |permissions: &mut Vec<Permission>| {
             let before = permissions.len();
-            permissions.retain(|known| known.span != span);
+            permissions.retain(|known| !known.span.has_same_keys(&span));
             permissions.len() < before
         };
         let revoked = self.api.edit_permissions(&call.context(), &role, revoke).await;

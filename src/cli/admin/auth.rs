@@ -15,6 +15,7 @@ use crate::cli::client::args::{Keys, PrefixFlag, bytes, duration, prefix_flag, w
 use crate::cli::io::output::{self, Format, argument, hint, warn};
 use crate::cli::{CliError, print};
 use crate::client::{Client, ClientError, NewToken, Role, Token, User};
+use crate::state::command::KeySpan;
 use crate::v1::{self, set_bytes};
 
 /// Name of the administrator role and of the first administrator.
@@ -123,7 +124,7 @@ pub enum RoleCommand {
         /// Role name.
         name: String,
     },
-    /// Grant a role permission for a key or prefix.
+    /// Grant a role permission for a key or prefix. Replaces its permissions for the same keys.
     #[command(after_help = "Examples:\n  metcd role grant app readwrite --prefix app/\n  metcd role grant app read config/app")]
     Grant {
         /// Role name.
@@ -394,11 +395,30 @@ pub(crate) async fn role(session: &Session, command: &RoleCommand) -> Result<(),
     roles(session, &[role])
 }
 
-/// Returns whether the permission applies to exactly these keys.
+/// Returns whether the permission applies to exactly these keys, in any spelling.
 fn is_about(permission: &Value, keys: &Value) -> bool {
-    let mut of = permission.clone();
-    of.as_object_mut().and_then(|fields| fields.shift_remove("access"));
-    of == *keys
+    span_of(permission).has_same_keys(&span_of(keys))
+}
+
+fn span_of(permission: &Value) -> KeySpan {
+    if let Some(key) = bytes_in(permission, "key") {
+        return KeySpan::single(&key);
+    }
+    if let Some(prefix) = bytes_in(permission, "prefix") {
+        return KeySpan::prefix(&prefix);
+    }
+    KeySpan {
+        start: bytes_in(permission, "start").unwrap_or_default().into(),
+        end: bytes_in(permission, "end").map(Into::into),
+    }
+}
+
+/// Returns the field `name` or `name_base64`.
+fn bytes_in(permission: &Value, name: &str) -> Option<Vec<u8>> {
+    match permission[name].as_str() {
+        Some(text) => Some(text.into()),
+        None => STANDARD.decode(permission[format!("{name}_base64")].as_str()?).ok(),
+    }
 }
 
 fn roles(session: &Session, roles: &[Role]) -> Result<(), CliError> {
@@ -413,10 +433,7 @@ fn roles(session: &Session, roles: &[Role]) -> Result<(), CliError> {
 
 /// Formats a permission, such as `read key a` or `write prefix a/`.
 fn in_words(permission: &Value) -> String {
-    let field = |name: &str| match permission[name].as_str() {
-        Some(text) => Some(argument(text.as_bytes())),
-        None => Some(argument(&STANDARD.decode(permission[format!("{name}_base64")].as_str()?).ok()?)),
-    };
+    let field = |name: &str| bytes_in(permission, name).map(|bytes| argument(&bytes));
     let access = permission["access"].as_str().unwrap_or_default();
     let keys = match (field("key"), field("prefix")) {
         (Some(key), _) => format!("key {key}"),

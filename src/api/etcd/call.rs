@@ -81,7 +81,7 @@ fn token_caller(headers: &HeaderMap) -> Caller {
 /// Timeout and require-leader flag set by the client.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Bounds {
-    arrived: Instant,
+    pub(super) arrived: Instant,
     timeout: Option<Duration>,
     needs_leader: bool,
 }
@@ -194,12 +194,24 @@ impl Handlers {
         }
     }
 
+    /// Like [`call`](Self::call), with a default timeout that outlasts an election.
+    pub(super) fn forwarded_call(&self, bounds: Bounds) -> RpcCall {
+        match bounds.timeout {
+            Some(_) => self.call(bounds),
+            None => self.call_until(self.forwarding_deadline(bounds.arrived)),
+        }
+    }
+
     /// Creates a call with the default timeout, for one step of a stream.
     pub(super) fn call_now(&self) -> RpcCall {
+        self.call_until(self.api.deadline(Instant::now(), None))
+    }
+
+    pub(super) fn call_until(&self, deadline: Instant) -> RpcCall {
         RpcCall {
             caller: self.caller.clone(),
             address: self.address,
-            deadline: self.api.deadline(Instant::now(), None),
+            deadline,
             stages: Stages::default(),
         }
     }

@@ -1,5 +1,6 @@
 //! The `Lease` service. `LeaseKeepAlive` and `LeaseTimeToLive` report a missing lease in the response instead of failing.
 
+pub(super) mod forwarded;
 mod keep_alive;
 
 use futures_util::StreamExt as _;

@@ -9,6 +9,7 @@ use prost::Message;
 
 use super::call::{Bounds, Head};
 use super::call_metrics::Call;
+use super::lease::forwarded::is_forwarded;
 use super::message::{ResponseFrames, Stream, decode, decode_all, encode_all, frame};
 use super::status::{Code, Status};
 use super::temporary::Method;
@@ -33,7 +34,12 @@ impl Etcd {
                     if !name.starts_with("grpc.health.") {
                         handlers.api.settle().await;
                     }
-                    handlers.serve(name, bounds, messages, counted.as_ref()).await
+                    let served = pin!(handlers.serve(name, bounds, messages, counted.as_ref()));
+                    // The authentication of the caller can wait for a leader too.
+                    if is_forwarded(name) {
+                        return handlers.unless_leaderless(bounds.arrived, served).await?;
+                    }
+                    served.await
                 });
                 bounds.bound(&handlers.api, served).await
             }
@@ -158,7 +164,11 @@ impl Handlers {
     }
 
     async fn serve(&self, name: &str, bounds: Bounds, messages: Stream<Bytes>, counted: Option<&Call>) -> Result<ResponseFrames, Status> {
-        let call = &self.call(bounds);
+        let call = &if is_forwarded(name) {
+            self.forwarded_call(bounds)
+        } else {
+            self.call(bounds)
+        };
         if !self.api.is_auth_state_current() && !name.starts_with("grpc.health.") {
             let context = call.read(name == "etcdserverpb.Maintenance/Status");
             Box::pin(self.api.wait_for_auth_state(&context)).await.map_err(error::refused)?;

@@ -72,7 +72,7 @@ impl Method {
     /// Returns the status that the client gets.
     pub(super) fn report(self, status: Status) -> Status {
         match self {
-            // Only a client that requires a leader gets this error, and it wants to stop.
+            // Only a client that requires a leader or holds a lease gets this error, and it compares the message.
             _ if status == error::no_leader() => status,
             Method::Session if status.is_temporary => Status::new(Code::Unavailable, status.message),
             // Clients of the gateway find temporary errors by etcd's messages.

@@ -1,6 +1,7 @@
 //! gRPC connections: pauses, unusual requests that etcd accepts, and resource limits.
 
 mod client;
+mod leaderless;
 mod limits;
 mod new_watches;
 mod pauses;

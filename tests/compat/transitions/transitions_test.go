@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -27,6 +28,9 @@ const (
 	serve  = "metcd serve"
 	// patience outlasts the request timeouts of both servers.
 	patience = 12 * time.Second
+	// noLeader is the condition that does not change during a call. Its errors are therefore also compared by their text, on which clients
+	// match. In the others, timing selects one of several texts.
+	noLeader = "no leader"
 )
 
 // differences has patterns for "SERVER, CONDITION, METHOD: OUTCOME, etcd: OUTCOME".
@@ -37,10 +41,17 @@ var differences = []struct{ pattern, reason string }{
 	{`Authenticate: (continues|served), etcd: (Unavailable|DeadlineExceeded)`, "the Go client closes its watches after etcd's message"},
 	{`, stopping[a-z ]*, \w+: (served|continues), etcd: `, "a call races with the shutdown"},
 	{`MoveLeader: (served|continues), etcd: `, "each member accepts MoveLeader, and only the leader of etcd does"},
-	{`no quorum, LeaseLeases: continues, etcd: served`, "the list of leases is linearizable"},
+	{`no (quorum|leader), LeaseLeases: continues, etcd: served`, "the list of leases is linearizable"},
 	{`no quorum, (LeaseTimeToLive|Member(Remove|Promote|Update)): (served|continues), etcd: `,
 		"a leader can respond from its own state until it notices the quorum loss, and either member can be the leader"},
-	{`no quorum, Alarm: served, etcd: continues`, "alarms are not in the log"},
+	{`no (quorum|leader), Alarm: served, etcd: continues`, "alarms are not in the log"},
+	{`no leader, (Auth(Enable|Disable|Status)|(User|Role)(Get|List)): Unavailable: etcdserver: request timed out, etcd: DeadlineExceeded`,
+		"these calls start with a read, and etcd proposes them at once"},
+	{`no leader, (Unlock|Proclaim|Resign): Unavailable: etcdserver: request timed out, etcd: DeadlineExceeded`,
+		"libraries resume locks and elections only after Unavailable"},
+	{`no leader, MemberPromote: DeadlineExceeded: context deadline exceeded, etcd: Unavailable: etcdserver: no leader`,
+		"a promotion has the error of the other changes"},
+	{`no leader, UserChangePassword: ResourceExhausted: etcdserver: too many requests`, "a password hash can time out on a busy machine"},
 	{`Observe: continues, etcd: OK`, "etcd ends the stream without an error if its read times out"},
 	{`full store, Proclaim: served, etcd: Unknown: .*space exceeded`, "a caller that does not lead causes no write"},
 	{`reached limits, \w+: ResourceExhausted: etcdserver: too many requests, etcd: `, "etcd has this status at its own limit"},
@@ -55,6 +66,8 @@ type run struct {
 	healthy  map[string]error
 	mutex    sync.Mutex
 	outcomes map[cell]string
+	// texts has the status of each call that has ended in the condition noLeader.
+	texts map[string]string
 }
 
 // cross makes all calls at once, and returns a function that waits for their outcomes. The calls have no deadline, like those of a
@@ -77,6 +90,9 @@ func (r *run) cross(ctx context.Context, conn *grpc.ClientConn, condition string
 			r.mutex.Lock()
 			defer r.mutex.Unlock()
 			r.outcomes[cell{condition, name}] = result
+			if condition == noLeader && !errors.Is(err, errOpen) {
+				r.texts[name] = fmt.Sprintf("%v: %s", status.Code(err), status.Convert(err).Message())
+			}
 		})
 	}
 	return func() {
@@ -187,6 +203,28 @@ func (r *run) observe(t *testing.T, server string, withAuth bool) {
 	subject.start()
 	ctx, conn = subject.session(withAuth)
 	peer.stop(syscall.SIGKILL)
+	until(t, ctx, func(ctx context.Context) error {
+		if response, err := pb.NewMaintenanceClient(conn).Status(ctx, &pb.StatusRequest{}); err != nil || response.Leader != 0 {
+			return fmt.Errorf("the member has not lost its leader: %v", err)
+		}
+		return nil
+	})
+	wait = r.cross(ctx, conn, noLeader, atOnce)
+	// A holder resigns after the error of these calls, so they must end.
+	until(t, ctx, func(context.Context) error {
+		if !r.hasOutcomes(noLeader, []string{"LeaseKeepAlive", "LeaseTimeToLive"}) {
+			return errOpen
+		}
+		return nil
+	})
+	wait()
+
+	// The restart discards the calls that are still waiting.
+	subject.stop(syscall.SIGKILL)
+	subject.start()
+	peer.start()
+	ctx, conn = subject.session(withAuth)
+	peer.stop(syscall.SIGKILL)
 	r.cross(ctx, conn, "no quorum", func(name string) {
 		// An unconfirmed change of users delays all later calls, also those that need no quorum.
 		for methods[name].Parent().Name() == "Auth" && !r.hasOutcomes("no quorum", local) {
@@ -239,7 +277,7 @@ func TestEachCallInEachCondition(t *testing.T) {
 			runs := map[string]*run{}
 			var running sync.WaitGroup
 			for _, server := range []string{etcd, asEtcd, serve} {
-				r := &run{healthy: map[string]error{}, outcomes: map[cell]string{}}
+				r := &run{healthy: map[string]error{}, outcomes: map[cell]string{}, texts: map[string]string{}}
 				runs[server] = r
 				running.Go(func() { t.Run(server, func(t *testing.T) { r.observe(t, server, withAuth) }) })
 			}
@@ -256,11 +294,15 @@ func compare(t *testing.T, server string, own, control *run) {
 	reasons := map[string]int{}
 	for at, got := range own.outcomes {
 		want := control.outcomes[at]
+		hasTexts := at.condition == noLeader && own.texts[at.method] != "" && control.texts[at.method] != ""
+		if hasTexts && got == continues && want == continues {
+			got, want = own.texts[at.method], control.texts[at.method]
+		}
 		line := fmt.Sprintf("%s, %s, %s: %s, etcd: %s", server, at.condition, at.method, got, want)
 		// Only a limit can fail a call, and never one that a library resumes. An equal error of etcd is no excuse.
 		isResumed := at.method == "Authenticate" || slices.Contains(endless, at.method)
 		canFail := at.condition == "full store" || at.condition == "reached limits" && !isResumed
-		if !canFail && !slices.Contains([]string{served, continues, unsent}, got) {
+		if !canFail && !slices.Contains([]string{served, continues, unsent}, own.outcomes[at]) {
 			t.Errorf("final error: %s", line)
 		} else if got == want {
 			reasons["equal"]++

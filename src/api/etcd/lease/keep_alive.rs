@@ -2,6 +2,8 @@
 
 mod backlog;
 
+use std::pin::pin;
+
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
@@ -31,7 +33,9 @@ struct Renewal {
 struct Attempt {
     id: i64,
     started: Instant,
-    result: Result<Renewal, FailedRequest>,
+    result: Result<Renewal, Status>,
+    /// The leader has not responded.
+    has_timed_out: bool,
 }
 
 struct Session {
@@ -63,16 +67,25 @@ impl Handlers {
 
     async fn renew(self, id: i64) -> Attempt {
         let started = Instant::now();
-        let call = self.call_now();
+        let call = self.call_until(self.forwarding_deadline(started));
         // Read the revision first: a successful renewal proves that the lease had not expired at this revision.
         let revision = self.api.revision();
-        let ttl = match self.api.keep_lease_alive(&call.context(), id.cast_unsigned(), None).await {
+        let context = call.context();
+        let renewal = pin!(self.api.keep_lease_alive(&context, id.cast_unsigned(), None));
+        let result = self.unless_leaderless(started, renewal).await;
+        let has_timed_out = matches!(&result, Ok(Err(failed)) if has_timed_out(failed));
+        let ttl = result.and_then(|result| match result {
             Ok(ttl_ms) => Ok(ttl_ms / 1000),
             Err(rejected) if matches!(rejected.rejection, RequestError::State(CommandError::LeaseNotFound { .. })) => Ok(0),
-            Err(rejected) => Err(rejected),
-        };
+            Err(rejected) => Err(error::refused(rejected)),
+        });
         let result = ttl.map(|ttl| Renewal { id, revision, ttl });
-        Attempt { id, started, result }
+        Attempt {
+            id,
+            started,
+            result,
+            has_timed_out,
+        }
     }
 }
 
@@ -115,15 +128,20 @@ impl Session {
         self.attempts.push(self.handlers.clone().renew(id).boxed());
     }
 
-    fn handle_attempt(&mut self, Attempt { id, started, result }: Attempt) {
+    fn handle_attempt(&mut self, attempt: Attempt) {
+        let Attempt {
+            id,
+            started,
+            result,
+            has_timed_out,
+        } = attempt;
         let now = Instant::now();
         match &result {
             Ok(renewal) if renewal.ttl != 0 => self.renewed_at = Some(now),
             // An error ends the stream, so that the client tries another member. That only harms the leases that are being renewed here.
-            Err(failed) if has_timed_out(failed) && self.renewed_at.is_some_and(|at| at > started) => return self.attempt(id),
+            Err(_) if has_timed_out && self.renewed_at.is_some_and(|at| at > started) => return self.attempt(id),
             Ok(_) | Err(_) => {}
         }
-        let result = result.map_err(error::refused);
         self.backlog.complete(id, &Completed { result, at: now });
     }
 

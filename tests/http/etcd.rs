@@ -375,3 +375,42 @@ fn new_cluster_has_the_feature_level_of_its_members() {
     let (_, status) = grpc(&server, "/etcdserverpb.Auth/RoleAdd", b"\x0a\x01r");
     assert_eq!(status, "0");
 }
+
+#[test]
+fn gateway_spells_header_names_as_etcd_and_the_http_api_in_lowercase() {
+    let server = Server::start();
+    let request = |target: &str, body: &str| {
+        let length = body.len();
+        format!(
+            "{target} HTTP/1.1\r\nHost: {}\r\nContent-Length: {length}\r\n\r\n{body}",
+            server.address
+        )
+    };
+    let of_http_api = (request("GET /missing", ""), ["content-length", "content-type", "date"]);
+    let of_etcd = ["Content-Length", "Content-Type", "Date"];
+    let watch = request("POST /v3/watch", r#"{"create_request":{"key":"YQ=="}}"#);
+    // All requests share one connection, as behind a proxy.
+    let mut connection = std::io::BufReader::new(std::net::TcpStream::connect(&server.address).unwrap());
+    connection.get_ref().set_read_timeout(Some(TIMEOUT)).unwrap();
+    for (request, expected) in [
+        of_http_api.clone(),
+        (request("POST /v3/lease/grant", r#"{"TTL":60}"#), of_etcd),
+        (request("POST /v3beta/kv/range", "invalid"), of_etcd),
+        of_http_api,
+        (watch, ["Transfer-Encoding", "Content-Type", "Date"]),
+    ] {
+        connection.get_mut().write_all(request.as_bytes()).unwrap();
+        let lines = std::io::BufRead::lines(&mut connection).map(Result::unwrap);
+        let head = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
+        let value = |name: &str| head.iter().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
+        assert!(expected.iter().all(|name| value(name).is_some()), "{request}: {head:?}");
+        let length = value(expected[0]).unwrap().parse().unwrap_or(0);
+        connection.read_exact(&mut vec![0; length]).unwrap();
+    }
+}
+
+#[test]
+fn status_has_an_empty_downgrade_info() {
+    let status = Server::start().post("/v3/maintenance/status", &serde_json::json!({})).json();
+    assert_eq!(status["downgradeInfo"], serde_json::json!({}), "{status}");
+}

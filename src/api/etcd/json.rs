@@ -5,6 +5,7 @@ pub(super) mod codec;
 mod once;
 mod range;
 pub(super) mod scanner;
+pub(super) mod spelling;
 mod stream;
 
 use std::collections::HashMap;

@@ -7,9 +7,9 @@ use super::call::RpcCall;
 use super::header::signed;
 use super::message::Stream;
 use super::proto::etcdserverpb::{
-    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse, DowngradeRequest, HashKvRequest,
-    HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest, MoveLeaderResponse, RangeRequest, SnapshotRequest, SnapshotResponse,
-    StatusRequest, StatusResponse, alarm_request::AlarmAction, downgrade_request::DowngradeAction,
+    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse, DowngradeInfo, DowngradeRequest,
+    HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest, MoveLeaderResponse, RangeRequest, SnapshotRequest,
+    SnapshotResponse, StatusRequest, StatusResponse, alarm_request::AlarmAction, downgrade_request::DowngradeAction,
 };
 use super::status::{Code, Status};
 use super::{CLUSTER_VERSION, Handlers, VERSION, error, range};
@@ -69,7 +69,7 @@ impl Handlers {
             is_learner: status.node.role == Role::Learner,
             storage_version: CLUSTER_VERSION.to_owned(),
             db_size_quota: signed(self.config.limits.max_store_bytes),
-            downgrade_info: None,
+            downgrade_info: Some(DowngradeInfo::default()),
         })
     }
 

@@ -48,6 +48,7 @@ pub(crate) use self::grpc::unavailable_for;
 pub use self::grpc::{check_health, check_health_of, is_grpc, is_health_check, unavailable};
 use self::handlers::Handlers;
 pub use self::json::caller_of_json;
+pub(crate) use self::json::spelling::spell_headers;
 pub use self::paths::is_call;
 pub use self::services::Kind;
 use crate::api::{Api, Caller};

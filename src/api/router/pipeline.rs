@@ -277,6 +277,9 @@ impl Pipeline {
         if parts.method == Method::HEAD {
             strip_body(response);
         }
+        if *route == Route::Etcd && parts.version <= Version::HTTP_11 {
+            etcd::spell_headers(response);
+        }
     }
 
     /// Updates the metrics and writes the logs.

@@ -1,6 +1,7 @@
 # "Change values" in docs/kubernetes.md lists the values that an upgrade rejects.
 #
-# With Argo CD or `helm template`, provide `tls.secretName` and `auth.rootTokenSecret`. The chart would generate new ones each time.
+# With Argo CD or `helm template`, set `tls.source: secret`, `tls.secretName` and `auth.rootTokenSecret`.
+# Otherwise the chart generates a new certificate and token each time.
 # IPv6 and dual stack need no setting.
 # The pods need the Kubernetes API. They read the replicas and their claims, and write the ConfigMap metcd-state and the Secret metcd-join.
 

@@ -10,7 +10,7 @@
 //! A restore reads the file three times (verify, select, copy). It keeps the small tables and about 24 bytes per key in memory. A recovery
 //! loads the complete state: in memory for the memory store, otherwise as a copy on disk.
 //!
-//! The new cluster repeats no identifier that a client can have kept. New lease and token IDs count from a random number, and the `ETag`s
+//! Clients can keep identifiers of the old cluster. New lease and token IDs count from a random number, and the `ETag`s
 //! of users and roles jump with the revision. Data that never had credentials starts its token IDs at 1. Member IDs, terms and indexes can
 //! repeat, because they are valid only with their cluster ID.
 

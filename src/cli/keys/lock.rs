@@ -38,7 +38,8 @@ const ENVIRONMENT: &str = "The environment of the command contains METCD_FENCING
  forwarded, so that the command can reload. If the terminal is closed, SIGTERM follows. metcd exits with \
  the exit code of the command, or with 128 plus the number of the signal that killed it.\n\n\
  A lease counts as lost if no renewal succeeds for 90 % of --ttl. The command is also stopped if metcd is killed or paused. If the lease \
- is revoked or its key is deleted, the successor starts at once. A candidate that loses its place in an outage queues again.\n\n\
+ is revoked or its key is deleted, the successor starts at once, while the command has up to 5 s to stop. \
+ A candidate that loses its place in an outage queues again.\n\n\
  When metcd stops the command, it also stops the descendants. It cannot stop processes of other users, or after its own SIGKILL, orphans \
  outside the process group of the command. If the command exits normally, its descendants keep running.";
 

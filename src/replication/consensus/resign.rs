@@ -8,7 +8,8 @@
 //!
 //! - No request waits for its disk. With the memory store, requests wait only after a membership or authentication change, in a new term,
 //!   or at the limit of unsynced entries.
-//! - The disk of a follower hangs. That follower cannot store a new term, so a leader change would end the service to its clients.
+//! - Its CPU, store or network is slow but not stalled, and the disk of a data member hangs. That member cannot store a new term, so a
+//!   leader change would end the service to its clients.
 //! - A narrow or long link makes progress, which looks like overload.
 //! - Only a minority of the voters cannot forward writes.
 

@@ -23,25 +23,32 @@ pub(in crate::api::etcd) fn is_forwarded(name: &str) -> bool {
 }
 
 impl Handlers {
-    /// Returns the deadline of a forwarded call without a deadline of its client.
+    /// Returns the deadline of a forwarded call without a deadline of its client. It can exceed `limits.max_timeout`.
     pub(in crate::api::etcd) fn forwarding_deadline(&self, arrived: Instant) -> Instant {
+        self.api.deadline(arrived, None).max(arrived + self.election_time() + MARGIN)
+    }
+
+    fn election_time(&self) -> Duration {
         let raft = &self.config.raft;
-        let election = raft.tick * raft.election_ticks as u32 * ELECTION_TIMEOUTS;
-        self.api.deadline(arrived, None).max(arrived + election + MARGIN)
+        raft.tick * raft.election_ticks as u32 * ELECTION_TIMEOUTS
     }
 
     /// Fails a call that has outlasted an election, if the member still has no leader.
     pub(in crate::api::etcd) async fn unless_leaderless<T>(&self, arrived: Instant, call: impl Future<Output = T>) -> Result<T, Status> {
         let mut call = pin!(call);
-        tokio::select! {
-            // After a pause of the process, the call has timed out too.
-            biased;
-            () = sleep_until(self.forwarding_deadline(arrived) - MARGIN) => {}
-            result = &mut call => return Ok(result),
+        let last_check = self.forwarding_deadline(arrived) - MARGIN;
+        // A call can also wait for a slow leader. An election that begins only then is shorter than the time between these checks.
+        for check in [last_check - self.election_time() / 2, last_check] {
+            tokio::select! {
+                // After a pause of the process, the call has timed out too.
+                biased;
+                () = sleep_until(check) => {}
+                result = &mut call => return Ok(result),
+            }
+            if self.api.is_led() {
+                return Ok(call.await);
+            }
         }
-        if !self.api.is_led() {
-            return Err(error::no_leader());
-        }
-        Ok(call.await)
+        Err(error::no_leader())
     }
 }

@@ -49,12 +49,14 @@ pub fn certificate_warnings(config: &Config) -> Vec<String> {
         warnings.extend(flaws(key, ca, |pem| without_usage_in_ca_file(pem, usage)));
     }
     warnings.extend(rejected_peer_chains(config));
-    // The CA of the clients has usually issued the certificate of the server too, and is the same on all members.
+    // The CA files of the other side are unknown. One of the member's own files usually has the same CA.
+    let authorities = [&config.tls_client.ca, &config.cluster.join_ca, &config.tls_peer.ca];
     for (key, cert, usage) in [
         ("tls.client.cert", &config.tls_client.cert, Usage::Server),
         ("cluster.join_cert", &config.cluster.join_cert, Usage::Client),
     ] {
-        warnings.extend(rejected_chain(key, cert.as_ref(), config.tls_client.ca.as_ref(), usage));
+        let mut candidates = authorities.into_iter().flatten().map(Some).chain([None]);
+        warnings.extend(candidates.find_map(|ca| rejected_chain(key, cert.as_ref(), ca, usage)));
     }
     warnings
 }

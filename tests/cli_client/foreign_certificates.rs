@@ -542,4 +542,10 @@ fn config_check_names_a_restriction_without_the_ca_file() {
         let (_, text) = files.check();
         assert!(text.lines().next().unwrap().contains(cause), "{text}");
     }
+
+    // The root is only in a file for another purpose.
+    files.sign("ca", "ca", "basicConstraints=CA:TRUE,pathlen:0");
+    files.sh("printf '[cluster]\\njoin_ca = \"ca.pem\"\\n' >>c.toml");
+    let (_, text) = files.check();
+    assert!(text.contains("tls.client.cert") && text.contains("pathlen:0"), "{text}");
 }

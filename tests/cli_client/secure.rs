@@ -249,12 +249,24 @@ fn a_secure_cluster_is_set_up_in_a_minute() {
     }
 
     // Add a member, then renew the certificates. Running members reload them automatically.
-    ok(here(&["cert", "new", "secure", "--member", &member(4)]));
+    let printed = ok(here(&["cert", "new", "secure", "--member", &member(4)]));
     let again = here(&["cert", "new", "secure", "--member", &member(4)]);
     assert!(again.code == 2 && again.stderr.contains("already exists"), "{}", again.stderr);
-    ok(secure(&["user", "add", "joiner", "--role", "join"]));
-    let joins = ok(secure(&["token", "new", "joiner"]));
-    std::fs::write(dir.join("secure/member4/join.token"), joins).unwrap();
+    // The commands for the join token work as printed, also if their user exists.
+    let (_, commands) = printed.split_once("join token for the new member:").expect(&printed);
+    let script = format!(
+        "metcd() {{ \"$0\" \"$@\" --timeout 60s; }}\n{}",
+        Vec::from_iter(commands.lines().take(3)).join("\n")
+    );
+    for _ in 0..2 {
+        let mut shell = std::process::Command::new("sh");
+        let output = shell
+            .args(["-ec", &script, env!("CARGO_BIN_EXE_metcd")])
+            .current_dir(dir)
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{script}: {output:?}");
+    }
     let _fourth = serve(dir, 4);
     until("the fourth member votes", || {
         secure(&["member", "list", "--output", "json"]).text().matches("\"voter\"").count() == 4

@@ -408,7 +408,9 @@ fn what_next(dir: &Path, new: &BTreeMap<u64, Member>, there: &BTreeMap<u64, Memb
         text += &format!("Store {dir}/ca-key.pem offline: this key can impersonate any member. {dir}/{ROOT_TOKEN} gives full access.\n");
     } else {
         text += &format!("Create a join token for the new member:  {environment}\n");
-        text += &format!("  metcd user add new-member --role join && metcd token new new-member > {dir}/member{id}/{JOIN_TOKEN}\n");
+        // The user exists from the second new member on.
+        text += "  metcd user grant new-member join 2>/dev/null || metcd user add new-member --role join\n";
+        text += &format!("  (umask 077; metcd token new new-member >{dir}/member{id}/{JOIN_TOKEN})\n");
         text += &format!("If the members have a section [backup] that their files in {dir} lack, add it to the new metcd.toml.\n");
         text += &format!("Then copy the directory to its machine and start the member:  metcd serve --config member{id}/metcd.toml\n");
     }

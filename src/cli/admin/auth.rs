@@ -316,11 +316,13 @@ pub(crate) async fn user(session: &Session, command: &UserCommand) -> Result<(),
             } else {
                 client.add_user(name, roles).await?
             };
-            let user = added.ok_or_else(|| {
-                CliError::NotMet(format!(
-                    "user {name} already exists: use `metcd user grant {name} ROLE` to add roles"
-                ))
-            })?;
+            let Some(user) = added else {
+                let separator = if name.starts_with('-') { "-- " } else { "" };
+                let typed = argument(name.as_bytes());
+                return Err(CliError::NotMet(format!(
+                    "user {name} already exists: use `metcd user grant {separator}{typed} ROLE` to add roles"
+                )));
+            };
             if *certificate {
                 client.set_certificate_auth(name, true).await?
             } else {

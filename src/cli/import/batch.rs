@@ -4,7 +4,7 @@
 //! comparison fails, is therefore split in half. A single key is sent as a raw value, so each value that `metcd put` can write is accepted.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -158,6 +158,7 @@ pub(crate) struct BatchWriter {
     client: Client,
     rejected_keys: Arc<AtomicUsize>,
     rejected_bytes: Arc<AtomicUsize>,
+    has_sent: Arc<AtomicBool>,
 }
 
 impl BatchWriter {
@@ -166,7 +167,13 @@ impl BatchWriter {
             client: client.with_serializable_reads(false),
             rejected_keys: Arc::new(AtomicUsize::new(usize::MAX)),
             rejected_bytes: Arc::new(AtomicUsize::new(usize::MAX)),
+            has_sent: Arc::default(),
         }
+    }
+
+    /// Whether this writer or a clone can have changed a key.
+    pub(super) fn has_sent(&self) -> bool {
+        self.has_sent.load(Ordering::Relaxed)
     }
 
     /// Writes a batch and reports each result. After an error, the writes without a result may not have been applied.
@@ -175,6 +182,7 @@ impl BatchWriter {
         batch: &'a Batch<T>,
         mut report: impl FnMut(&'a Write<T>, KeyResult),
     ) -> Result<(), BatchError<'a, T>> {
+        self.has_sent.fetch_or(!batch.writes.is_empty(), Ordering::Relaxed);
         let is_expiring = |write: &&Write<T>| matches!(write.change, Change::Expiring { .. });
         let (expiring, others): (Vec<_>, Vec<_>) = batch.writes.iter().partition(is_expiring);
         let mut parts = vec![others.as_slice()];

@@ -586,7 +586,7 @@ impl<'a> Import<'a> {
         };
         let undo = match undo {
             Some(undo) => undo,
-            None => undo.insert(Undo::begin(self.session, self.session.revision().await?)),
+            None => undo.insert(Undo::begin(self.session).await?),
         };
         undo.write(writer, &batch, count).await.map_err(|BatchError { first, last, error }| {
             let error = match Shortage::of_error(self.session, &error) {

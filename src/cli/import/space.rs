@@ -26,7 +26,7 @@ use crate::v1::usage::Usage;
 const VERSION_BYTES: u64 = 64;
 /// Bounds the memory for a quota per child. Further children are left to the server.
 const MAX_COUNTERS: usize = 100_000;
-/// A member measures its memory and its disk at intervals, so it can accept an import that exceeds the free space by this much.
+/// A member measures its memory at intervals, so it can accept an import that exceeds the free memory by this much.
 const UNMEASURED_BYTES: u64 = 16 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -267,12 +267,14 @@ impl Space {
             found.push(Shortage::of_rejection(reason, field, &session.flags));
         }
         if self.rejection.is_none() {
-            let of_memory = self.shortage_of_machine(self.free_memory_bytes, "memory", "add memory");
+            let of_memory = self.shortage_of_machine(self.free_memory_bytes, "memory", "add memory", UNMEASURED_BYTES);
             found.extend(of_memory.map(|shortage| Shortage {
                 can_compaction_help: true,
                 ..shortage
             }));
-            found.extend(self.shortage_of_machine(self.free_disk_bytes, "disk space", "free disk space or enlarge the disk"));
+            // An engine can compress small values together, so an import can need less than the estimate.
+            let remedy = "free disk space or enlarge the disk";
+            found.extend(self.shortage_of_machine(self.free_disk_bytes, "disk space", remedy, u64::MAX));
         }
         if found.is_empty() {
             self.limits.iter().for_each(Limit::warn_if_filled);
@@ -280,14 +282,15 @@ impl Space {
         found.into_iter().reduce(Shortage::and)
     }
 
-    fn shortage_of_machine(&self, free_bytes: Option<u64>, resource: &str, remedy: &str) -> Option<Shortage> {
+    /// An import gets only a warning if at most `doubtful_bytes` are missing.
+    fn shortage_of_machine(&self, free_bytes: Option<u64>, resource: &str, remedy: &str, doubtful_bytes: u64) -> Option<Shortage> {
         let free_bytes = free_bytes.filter(|free_bytes| *free_bytes < self.stored_bytes)?;
         let cause = format!(
             "the writes need at least {} of {resource}, and the member has {} for them",
             size(self.stored_bytes),
             size(free_bytes)
         );
-        if self.is_for_import && self.stored_bytes - free_bytes <= UNMEASURED_BYTES {
+        if self.is_for_import && self.stored_bytes - free_bytes <= doubtful_bytes {
             warn(&format!("warning: {cause}: {remedy}"));
             return None;
         }

@@ -1,5 +1,6 @@
 //! The command that undoes a partial import.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::select_all;
@@ -12,21 +13,46 @@ use crate::cli::client::args::prefix_flag;
 use crate::cli::client::{Session, runtime};
 use crate::cli::io::output::warn;
 use crate::cli::io::signals::is_ignored;
-use crate::client::Outcome;
+use crate::client::{ClientError, Outcome};
+use crate::state::usage::child_len;
+
+/// More folders share one command.
+const MAX_COMMANDS: usize = 8;
 
 /// The keys that an import has changed.
 #[derive(Debug, Clone, Default)]
 struct Changed {
-    /// Their common prefix, or `None` without a key.
-    prefix: Option<Vec<u8>>,
+    /// The common prefix of the keys in each top-level folder. One prefix for `app/` and `db/` would revert all other keys too.
+    prefixes: BTreeMap<Vec<u8>, Vec<u8>>,
+    has_many_folders: bool,
     has_leases: bool,
 }
 
 impl Changed {
     fn add(&mut self, write: &Write<u64>) {
-        let prefix = self.prefix.get_or_insert_with(|| write.key.to_vec());
-        prefix.truncate(common_prefix(prefix, &write.key).len());
+        self.add_key(&write.key);
         self.has_leases |= matches!(write.change, Change::Expiring { .. });
+    }
+
+    fn add_key(&mut self, key: &[u8]) {
+        let folder = match child_len(key, 0, b"/") {
+            Some(length) if !self.has_many_folders => key.split_at(length).0,
+            Some(_) | None => b"",
+        };
+        let prefix = self.prefixes.entry(folder.to_vec()).or_insert_with(|| key.to_vec());
+        prefix.truncate(common_prefix(prefix, key).len());
+        if self.prefixes.len() > MAX_COMMANDS {
+            self.has_many_folders = true;
+            std::mem::take(&mut self.prefixes).values().for_each(|prefix| self.add_key(prefix));
+        }
+    }
+
+    /// Returns the prefixes of the commands, without those that another one covers.
+    fn scopes(&self) -> Vec<&[u8]> {
+        let mut scopes = Vec::from_iter(self.prefixes.values().map(|prefix| typable(prefix)));
+        scopes.sort_unstable();
+        scopes.dedup_by(|later, earlier| later.starts_with(earlier));
+        scopes
     }
 }
 
@@ -34,22 +60,28 @@ impl Changed {
 #[derive(Clone)]
 pub(super) struct Undo {
     flags: String,
-    /// The revision before the first write.
-    revision: u64,
+    /// The revision before the first write, if it is known.
+    revision: Option<u64>,
     /// Includes the writes with an unknown outcome.
     changed: Arc<Mutex<Changed>>,
 }
 
 impl Undo {
     /// From now on, a signal prints the command before it ends the process.
-    pub(super) fn begin(session: &Session, revision: u64) -> Undo {
+    pub(super) async fn begin(session: &Session) -> Result<Undo, ClientError> {
+        let revision = match session.revision().await {
+            Ok(revision) => Some(revision),
+            // A proxy can reject transactions, and accept the puts of a small import.
+            Err(ClientError::Refused(problem)) if problem.status < 500 => None,
+            Err(error) => return Err(error),
+        };
         let undo = Undo {
             flags: session.flags.clone(),
             revision,
             changed: Arc::default(),
         };
         undo.clone().print_at_signal();
-        undo
+        Ok(undo)
     }
 
     /// Writes a batch like [`BatchWriter::write`].
@@ -77,9 +109,12 @@ impl Undo {
 
     /// Prints the command if a key can have changed.
     pub(super) fn print(&self) {
-        let Changed { prefix, has_leases } = self.changed.lock().clone();
-        if let Some(prefix) = prefix {
-            print_command(&self.flags, self.revision, typable(&prefix), has_leases);
+        self.print_for(&self.changed.lock());
+    }
+
+    fn print_for(&self, changed: &Changed) {
+        if let Some(revision) = self.revision {
+            print_commands(&self.flags, revision, &changed.scopes(), changed.has_leases);
         }
     }
 
@@ -106,22 +141,32 @@ impl Undo {
             let (number, ..) = runtime.block_on(select_all(arrivals));
             // The lock keeps the import from starting a batch that the command would not cover.
             let changed = self.changed.lock();
-            if let Some(prefix) = &changed.prefix {
-                print_command(&self.flags, self.revision, typable(prefix), changed.has_leases);
-            }
+            self.print_for(&changed);
             let _ = signal_hook::low_level::emulate_default_handler(number);
         });
     }
 }
 
-/// Prints the restore of `prefix` to the revision before an import.
-pub(super) fn print_command(flags: &str, revision: u64, prefix: &[u8], has_leases: bool) {
-    let leases = if has_leases { " --include-leased" } else { "" };
-    warn("note: the following command also reverts later writes of other clients, and restores no lease, so try it with --dry-run");
+/// Prints the restore of each prefix to the revision before an import.
+pub(super) fn print_commands(flags: &str, revision: u64, prefixes: &[&[u8]], has_leases: bool) {
+    let scope = match prefixes {
+        [] => return,
+        [b""] => "to ALL keys of the store",
+        _ => "to its prefix",
+    };
+    let (locks, leases) = match has_leases {
+        true => (", deletes new locks and registrations", " --include-leased"),
+        false => ("", ""),
+    };
     warn(&format!(
-        "to undo the partial import before the next compaction: metcd restore --revision {revision} --delete-new{leases} {}{flags}",
-        prefix_flag(prefix)
+        "note: the undo also reverts later writes of other clients {scope}{locks}, and restores no lease, so try it with --dry-run"
     ));
+    for prefix in prefixes {
+        warn(&format!(
+            "to undo the partial import before the next compaction: metcd restore --revision {revision} --delete-new{leases} {}{flags}",
+            prefix_flag(prefix)
+        ));
+    }
 }
 
 pub(super) fn common_prefix<'a>(one: &'a [u8], other: &'a [u8]) -> &'a [u8] {
@@ -141,6 +186,19 @@ fn typable(prefix: &[u8]) -> &[u8] {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_folder_has_its_own_command_up_to_a_bound() {
+        for (keys, expected) in [
+            ("app/a db/x app/b /r/a /r/b", "/r/ app/ db/x"),
+            ("app/a a1 a2", "a"),
+            ("t1/a t2/a t3/a t4/a t5/a t6/a t7/a t8/a t9/a t0/a", "t"),
+        ] {
+            let mut changed = Changed::default();
+            keys.split(' ').for_each(|key| changed.add_key(key.as_bytes()));
+            assert_eq!(changed.scopes().join(&b' '), expected.as_bytes(), "{keys}");
+        }
+    }
 
     #[test]
     fn the_prefix_of_the_undo_is_a_possible_argument() {

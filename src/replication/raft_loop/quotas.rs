@@ -65,9 +65,9 @@ impl PrefixQuotas {
                 let _ = timeout_at(until, self.wait_for(|usage| growth.is_decided_by(usage))).await;
             }
         }
-        growth
-            .exceeded(&self.usage.borrow())
-            .map(|(counter, max_bytes)| message(counter, max_bytes, growth.bytes_added_to(counter)))
+        let usage = self.usage.borrow();
+        let (counter, max_bytes) = growth.exceeded(&usage)?;
+        Some(message(counter, max_bytes, growth.needed_bytes(counter, &usage)))
     }
 
     fn note_rejection(&self, reason: &str) {
@@ -85,15 +85,14 @@ pub(crate) const RAISE_QUOTA: &str = "raise the quota with ";
 /// Ends the message of a full prefix. The command line of 0.6.0 expects the word `compact` after the last colon.
 pub(crate) const FREE_PREFIX: &str = ", or delete keys and compact the history with `metcd compact --all`";
 
-/// Omits the usage, because the caller may lack the permission to read the prefix.
-fn message(counter: &Counter, max_bytes: u64, added_bytes: u64) -> String {
+/// Omits the usage, because the caller may lack the permission to read the prefix. The advised quota reveals only its magnitude.
+fn message(counter: &Counter, max_bytes: u64, needed_bytes: u64) -> String {
     let (prefix, max) = (visible(&counter.prefix, false), format_size(max_bytes));
     let quota = match counter.parent() {
         Some(parent) => format!("{max} per child of `{}`", visible(parent, false)),
         None => max,
     };
-    let enough = max_bytes.max(added_bytes).saturating_mul(2);
-    let enough = enough.checked_next_multiple_of(1 << 10).unwrap_or(enough);
+    let enough = max_bytes.saturating_mul(needed_bytes.div_ceil(max_bytes.max(1)).next_power_of_two());
     let set = quota_arguments(counter.parent().unwrap_or(&counter.prefix), counter.parent().is_some(), enough);
     format!("the prefix `{prefix}` would exceed its quota of {quota}: {RAISE_QUOTA}`metcd quota set {set}`{FREE_PREFIX}")
 }

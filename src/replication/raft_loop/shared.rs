@@ -433,7 +433,7 @@ impl StorageQuota {
         let max = self.max_store_bytes;
         if max > 0 && bytes >= max {
             return Some(format!(
-                "the store holds {bytes} bytes and limits.max_store_bytes is {max}: {FREE_SPACE}"
+                "the store holds {bytes} bytes and limits.max_store_bytes is {max}: raise the limit, or {FREE_SPACE}"
             ));
         }
         let memory = self.memory();
@@ -459,7 +459,7 @@ impl StorageQuota {
         }
         if percent == of_quota {
             return Some(format!(
-                "the store is nearly full, it uses {percent} % of limits.max_store_bytes: {FREE_SPACE}, or raise the limit"
+                "the store is nearly full, it uses {percent} % of limits.max_store_bytes: raise the limit, or {FREE_SPACE}"
             ));
         }
         Some(format!(

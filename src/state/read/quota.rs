@@ -141,9 +141,9 @@ impl Growth {
         self.exceeded_with(usage, 0)
     }
 
-    /// Returns the bytes that the command adds to a counter.
-    pub(crate) fn bytes_added_to(&self, counter: &Counter) -> u64 {
-        self.added.get(counter).map_or(0, |added| added.bytes)
+    /// Returns the bytes of a counter after the command.
+    pub(crate) fn needed_bytes(&self, counter: &Counter, usage: &QuotaUsage) -> u64 {
+        usage.used.get(counter).copied().unwrap_or(0) + self.added.get(counter).map_or(0, |added| added.bytes)
     }
 
     /// Returns whether a newer `usage` is unnecessary for [`exceeded`](Self::exceeded). That is the case far from the limits, even if all

@@ -50,9 +50,11 @@ fn assert_nothing_imported(done: &Done, why: &str) {
 
 #[track_caller]
 fn follow_undo(server: &Server, stderr: &str) {
-    let line = stderr.lines().find(|line| line.contains("to undo")).expect(stderr);
-    let command = &line[line.find("metcd restore").unwrap()..];
-    succeeds(as_printed(command, "/".as_ref()).env("METCD_ENDPOINTS", &server.url));
+    assert!(stderr.contains("to undo"), "{stderr}");
+    for line in stderr.lines().filter(|line| line.contains("to undo")) {
+        let command = &line[line.find("metcd restore").unwrap()..];
+        succeeds(as_printed(command, "/".as_ref()).env("METCD_ENDPOINTS", &server.url));
+    }
 }
 
 #[test]
@@ -163,7 +165,7 @@ fn the_printed_command_undoes_a_partial_import() {
     prepare(&server, &["put bystander 1"]);
     let before = values(&server);
     let mut with_ttl = objects("new");
-    with_ttl[0] = r#"{"key":"app/session","value":"v","ttl":3600}"#.to_owned();
+    with_ttl[0] = r#"{"key":"sessions/1","value":"v","ttl":3600}"#.to_owned();
     let oversized = with_line_180(objects("new"), &format!(r#"{{"key":"app/big","value":"{}"}}"#, "v".repeat(2000)));
     let piped = |content: String| server.metcd_with(&["import"], content.as_bytes());
     let attempts: [&dyn Fn() -> Done; 3] = [

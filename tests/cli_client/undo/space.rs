@@ -282,3 +282,13 @@ fn each_rejection_has_its_cause_and_a_harmless_remedy_in_fields() {
         }
     }
 }
+
+#[test]
+fn the_advised_quota_suffices_for_a_prefix_far_above_its_quota() {
+    let server = Server::start();
+    accident(&server, 50);
+    server.ok(&["quota", "set", "app/", "1KiB"]);
+    let error = server.fails(1, &["--endpoints", &server.url, "put", "app/b", "v"]);
+    succeeds(&mut as_printed(advised_commands(&error)[0], "/".as_ref()));
+    server.ok(&["put", "app/b", "v"]);
+}

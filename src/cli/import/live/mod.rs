@@ -101,9 +101,10 @@ pub(super) async fn run(session: &Session, args: &LiveArgs, urls: &str) -> Resul
         Err(error) => Err(error),
     };
     report.end();
-    if result.is_err() {
+    if result.is_err() && mirror.target.has_written() {
         let prefix = args.prefix.as_ref().map(bytes).unwrap_or_default();
-        super::undo::print_command(&session.flags, start_revision, prefix, true);
+        warn("note: the undo covers only this run of the import");
+        super::undo::print_commands(&session.flags, start_revision, &[prefix], true);
     }
     match result {
         Ok(end) => end.tell(session, &mirror),

@@ -112,6 +112,11 @@ impl Target {
         }
     }
 
+    /// Whether this run can have changed a key.
+    pub(super) fn has_written(&self) -> bool {
+        self.writer.has_sent()
+    }
+
     /// Sets the remaining TTL of a lease.
     pub(super) async fn renew(&self, id: i64, left: Duration) -> Result<LeaseState, ClientError> {
         let id = id.cast_unsigned().to_string();

@@ -393,7 +393,11 @@ impl State {
     /// Deletes compacted records that are not pinned, scanning at most `budget` changes. Returns whether work remains.
     pub fn collect_garbage(&mut self, budget: usize) -> Result<bool, StateError> {
         let limit = self.shared.garbage_limit();
-        let oldest_changes = self.core.meta.oldest_changes();
+        let mut oldest_changes = self.core.meta.oldest_changes();
+        // Snapshots, history and usage also read the changes of their pinned revision.
+        if limit < self.core.meta.compacted_revision {
+            oldest_changes = limit;
+        }
         self.shared.counts.copy_if_due(&*self.store, &self.core.meta, limit)?;
         let has_more = self.garbage.step(&*self.store, limit, oldest_changes, budget.max(1))?;
         if !has_more {

@@ -14,6 +14,7 @@ mod lists;
 mod many_keys;
 mod model;
 mod observed;
+mod pins;
 mod property;
 mod rules;
 mod snapshots;

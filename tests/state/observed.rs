@@ -21,6 +21,12 @@ pub struct ObservedStore {
     keeps_records: bool,
     pub batches: Mutex<Vec<WriteBatch>>,
     reads: Mutex<BTreeMap<Table, Reads>>,
+    interruption: Mutex<Option<Interruption>>,
+}
+
+struct Interruption {
+    reads_before: usize,
+    action: Box<dyn FnOnce() + Send>,
 }
 
 impl ObservedStore {
@@ -30,6 +36,26 @@ impl ObservedStore {
             keeps_records: true,
             ..ObservedStore::default()
         }
+    }
+
+    /// Runs `action` once, before the read that follows `reads_before` further reads.
+    pub fn interrupt_after(&self, reads_before: usize, action: impl FnOnce() + Send + 'static) {
+        let action = Box::new(action);
+        *self.interruption.lock() = Some(Interruption { reads_before, action });
+    }
+
+    /// Returns whether the action has not run.
+    pub fn cancel_interruption(&self) -> bool {
+        self.interruption.lock().take().is_some()
+    }
+
+    fn maybe_interrupt(&self) {
+        let Some(mut next) = self.interruption.lock().take() else { return };
+        if next.reads_before == 0 {
+            return (next.action)();
+        }
+        next.reads_before -= 1;
+        *self.interruption.lock() = Some(next);
     }
 
     /// Runs `step` and returns its reads by table. Untouched tables are absent.
@@ -42,10 +68,12 @@ impl ObservedStore {
 
 impl KvStore for ObservedStore {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Arc<[u8]>>, StoreError> {
+        self.maybe_interrupt();
         self.reads.lock().entry(table).or_default().gets += 1;
         self.store.get(table, key)
     }
     fn scan(&self, table: Table, range: KeyRange<'_>, order: Order, visit: Visitor<'_>) -> Result<(), StoreError> {
+        self.maybe_interrupt();
         let mut rows = 0;
         let scanned = self.store.scan(table, range, order, &mut |key, value| {
             rows += 1;

@@ -23,6 +23,8 @@ pub(in crate::state) const CURSOR_KEY: &[u8] = b"garbage";
 pub(in crate::state) struct Cursor {
     /// Key of the last scanned row.
     at: [u8; ROW_KEY_LEN],
+    /// The scanned changes of its revision may have been retained. It is not stored.
+    has_kept: bool,
 }
 
 /// The fields of a row that garbage collection needs.
@@ -35,18 +37,20 @@ struct Candidate {
 }
 
 impl Cursor {
+    fn new(at: [u8; ROW_KEY_LEN]) -> Cursor {
+        Cursor { at, has_kept: true }
+    }
+
     /// Nothing at or below this revision is garbage.
     pub(in crate::state) fn clean_until(revision: u64) -> Cursor {
-        Cursor {
-            at: row_key(revision, u32::MAX),
-        }
+        Cursor::new(row_key(revision, u32::MAX))
     }
 
     pub(in crate::state) fn load(store: &dyn KvStore) -> Result<Cursor, StateError> {
         match store.get(Table::Meta, CURSOR_KEY)? {
-            None => Ok(Cursor { at: row_key(0, 0) }),
+            None => Ok(Cursor::new(row_key(0, 0))),
             Some(record) => match record[..].try_into() {
-                Ok(at) => Ok(Cursor { at }),
+                Ok(at) => Ok(Cursor::new(at)),
                 Err(_) => Err(StateError::Corrupt("the garbage cursor cannot be decoded".into())),
             },
         }
@@ -69,8 +73,11 @@ impl Cursor {
         if self.at >= end {
             return Ok(false);
         }
-        if let Some((revision, u32::MAX)) = split_row_key(&self.at) {
-            // Revisit the last revision of the previous run, whose changes may have been retained.
+        if let Some((revision, position)) = split_row_key(&self.at)
+            && (position == u32::MAX || (self.has_kept && revision < oldest_changes))
+        {
+            // Revisit the last revision of the previous run, whose changes may have been retained. A compaction or the end of a pin can
+            // also interrupt a run within that revision.
             self.at = row_key(revision.saturating_sub(1), u32::MAX);
         }
         let candidates = self.candidates(store, &end, budget)?;
@@ -94,6 +101,7 @@ impl Cursor {
             Some(last) if !is_finished => row_key(last.revision, last.position),
             _ => end,
         };
+        self.has_kept = candidates.last().is_some_and(|last| last.revision >= oldest_changes);
         batch.put(Table::Meta, CURSOR_KEY, self.encode());
         store.write(batch)?;
         Ok(!is_finished)

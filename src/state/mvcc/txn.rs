@@ -258,6 +258,12 @@ pub(in crate::state) fn check_revisions(operations: &[&Step<'_>], compacted_revi
     Ok(())
 }
 
+/// Returns the oldest revision that the operations read.
+pub(in crate::state) fn oldest_revision(operations: &[&Step<'_>], current: u64) -> u64 {
+    let named = |step: &&Step<'_>| if let Step::Get(get) = step { get.revision } else { None };
+    operations.iter().filter_map(named).fold(current, u64::min)
+}
+
 /// The puts of a transaction, sorted by key.
 pub(in crate::state) struct Puts<'a> {
     keys: Vec<&'a [u8]>,

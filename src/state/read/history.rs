@@ -82,7 +82,7 @@ impl StateReader {
             true => self.rows_of_key(&query.span.start, below, query, &kept),
             false => self.rows_of_span(below, query, &kept),
         };
-        let changes = rows.and_then(|(rows, next)| self.changes_of(rows, next, query, prev_values));
+        let changes = rows.and_then(|(rows, next)| self.changes_of(rows, next, query, prev_values, &kept.pin));
         kept.pin.check()?;
         let (changes, next) = changes?;
         Ok(HistoryPage { revision, changes, next })
@@ -109,6 +109,7 @@ impl StateReader {
         next: Option<u64>,
         query: &HistoryQuery,
         prev_values: PrevValues,
+        pin: &Pin,
     ) -> Result<(Vec<PastChange>, Option<u64>), StateError> {
         let filter = WatchFilter {
             want_prev: query.want_prev,
@@ -131,7 +132,8 @@ impl StateReader {
                 }
                 None => (None, None),
             };
-            let change = Shareable::new(revision, rows).filtered(&self.shared, &filter, prev_values)?;
+            let change = Shareable::new(revision, rows).pinned_at(pin.revision);
+            let change = change.filtered(&self.shared, &filter, prev_values)?;
             bytes += change.as_ref().map_or(0, RevisionEvents::prev_bytes);
             changes.extend(change.map(|change| PastChange { time_ms, user, change }));
         }

@@ -108,10 +108,15 @@ impl StateReader {
         let path = txn::decide(keys, txn, &mut bounds)?;
         let operations = path.operations();
         txn::check_revisions(&operations, self.compacted_revision(), at)?;
+        // The pin of the transaction does not protect the earlier revisions of its gets.
+        let _pin = match self.pin(Some(txn::oldest_revision(&operations, at))) {
+            Ok(pin) => pin,
+            Err(ReadError::Compacted { compacted_revision }) => return Err(CommandError::Compacted { compacted_revision }.into()),
+            Err(ReadError::FutureRevision { current, .. }) => return Err(CommandError::FutureRevision { current }.into()),
+            Err(ReadError::State(error)) => return Err(error.into()),
+        };
         txn::check_reads(keys, &operations, &Puts::of(&operations), &mut bounds)?;
         let responses = txn::read(keys, &path)?;
-        // Check again, because a past revision may have been compacted and collected during the read.
-        txn::check_revisions(&operations, self.compacted_revision(), at)?;
         Ok(Success::Txn(TxnResult {
             succeeded: path.succeeded,
             responses,

@@ -22,6 +22,8 @@ pub(in crate::state) struct Shareable {
     revision: u64,
     rows: Vec<Arc<[u8]>>,
     bytes: usize,
+    /// The revision that the reader has pinned. Later compactions do not remove its previous values.
+    pinned: Option<u64>,
     /// The indexes of the puts and then of the deletes, each sorted by key.
     sorted: OnceLock<Vec<usize>>,
     plain: OnceLock<RevisionEvents>,
@@ -34,10 +36,17 @@ impl Shareable {
             revision,
             bytes: rows.iter().map(|row| original_size(row) + 64).sum(),
             rows,
+            pinned: None,
             sorted: OnceLock::new(),
             plain: OnceLock::new(),
             with_prev: OnceLock::new(),
         }
+    }
+
+    /// Reads the previous values under a pin of this revision.
+    pub(in crate::state) fn pinned_at(mut self, revision: u64) -> Shareable {
+        self.pinned = Some(revision);
+        self
     }
 
     pub(super) fn revision(&self) -> u64 {
@@ -130,7 +139,7 @@ impl Shareable {
         let kv = key_value(self.revision, &record)?;
         // A newly created key has no previous value, even if the same revision deleted it first.
         let prev = if want_prev && (is_tombstone || kv.create_revision != self.revision) {
-            previous(shared, self.revision, &kv.key, prev_values)?
+            previous(shared, self, &kv.key, prev_values)?
         } else {
             None
         };
@@ -146,17 +155,17 @@ enum Selection {
     Some(Vec<usize>),
 }
 
-/// Returns the key's state before `revision`, or `None` if it did not exist or is compacted. Several changes in one revision all report the
+/// Returns the key's state before `change`, or `None` if it did not exist or is compacted. Several changes in one revision all report the
 /// same previous state.
-fn previous(shared: &StateShared, revision: u64, key: &Bytes, values: PrevValues) -> Result<Option<KeyValue>, StateError> {
-    let before = revision - 1;
+fn previous(shared: &StateShared, change: &Shareable, key: &Bytes, values: PrevValues) -> Result<Option<KeyValue>, StateError> {
+    let before = change.revision - 1;
     let version = kv::newest(&*shared.store, key, before, &mut Vec::new())?.filter(|version| !version.is_tombstone);
     let row = match &version {
         Some(version) if values == PrevValues::Loaded => kv::row_of(&*shared.store, version)?,
         Some(_) | None => None,
     };
     match (version, row) {
-        _ if before < shared.compacted_revision() => Ok(None),
+        _ if before < change.pinned.unwrap_or_else(|| shared.compacted_revision()) => Ok(None),
         (Some(version), _) if values == PrevValues::Omitted => Ok(Some(version.without_value(key.clone()))),
         (Some(version), Some(row)) => Ok(Some(key_value(version.revision, &share(row))?)),
         (Some(version), None) => Err(missing_row(&version)),

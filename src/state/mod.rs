@@ -50,6 +50,7 @@ pub use self::log::run::run_length;
 pub use self::log::{LogPosition, ProposalId, command, compression, facts, level, outcome};
 use self::mvcc::counts::Counts;
 use self::mvcc::gc::Cursor;
+pub(crate) use self::mvcc::txn::{DEFAULT_GET_LIMIT, RESPONSE_OVERHEAD};
 pub(crate) use self::read::listing;
 pub use self::read::reader::{Pin, StateReader};
 pub use self::read::{folders, history, quota, reader, usage};
@@ -379,6 +380,7 @@ impl State {
     pub fn reader(&self) -> StateReader {
         StateReader {
             shared: self.shared.clone(),
+            max_selected_bytes: u64::MAX,
         }
     }
 

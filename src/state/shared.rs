@@ -13,7 +13,6 @@ use tokio::sync::watch;
 use super::auth::{Auth, AuthMeta};
 use super::error::StateError;
 use super::mvcc::counts::Counts;
-use super::mvcc::list_memory::ListMemory;
 use super::mvcc::row::RowEvent;
 use super::tables::divergence::Reports;
 use super::tables::idempotency;
@@ -35,7 +34,6 @@ pub(super) struct StateShared {
     /// The same object as `store`.
     pub(super) monitor: Arc<Monitored>,
     pub(super) counts: Counts,
-    pub(super) list_memory: ListMemory,
     revision: AtomicU64,
     compacted_revision: AtomicU64,
     /// See [`MetaRecord::oldest_changes`].
@@ -102,7 +100,6 @@ impl StateShared {
             store: monitor.clone(),
             monitor,
             counts,
-            list_memory: ListMemory::new(u64::MAX),
             revision: AtomicU64::new(meta.revision),
             compacted_revision: AtomicU64::new(meta.compacted_revision),
             oldest_changes: AtomicU64::new(meta.oldest_changes()),

@@ -1,46 +1,123 @@
-//! Members under a memory limit that the kernel enforces.
+//! Members under a memory limit. The kernel enforces it if this process can create a control group, which version 2 usually prevents.
+//! Otherwise, a member only sees the files of a group, and the test compares its peak memory with the limit.
 
 use std::fs;
 use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::thread::JoinHandle;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use reqwest::Method;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
+use crate::engines::{STORES, built, stores_or};
 use crate::harness::{Cluster, SOON, Setup, binary, eventually};
 use crate::noise::noise;
 use crate::program::program;
 use crate::small_disk::SmallDisk;
 use crate::stores::{fill, start_with, stop};
 
+const NAMESPACES: [&str; 3] = ["--map-root-user", "--mount", "--cgroup"];
+
+/// The limit of one member, until it is dropped.
+struct Limit {
+    _group: Option<Group>,
+    _peak: Option<PeakCheck>,
+}
+
+impl Limit {
+    /// Limits the later starts of a member.
+    fn set(cluster: &mut Cluster, id: u64, mebibytes: u64) -> Option<Limit> {
+        let script = cluster.dir().join(format!("limited{id}"));
+        let group = Group::create(cluster.node(id).client_port, mebibytes << 20);
+        let (pid_file, wrapper) = match &group {
+            Some(group) => (group.0.join("cgroup.procs"), String::new()),
+            None => (
+                script.with_extension("pid"),
+                emulate(&script.with_extension("groups"), mebibytes << 20)?,
+            ),
+        };
+        let text = format!("#!/bin/sh\necho $$ >{pid_file:?} && exec {wrapper} {:?} \"$@\"\n", binary());
+        fs::write(&script, text).unwrap();
+        fs::set_permissions(&script, fs::Permissions::from_mode(0o700)).unwrap();
+        cluster.node(id).run_as(script.into());
+        Some(Limit {
+            _peak: group.is_none().then(|| PeakCheck::start(pid_file, mebibytes)),
+            _group: group,
+        })
+    }
+}
+
+/// Returns a wrapper whose command sees a limit in both versions of control groups, without swap space.
+fn emulate(dir: &Path, bytes: u64) -> Option<String> {
+    let status = Command::new("unshare").args(NAMESPACES).arg("true").status();
+    if !status.is_ok_and(|status| status.success()) {
+        let _ = writeln!(
+            std::io::stderr(),
+            "!!! NOT TESTED: a memory limit. It needs a writable memory controller, or `unshare -rmC`"
+        );
+        return None;
+    }
+    fs::create_dir_all(dir.join("memory")).unwrap();
+    for file in ["memory.max", "memory/memory.limit_in_bytes", "memory/memory.memsw.limit_in_bytes"] {
+        fs::write(dir.join(file), bytes.to_string()).unwrap();
+    }
+    fs::write(dir.join("memory.swap.max"), "0").unwrap();
+    let namespaces = NAMESPACES.join(" ");
+    Some(format!(
+        r#"unshare {namespaces} sh -ec 'mount --bind "$0" /sys/fs/cgroup; exec "$@"' {dir:?}"#
+    ))
+}
+
+/// Fails on drop if the kernel would have killed the member.
+struct PeakCheck {
+    stop: Sender<()>,
+    peak: Option<JoinHandle<u64>>,
+    max_mebibytes: u64,
+}
+
+impl PeakCheck {
+    fn start(pid_file: PathBuf, max_mebibytes: u64) -> PeakCheck {
+        let (stop, stopped) = channel();
+        let measure = move || {
+            let status = fs::read_to_string(format!("/proc/{}/status", fs::read_to_string(&pid_file).ok()?.trim())).ok()?;
+            // The kernel could reclaim mapped files, which the peak in `VmHWM` includes.
+            let kib: u64 = status.split_once("RssAnon:")?.1.split_whitespace().next()?.parse().ok()?;
+            Some(kib >> 10)
+        };
+        let peak = std::thread::spawn(move || {
+            let mut peak = 0;
+            while stopped.recv_timeout(Duration::from_millis(10)) == Err(RecvTimeoutError::Timeout) {
+                peak = peak.max(measure().unwrap_or(0));
+            }
+            peak
+        });
+        PeakCheck {
+            stop,
+            peak: Some(peak),
+            max_mebibytes,
+        }
+    }
+}
+
+impl Drop for PeakCheck {
+    fn drop(&mut self) {
+        self.stop.send(()).unwrap();
+        let (peak, max) = (self.peak.take().unwrap().join().unwrap(), self.max_mebibytes);
+        println!("the member has used {peak} of {max} MiB");
+        assert!((1..=max).contains(&peak) || std::thread::panicking(), "{peak} of {max} MiB");
+    }
+}
+
 /// A control group below that of this process.
 struct Group(PathBuf);
 
 impl Group {
-    /// Limits the later starts of a member.
-    fn limit(cluster: &mut Cluster, id: u64, mebibytes: u64) -> Option<Group> {
-        let Some(group) = Group::create(cluster.node(id).client_port, mebibytes << 20) else {
-            let _ = writeln!(
-                std::io::stderr(),
-                "!!! NOT TESTED: an enforced memory limit. It needs a writable memory controller"
-            );
-            return None;
-        };
-        let script = cluster.dir().join(format!("limited{id}"));
-        let text = format!(
-            "#!/bin/sh\necho $$ >{:?} && exec {:?} \"$@\"\n",
-            group.0.join("cgroup.procs"),
-            binary()
-        );
-        fs::write(&script, text).unwrap();
-        fs::set_permissions(&script, fs::Permissions::from_mode(0o700)).unwrap();
-        cluster.node(id).run_as(script.into());
-        Some(group)
-    }
-
     fn create(port: u16, bytes: u64) -> Option<Group> {
         let own = fs::read_to_string("/proc/self/cgroup").ok()?;
         let after = |mark: &str| own.lines().find_map(|line| Some(line.split_once(mark)?.1));
@@ -71,25 +148,28 @@ impl Drop for Group {
 /// The fields are dropped in this order, because only an empty group can be removed.
 struct Limited {
     cluster: Cluster,
-    _groups: Vec<Group>,
+    _limits: Vec<Limit>,
 }
 
 async fn start(members: u64, mebibytes: u64) -> Option<Limited> {
-    let setup = Setup::of(members).engines("sled", "memory").steady().alone();
-    let mut cluster = Cluster::prepare(setup.set("limits.max_txn_ops=500")).await;
-    let mut groups = Vec::new();
-    for id in 1..=members {
-        groups.push(Group::limit(&mut cluster, id, mebibytes)?);
+    start_as(Setup::of(members), mebibytes).await
+}
+
+async fn start_as(setup: Setup, mebibytes: u64) -> Option<Limited> {
+    let mut cluster = Cluster::prepare(setup.steady().alone().set("limits.max_txn_ops=500")).await;
+    let mut limits = Vec::new();
+    for id in cluster.ids() {
+        limits.push(Limit::set(&mut cluster, id, mebibytes)?);
         cluster.node(id).start();
     }
     cluster.all_ready().await;
-    Some(Limited { cluster, _groups: groups })
+    Some(Limited { cluster, _limits: limits })
 }
 
 fn run(cluster: &Cluster, args: &[&str]) -> std::process::Output {
     let mut command = program(binary());
     command.env("METCD_ENDPOINTS", cluster.url(1)).env("METCD_TIMEOUT", "60s");
-    command.args(args).output().unwrap()
+    command.args(args).current_dir(cluster.dir()).output().unwrap()
 }
 
 async fn compact(cluster: &Cluster) {
@@ -182,10 +262,180 @@ async fn full_member_survives_many_large_responses() {
     let read_slowly = async |_| {
         let request = cluster.http.post(format!("{}/v1/txn", cluster.url(1))).json(&txn);
         let response = request.timeout(4 * SOON).send().await.unwrap();
-        tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+        tokio::time::sleep(Duration::from_millis(500)).await;
         assert!(response.bytes().await.unwrap().len() > 5_000_000);
     };
     join_all((0..24).map(read_slowly)).await;
+}
+
+/// Returns the response headers of a list of `k/` in etcd's API.
+async fn begin_list(cluster: &Cluster, options: Value, timeout: &str) -> reqwest::Response {
+    let mut range = json!({"key": "ay8=", "range_end": "azA="});
+    range.as_object_mut().unwrap().extend(options.as_object().unwrap().clone());
+    let request = cluster.http.post(format!("{}/v3/kv/range", cluster.url(1))).json(&range);
+    request.header("grpc-timeout", timeout).timeout(4 * SOON).send().await.unwrap()
+}
+
+async fn list_status(cluster: &Cluster, options: Value, timeout: &str) -> u16 {
+    let response = begin_list(cluster, options, timeout).await;
+    let status = response.status().as_u16();
+    response.bytes().await.unwrap();
+    status
+}
+
+async fn fill_with_keys(cluster: &Cluster, count: u64, suffix: &str) {
+    for first in (0..count).step_by(500) {
+        let put = |number| json!({"put": {"key": format!("k/{number:05}{suffix}"), "value": "v"}});
+        let txn = json!({"then": Vec::from_iter((first..first + 500).map(put))});
+        assert_eq!(cluster.call(Method::POST, 1, "/v1/txn", Some(txn)).await.0, 200);
+    }
+}
+
+async fn memory_rejections(cluster: &Cluster) -> u64 {
+    let (_, metrics) = cluster.get(1, "metrics").await;
+    let (_, rest) = metrics.split_once("metcd_limit_rejections_total{limit=\"memory\"} ").unwrap();
+    rest.lines().next().unwrap().parse().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_lists_take_turns_and_fail_only_if_one_exceeds_the_memory() {
+    for store in stores_or("rocksdb") {
+        // With values of this size, sled exceeds the size of its cache.
+        let mebibytes = if store == "sled" { 512 } else { 384 };
+        let Some(limited) = start_as(Setup::of(1).engines("sled", store), mebibytes).await else {
+            return;
+        };
+        let (cluster, value) = (&limited.cluster, noise(1_000_000));
+        fill(cluster, 0..50, &value).await;
+        let _stuck = begin_list(cluster, json!({"sort_target": "VALUE"}), "1H").await;
+        let sorted = || list_status(cluster, json!({"sort_target": "VALUE", "keys_only": true}), "1H");
+        let get = json!({"request_range": {"key": "ay8=", "range_end": "azA=", "limit": 1, "sort_target": "VALUE"}});
+        let read = json!({"success": [get]});
+        let write = json!({"success": [{"request_put": {"key": "eA=="}}, get]});
+        let txn = async |txn: &Value| cluster.call(Method::POST, 1, "/v3/kv/txn", Some(txn.clone())).await.0;
+        let statuses = tokio::join!(
+            join_all((0..8).map(|_| sorted())),
+            join_all([&read, &write, &read, &write].map(&txn))
+        );
+        assert_eq!(statuses, (vec![200; 8], vec![200; 4]), "{store}");
+        assert_eq!(memory_rejections(cluster).await, 0);
+
+        fill(cluster, 50..190, &value).await;
+        assert_eq!([sorted().await, txn(&read).await, txn(&write).await], [429; 3], "{store}");
+        assert_eq!(memory_rejections(cluster).await, 3);
+        assert_eq!(cluster.status(1).await["exhausted_limits"][0]["limit"], "memory");
+        assert_eq!(
+            list_status(cluster, json!({"sort_target": "MOD", "keys_only": true}), "1H").await,
+            200
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_deletions_that_fit_alone_are_not_rejected() {
+    let Some(limited) = start(1, 192).await else { return };
+    let cluster = &limited.cluster;
+    fill_with_keys(cluster, 40_000, "").await;
+    let delete = json!({"request_delete_range": {"key": "ay8=", "range_end": "azA="}});
+    for compare in [json!([{"key": "eA==", "target": "VERSION", "version": 7}]), json!([])] {
+        let txn = json!({"compare": compare, "success": [delete]});
+        let results = join_all((0..16).map(|_| cluster.call(Method::POST, 1, "/v3/kv/txn", Some(txn.clone())))).await;
+        assert!(results.iter().all(|(status, _)| *status == 200), "{results:?}");
+    }
+    assert!(cluster.all(1, "k/").await.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deletion_that_exceeds_the_memory_of_a_store_on_disk_fails_and_a_smaller_one_succeeds() {
+    let store = built(&STORES).last().unwrap();
+    let Some(limited) = start_as(Setup::of(1).engines("sled", store), 256).await else {
+        return;
+    };
+    let cluster = &limited.cluster;
+    fill_with_keys(cluster, 13_000, &"x".repeat(4000)).await;
+    let (status, error) = cluster.call(Method::DELETE, 1, "/v1/kv?prefix=k/", None).await;
+    let error = error.to_string();
+    assert!(
+        status == 507 && error.contains("--batches") && !error.contains("compact"),
+        "{error}"
+    );
+    assert_eq!(memory_rejections(cluster).await, 1);
+    let output = run(cluster, &["del", "--prefix", "k/00", "--batches", "--timeout", "60s"]);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(cluster.all(1, "k/00").await.is_empty());
+}
+
+/// Without a quorum, a deletion stays in the log, and can be applied at any time.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deletion_keeps_its_turn_after_a_timeout_and_delays_no_small_request() {
+    let Some(mut limited) = start(3, 192).await else { return };
+    let cluster = &mut limited.cluster;
+    fill_with_keys(cluster, 40_000, "").await;
+    cluster.have_lead(1, 1).await;
+    let sorted = |limit: u64| json!({"sort_target": "MOD", "keys_only": true, "serializable": true, "limit": limit});
+    [2, 3].into_iter().for_each(|id| cluster.node(id).pause());
+    let delete = async |range: &str| cluster.call(Method::DELETE, 1, &format!("/v1/kv?{range}&timeout=1s"), None).await;
+    assert_eq!(delete("start=k/1&end=k/3").await.0, 504);
+    let (large, medium, small, large_list, small_list) = tokio::join!(
+        delete("start=k/0&end=k/2"),
+        delete("prefix=k/300"),
+        delete("prefix=k/3100"),
+        list_status(cluster, sorted(0), "1S"),
+        list_status(cluster, sorted(1), "1H"),
+    );
+    assert_eq!((large.0, large.1["outcome"].as_str()), (429, Some("not_applied")));
+    assert!(
+        [medium.0, small.0].iter().all(|status| [503, 504].contains(status)),
+        "{medium:?} {small:?}"
+    );
+    assert_eq!((large_list, small_list), (429, 200));
+
+    let get = |options: &str| format!(r#"{{"request_range": {{"key": "ay8=", "range_end": "azA=", "serializable": true, {options}}}}}"#);
+    let put = r#"{"request_put": {"key": "eA=="}}"#;
+    for ops in [
+        get(r#""keys_only": true"#),
+        format!("{put}, {}", get(r#""limit": 1, "sort_target": "VALUE""#)),
+    ] {
+        let request = cluster
+            .http
+            .post(format!("{}/v3/kv/txn", cluster.url(1)))
+            .header("grpc-timeout", "1S");
+        assert_eq!(
+            request.body(format!(r#"{{"success": [{ops}]}}"#)).send().await.unwrap().status(),
+            429,
+            "{ops}"
+        );
+    }
+
+    [2, 3].into_iter().for_each(|id| cluster.node(id).resume());
+    assert_eq!(list_status(cluster, sorted(0), "1H").await, 200);
+    assert_eq!(cluster.call(Method::DELETE, 1, "/v1/kv?start=k/0&end=k/2", None).await.0, 200);
+}
+
+/// The history exceeds the memory for lists, and the later writes exceed the space that the store had left.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn list_survives_the_compaction_of_older_history() {
+    let Some(limited) = start_as(Setup::of(1).set("limits.max_store_bytes=130MiB"), 384).await else {
+        return;
+    };
+    let (cluster, value) = (&limited.cluster, noise(1_000_000));
+    fill(cluster, 0..30, &value).await;
+    for _ in 0..100 {
+        fill(cluster, 0..1, &value).await;
+    }
+    let list = begin_list(cluster, json!({}), "1H").await;
+    let stream = cluster.http.get(format!("{}/v1/kv?prefix=k/", cluster.url(1)));
+    let stream = stream
+        .header("accept", "application/x-ndjson")
+        .timeout(4 * SOON)
+        .send()
+        .await
+        .unwrap();
+    fill(cluster, 30..31, "v").await;
+    compact(cluster).await;
+    fill(cluster, 31..111, &value).await;
+    assert_eq!(list.json::<Value>().await.unwrap()["kvs"].as_array().unwrap().len(), 30);
+    assert_eq!(stream.text().await.unwrap().matches("\"k/00").count(), 30);
 }
 
 /// Expects that a restore of the deleted keys writes nothing.
@@ -212,6 +462,28 @@ async fn restore_that_exceeds_the_memory_writes_nothing() {
     cluster.ready(1).await;
     assert!(run(cluster, &restore).status.success());
     assert_eq!(cluster.get(1, "k/0104").await.0, 200);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restore_that_exceeds_the_memory_succeeds_through_the_advised_snapshot() {
+    let Some(limited) = start(1, 256).await else { return };
+    let (cluster, value) = (&limited.cluster, noise(1_000_000));
+    fill(cluster, 0..105, &value).await;
+    assert!(run(cluster, &["del", "--prefix", "k/"]).status.success());
+    let error = String::from_utf8(run(cluster, &["restore", "--prefix", "k/", "--revision", "106"]).stderr).unwrap();
+    let (_, advice) = error.split_once("Alternatively").expect(&error);
+    let commands = Vec::from_iter(advice.split('`').filter_map(|part| part.strip_prefix("metcd ")));
+    assert_eq!(commands.len(), 5, "{advice}");
+    let succeeds = |command: &str| {
+        let output = run(cluster, &Vec::from_iter(command.split(' ')));
+        println!("{command}: {}", String::from_utf8_lossy(&output.stderr));
+        output.status.success()
+    };
+    assert!(commands[..4].iter().all(|command| succeeds(command)));
+    // The advice permits a repetition of this command, and the compaction frees the memory in the background.
+    eventually("the restore", 4 * SOON, async || succeeds(commands[4]).then_some(())).await;
+    let restored = cluster.all(1, "k/").await;
+    assert!(restored.len() == 105 && restored.values().all(|(found, _)| *found == value));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -270,12 +542,12 @@ async fn history_of_a_slow_list_stops_no_write() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn change_to_a_memory_store_that_does_not_fit_keeps_the_old_store() {
-    let store = crate::engines::built(&crate::engines::STORES).last().unwrap();
+    let store = built(&STORES).last().unwrap();
     let mut cluster = Cluster::start(Setup::of(1).engines("sled", store)).await;
     fill(&cluster, 0..220, &noise(1_000_000)).await;
     let hash = cluster.get_json(1, "/v1/hash").await.unwrap();
     stop(&mut cluster, 1).await;
-    let Some(_group) = Group::limit(&mut cluster, 1, 220) else { return };
+    let Some(_limit) = Limit::set(&mut cluster, 1, 220) else { return };
     start_with(&mut cluster, 1, "memory");
     assert_eq!(cluster.node(1).ended(SOON).await.code(), Some(1));
     assert!(cluster.node(1).log_text().contains("does not fit into 220 MiB of memory"));

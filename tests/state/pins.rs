@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use metcd::state::command::{Body, Compact, KeySpan, SortBy, Txn, TxnGet, TxnOp, TxnOpBody};
+use metcd::state::command::{Body, Compact, FEATURE_LEVEL, KeySpan, SortBy, Txn, TxnGet, TxnOp, TxnOpBody};
 use metcd::state::folders::FolderQuery;
 use metcd::state::history::HistoryQuery;
 use metcd::state::reader::{RangeQuery, ReadError};
@@ -32,7 +32,7 @@ fn compact(node: &mut Node) {
 
 /// Returns a state that is compacted at [`OLD`], with later changes of most keys. No garbage is collected.
 fn with_history(store: Arc<ObservedStore>) -> Node {
-    let mut node = Node::of(store, &[1]);
+    let mut node = Node::at_level_in(store, FEATURE_LEVEL);
     for key in ["a/", "b/"]
         .map(|prefix| (0..6).map(move |n| format!("{prefix}{n}")))
         .into_iter()
@@ -146,7 +146,13 @@ fn history_keeps_its_oldest_changes_and_its_previous_values() {
 
 #[test]
 fn usage_survives_a_compaction() {
-    assert_eq!(count_compacted(|reader| reader.usage(&UsageQuery::default(), &mut || true)), 0);
+    let query = UsageQuery {
+        prefix: Vec::new(),
+        delimiter: b"/".to_vec(),
+        depth: 1,
+        limit: 100,
+    };
+    assert_eq!(count_compacted(|reader| reader.usage(&query, &mut || true)), 0);
 }
 
 /// These readers pin nothing.

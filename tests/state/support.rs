@@ -113,7 +113,10 @@ impl Node {
 
     /// Creates a cluster that starts at this feature level.
     pub fn at_level(level: u32) -> Node {
-        let store: Arc<dyn KvStore> = Arc::new(MemoryStore::new());
+        Node::at_level_in(Arc::new(MemoryStore::new()), level)
+    }
+
+    pub fn at_level_in(store: Arc<dyn KvStore>, level: u32) -> Node {
         let members: Vec<MemberRecord> = (1..=3).map(|id| member_of(id, level)).collect();
         Node::founded(State::open_as(store.clone(), level).unwrap(), store, &members)
     }

@@ -20,7 +20,7 @@ use super::respond;
 use super::route::Route;
 use super::state::App;
 use crate::api::Shortage;
-use crate::api::{Api, FEATURE_LEVEL, Role};
+use crate::api::{Api, FEATURE_LEVEL, Rejected, Role};
 use crate::config::{Config, Ui};
 use crate::telemetry::LogHandle;
 use crate::v1::Compact;
@@ -131,7 +131,7 @@ pub(crate) async fn status(
         store_warning: app.api.store_warning(),
         free_memory_bytes: app.api.free_memory_bytes(),
         free_disk_bytes: app.api.free_disk_bytes(),
-        exhausted_limits: describe_each(app.api.exhausted_limits()),
+        exhausted_limits: describe_each(app.api.rejections().into_iter().filter(Rejected::is_recent).collect()),
         wal: Wal {
             engine: node.wal_engine.to_owned(),
             bytes: node.wal_bytes,

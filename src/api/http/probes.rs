@@ -164,9 +164,8 @@ pub(crate) async fn health(
 
 /// A member that is out of space still serves reads, so it is healthy even without `?exclude=NOSPACE`.
 fn healthy(api: &Api) -> Response {
-    let mut exhausted = api.exhausted_limits();
     // Like a full store, this limit fails writes on all members. The other limits concern one member or one user.
-    exhausted.retain(|limit| *limit == Limit::Idempotency);
+    let exhausted = Some(api.rejections()[Limit::Idempotency as usize]).filter(|limit| limit.is_recent());
     let body = Health {
         health: true,
         writes_refused: api.quota_error(),

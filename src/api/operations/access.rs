@@ -25,7 +25,7 @@ use super::passwords::{Algorithm, Passwords};
 use super::permits::{Permit, Permits};
 use super::request::Request;
 use super::scans::{Admit, Scans, Threads};
-use super::{Api, CommandError, TimeoutCause, Unavailable, blocking, permissions};
+use super::{Api, CommandError, TimeoutCause, Unavailable, blocking, command_memory, permissions};
 use crate::config::Config;
 use crate::replication::raft_loop::{ProposeError, WalShare};
 use crate::replication::replica::{LeaderReply, LeaderRequest};
@@ -170,13 +170,13 @@ impl Api {
 impl AuthorizedNode {
     pub(super) fn new(node: Node, config: &Config, awaits_auth: Option<Arc<AtomicBool>>) -> AuthorizedNode {
         AuthorizedNode {
-            scans: Scans::new(config.limits.max_store_bytes, node.reader().spare_memory()),
+            scans: Scans::new(config.limits.max_store_bytes, node.shared().quota.turns.clone()),
             node,
             passwords: Passwords::new(),
             activity: Activity::default(),
             max_idempotency_entries: config.idempotency.max_entries,
             failed_proposals: AtomicU64::new(0),
-            rejections: Rejections::default(),
+            rejections: Rejections::new(),
             proposals: Permits::default(),
             started: Instant::now(),
             is_settled: AtomicBool::new(false),
@@ -367,7 +367,7 @@ impl AuthorizedNode {
         let mut outcome = self
             .submit(context, caller, body, idempotency)
             .await
-            .map_err(|error| self.counted(error.into()))?;
+            .map_err(|failed| self.counted(failed))?;
         if let (Some((body, idempotency)), Err(CommandError::Auth(AuthError::NoCredentials | AuthError::Denied(_)))) =
             (again, &outcome.result)
         {
@@ -375,7 +375,7 @@ impl AuthorizedNode {
             outcome = self
                 .submit(context, caller, body, idempotency)
                 .await
-                .map_err(|error| self.counted(error.into()))?;
+                .map_err(|failed| self.counted(failed))?;
         }
         match outcome.result {
             Ok(result) => Ok(WriteResult {
@@ -439,8 +439,17 @@ impl AuthorizedNode {
         caller: Option<CallerId>,
         body: Body,
         idempotency: Option<Idempotency>,
-    ) -> Result<outcome::CommandResult, ProposeError> {
+    ) -> Result<outcome::CommandResult, FailedRequest> {
         let permit = self.queue_permit(caller)?;
+        let mut memory = command_memory::reserve(&self.node, &self.scans, context, &body).await;
+        // A retry of a completed write returns the stored result.
+        if let (Err(_), Some(retry)) = (&memory, &idempotency)
+            && Box::pin(self.catch_up(context.extended_deadline())).await.is_ok()
+            && self.node.reader().has_stored_result(&retry.key, caller)
+        {
+            memory = Ok(None);
+        }
+        let settled = memory?;
         // Proposals of cancelled requests stay queued without a permit, so the node still needs a hard limit.
         let reserve = if permit.is_some() {
             self.node.proposal_queue().1 + MIN_SHARE as usize
@@ -451,11 +460,14 @@ impl AuthorizedNode {
             .node
             .propose_as(caller, reserve, body, idempotency, context.extended_deadline(), context.stages)
             .await;
-        proposed.inspect_err(|error| {
-            if matches!(error, ProposeError::Unavailable(Unavailable::NoLeader | Unavailable::Timeout(_))) {
-                self.failed_proposals.fetch_add(1, Ordering::Relaxed);
-            }
-        })
+        let is_timeout = matches!(proposed, Err(ProposeError::Unavailable(Unavailable::Timeout(_))));
+        if is_timeout || proposed == Err(Unavailable::NoLeader.into()) {
+            self.failed_proposals.fetch_add(1, Ordering::Relaxed);
+        }
+        if !is_timeout && let Some(settled) = settled {
+            let _ = settled.send(());
+        }
+        Ok(proposed?)
     }
 
     /// Forwards a request to the leader. The leader checks no permissions, so a change is authorized here after a read barrier. While

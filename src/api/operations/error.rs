@@ -9,6 +9,8 @@ use crate::state::outcome::{AuthError, CommandError};
 use crate::state::reader::ReadError;
 use crate::storage::store::StoreError;
 
+const NO_MEMORY: &str = "this member has too little free memory for";
+
 /// The lists of a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TxnList {
@@ -76,7 +78,29 @@ pub enum Outcome {
     NotAMutation,
 }
 
+/// A cause that shares its variant with others, because the released errors cannot get further variants.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cause {
+    /// The request exceeds the free memory.
+    NoMemory,
+    /// The store has failed a read, so only another member can serve the request.
+    FailedRead,
+}
+
 impl RequestError {
+    /// Unlike `QuotaExceeded`, this variant keeps its text in etcd's API, and does not suggest that all writes fail.
+    pub(super) fn of_memory(request_and_remedy: &str) -> RequestError {
+        RequestError::PrefixQuotaExceeded(format!("{NO_MEMORY} {request_and_remedy}"))
+    }
+
+    /// Recognizes these causes by their messages.
+    pub(super) fn cause(&self) -> Option<Cause> {
+        if matches!(self, RequestError::PrefixQuotaExceeded(detail) if detail.starts_with(NO_MEMORY)) {
+            return Some(Cause::NoMemory);
+        }
+        matches!(self, RequestError::Unavailable(cause) if *cause == Unavailable::of_failed_read()).then_some(Cause::FailedRead)
+    }
+
     /// Returns the error of a member that cannot serve the request yet.
     pub fn not_ready(reason: impl Into<String>) -> RequestError {
         RequestError::Unavailable(Unavailable::NotReady(reason.into()))
@@ -141,11 +165,6 @@ pub struct FailedRequest {
 }
 
 impl FailedRequest {
-    /// Whether the store has failed a read, so that only another member can serve the request.
-    pub(super) fn is_failed_read(&self) -> bool {
-        matches!(&self.rejection, RequestError::Unavailable(cause) if *cause == Unavailable::of_failed_read())
-    }
-
     /// Returns the cause if it concerns credentials, permissions, users, roles or tokens.
     pub fn auth_error(&self) -> Option<&AuthError> {
         let RequestError::State(CommandError::Auth(error)) = &self.rejection else {
@@ -188,8 +207,7 @@ impl From<ReadError> for FailedRequest {
                 RequestError::Unavailable(Unavailable::of_failed_read())
             }
             ReadError::State(StateError::Store(StoreError::Io { source, .. })) if source.kind() == std::io::ErrorKind::OutOfMemory => {
-                return ProposeError::of_memory("the sorted or filtered list: select a smaller range, or list the keys in their own order")
-                    .into();
+                RequestError::of_memory("the sorted or filtered list or transaction: select a smaller range, or use a plain list")
             }
             ReadError::State(cause) => {
                 tracing::error!(%cause, "read failed");

@@ -7,6 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::error::Cause;
 use super::{Api, CommandError, RequestError};
 
 /// Time after its last rejection for which a limit counts as exhausted. Also the minimum time between two of its log lines.
@@ -73,7 +74,9 @@ impl Limit {
             Limit::Leases => "a user has too many leases, its grants fail: revoke unused leases, or raise limits.max_leases_per_user",
             Limit::PrefixQuota => "a prefix has reached its quota, writes to it fail: see `metcd quota list`",
             Limit::Logins => "too many password checks are pending, logins fail: let services use tokens",
-            Limit::Scans => "too many lists are in progress, large lists fail: find the clients with `metcd top`, and let them use watches",
+            Limit::Scans => {
+                "too many lists or large deletions are in progress, large ones fail: find the clients with `metcd top`, and let them use watches"
+            }
         }
     }
 
@@ -84,9 +87,7 @@ impl Limit {
             RequestError::QueueFull => Some(Limit::PendingWrites),
             RequestError::TooManyWatchers { .. } => Some(Limit::Watchers),
             RequestError::TooManyLeases { .. } => Some(Limit::Leases),
-            RequestError::PrefixQuotaExceeded(detail) if !detail.starts_with(crate::replication::raft_loop::ProposeError::NO_MEMORY) => {
-                Some(Limit::PrefixQuota)
-            }
+            RequestError::PrefixQuotaExceeded(_) => Some(Limit::PrefixQuota),
             RequestError::TooManyLogins => Some(Limit::Logins),
             RequestError::TooManyScans => Some(Limit::Scans),
             _ => None,
@@ -94,51 +95,80 @@ impl Limit {
     }
 }
 
+/// The index of the free memory, which is no [`Limit`], because that released enum cannot get a further variant.
+const MEMORY: usize = Limit::ALL.len();
+const NO_MEMORY: &str = "a deletion or a sorted or filtered list exceeds the free memory and fails: select fewer keys, or add memory";
+
+/// The rejections of one limit.
 #[derive(Debug, Clone, Copy, Default)]
-struct Count {
-    total: u64,
+pub(crate) struct Rejected {
+    pub(crate) name: &'static str,
+    pub(crate) detail: &'static str,
+    pub(crate) total: u64,
     rejected_at: Option<Instant>,
     logged_at: Option<Instant>,
 }
 
-/// The rejections of this process, indexed by [`Limit`].
-#[derive(Debug, Default)]
-pub(super) struct Rejections(Mutex<[Count; Limit::ALL.len()]>);
+impl Rejected {
+    pub(crate) fn is_recent(&self) -> bool {
+        self.rejected_at.is_some_and(|at| at.elapsed() < REPORTED_FOR)
+    }
+}
+
+/// The rejections of this process, indexed by [`Limit`] and [`MEMORY`].
+#[derive(Debug)]
+pub(super) struct Rejections(Mutex<[Rejected; MEMORY + 1]>);
 
 impl Rejections {
+    pub(super) fn new() -> Rejections {
+        Rejections(Mutex::new(std::array::from_fn(|index| Rejected {
+            name: Limit::ALL.get(index).map_or("memory", |limit| limit.name()),
+            detail: Limit::ALL.get(index).map_or(NO_MEMORY, |limit| limit.detail()),
+            ..Rejected::default()
+        })))
+    }
+
     /// Counts the error if a limit has caused it.
     pub(super) fn note(&self, error: &RequestError) {
-        if let Some(limit) = Limit::of(error) {
-            self.add(limit, 1);
+        if error.cause() == Some(Cause::NoMemory) {
+            self.add(MEMORY, 1);
+        } else if let Some(limit) = Limit::of(error) {
+            self.add(limit as usize, 1);
         }
     }
 
-    fn add(&self, limit: Limit, rejected: u64) {
+    fn add(&self, index: usize, rejected: u64) {
         let now = Instant::now();
         let mut counts = self.0.lock();
-        let count = &mut counts[limit as usize];
+        let count = &mut counts[index];
         count.total += rejected;
         count.rejected_at = Some(now);
         if count.logged_at.is_none_or(|at| now - at >= REPORTED_FOR) {
             count.logged_at = Some(now);
+            let Rejected { name, detail, .. } = *count;
             drop(counts);
-            tracing::warn!(limit = limit.name(), "{}", limit.detail());
+            tracing::warn!(limit = name, "{detail}");
         }
     }
 }
 
 impl Api {
+    pub(crate) fn rejections(&self) -> [Rejected; MEMORY + 1] {
+        *self.0.access.rejections.0.lock()
+    }
+
     /// Returns the limits that have rejected a request within the last minute.
     pub fn exhausted_limits(&self) -> Vec<Limit> {
-        let counts = *self.0.access.rejections.0.lock();
-        let is_recent = |limit: &Limit| counts[*limit as usize].rejected_at.is_some_and(|at| at.elapsed() < REPORTED_FOR);
-        Limit::ALL.into_iter().filter(is_recent).collect()
+        Vec::from_iter(
+            Limit::ALL
+                .into_iter()
+                .filter(|&limit| self.rejections()[limit as usize].is_recent()),
+        )
     }
 
     /// Returns the number of requests that each limit has rejected since the start.
     pub fn limit_rejections(&self) -> Vec<(Limit, u64)> {
-        let counts = *self.0.access.rejections.0.lock();
-        Limit::ALL.map(|limit| (limit, counts[limit as usize].total)).into()
+        Limit::ALL.map(|limit| (limit, self.rejections()[limit as usize].total)).into()
     }
 
     /// Follows the number of connections that the listener has rejected, until the future is dropped.
@@ -150,7 +180,7 @@ impl Api {
             let rejected = total() - counted;
             if rejected > 0 {
                 counted += rejected;
-                self.0.access.rejections.add(Limit::Connections, rejected);
+                self.0.access.rejections.add(Limit::Connections as usize, rejected);
             }
         }
     }

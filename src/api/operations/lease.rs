@@ -109,7 +109,7 @@ impl Api {
             revoked.revision = self
                 .0
                 .access
-                .wait_for_lease_deletion(id, revoked.revision, context.deadline)
+                .wait_for_lease_deletion(id, revoked.revision, context.extended_deadline())
                 .await?;
         }
         Ok(revoked)

@@ -15,6 +15,7 @@ mod activity;
 mod auth;
 mod authentication;
 mod backup;
+mod command_memory;
 mod context;
 mod error;
 mod etcd_backup;
@@ -59,6 +60,7 @@ pub use self::context::{Authenticated, Caller, ClaimedUser, Consistency, Context
 pub use self::error::{FailedRequest, Outcome, RequestError, TxnList};
 pub use self::etcd_backup::{EtcdBackup, EtcdBackupError};
 pub use self::exhausted::Limit;
+pub(crate) use self::exhausted::Rejected;
 pub use self::kv::{GetResult, MAX_KEY_BYTES, check_key, check_key_size};
 pub use self::lease::{Lease, Leases, MAX_TTL};
 pub use self::lock::{Acquired, Claim, Dialect, EntryId, Fence, Lock, LockError, LockPage, Queue, Tenure};

@@ -161,7 +161,7 @@ impl Node {
         deadline: Instant,
         stages: &Stages,
     ) -> Result<CommandResult, ProposeError> {
-        let _memory = self.admit(&body, idempotency.as_ref(), caller, deadline).await?;
+        self.admit(&body, idempotency.as_ref(), caller, deadline).await?;
         // The proposal is counted until the consensus layer also drops it, so a disconnecting client does not free its queue slot early.
         let gate = Arc::new(Gate::counted(&self.shared.waiting.count));
         if self.shared.waiting.count.load(Ordering::Relaxed) > self.shared.waiting.max + reserve {
@@ -256,14 +256,14 @@ impl Node {
         }
     }
 
-    /// Runs the admission checks for a command before it is proposed. The result reserves its memory.
+    /// Runs the admission checks for a command before it is proposed.
     async fn admit(
         &self,
         body: &Body,
         idempotency: Option<&Idempotency>,
         caller: Option<CallerId>,
         deadline: Instant,
-    ) -> Result<Option<impl Sized + use<'_>>, ProposeError> {
+    ) -> Result<(), ProposeError> {
         match self.shared.serving() {
             Ok(()) => {}
             // Commands are accepted during log replay or snapshot installation. They are applied afterwards, in log order.
@@ -280,7 +280,6 @@ impl Node {
             Some(Ok(())) => self.shared.check_prefix_quotas(body, deadline).await,
             checked => checked.unwrap_or(Ok(())),
         };
-        let failed = failed.and_then(|()| self.shared.reserve_for_command(body).map(Some));
         let (Err(rejection), Some(idempotency)) = (&failed, idempotency) else {
             return failed;
         };
@@ -291,7 +290,7 @@ impl Node {
             Unavailable::Timeout(_) | Unavailable::NotReady(_) | Unavailable::Quarantined(_) => rejection.clone(),
         })?;
         if self.shared.reader.has_stored_result(&idempotency.key, caller) {
-            Ok(None)
+            Ok(())
         } else {
             failed
         }

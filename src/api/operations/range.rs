@@ -8,16 +8,15 @@ use std::time::Duration;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::context::{Caller, Context, IdempotencyKey, Written};
-use super::error::{FailedRequest, RequestError};
+use super::error::{Cause, FailedRequest, RequestError};
 use super::request::Request;
 use super::scans::{Admit, Threads, memory_of};
 use super::{Api, Unavailable};
-use crate::config::LimitsConfig;
 use crate::listener::{Charge, ResponseBudget, SMALL_BYTES};
 use crate::replication::raft_loop::NodeShared;
 use crate::state::command::{Body, DeleteRange};
@@ -119,7 +118,7 @@ impl Api {
             let kept = KeptKeys {
                 page_bytes: page_chunk_bytes(&budget).max(SMALL_BYTES),
                 // Kept keys save a second walk of the index.
-                key_bytes: (reader.max_list_bytes() / 4).min(budget.spare_bytes() / 2),
+                key_bytes: budget.spare_bytes() / 2,
             };
             let pin = reader.pin(to_read.revision)?;
             let mut listing = reader.list(&to_read, &pin, kept, encoded_len)?;
@@ -147,13 +146,14 @@ impl Api {
         charge.keep_keys(listing.key_bytes());
         charge.clone().attach();
         let reader = access.read_on(&context.caller, Request::Range(&query.span))?;
+        let limits = &self.0.config.limits;
         Ok(Listed::Large(Box::new(LargePage {
             api: self.clone(),
             reader: reader.clone(),
             summary: listing.summary.clone(),
             listing: Arc::new(Mutex::new(*listing)),
             charge,
-            progress: hold_while_read(pin, shared.clone(), &self.0.config.limits),
+            progress: hold(pin, shared.clone(), limits.max_stream.max(MIN_PAUSE), limits.max_store_bytes),
         })))
     }
 
@@ -221,7 +221,6 @@ impl Api {
         let shared = self.shared()?;
         shared.check_store()?;
         let pin = reader.pin(query.revision)?;
-        let deadline = Instant::now() + self.0.config.limits.max_stream;
         query.revision = Some(pin.revision);
         let charge = self.0.access.scans.budget.charge();
         charge.clone().attach();
@@ -234,7 +233,7 @@ impl Api {
             is_over: false,
             read_bytes: 0,
             charge,
-            _pinned: hold(pin, shared.clone(), deadline),
+            _pinned: hold(pin, shared.clone(), self.0.config.limits.max_stream, u64::MAX),
         })
     }
 
@@ -268,7 +267,7 @@ async fn in_own_task<T: Send + 'static>(read: impl Future<Output = Result<T, Fai
     }
 }
 
-/// A page whose key-values are still in the store. See [`hold_while_read`] for the protection of its revision.
+/// A page whose key-values are still in the store. See [`hold`] for the protection of its revision.
 pub(crate) struct LargePage {
     api: Api,
     reader: StateReader,
@@ -299,7 +298,7 @@ impl LargePage {
                 page.progress.send_replace(());
                 let to_encode = encode.clone();
                 match in_own_task(page.clone().read_chunk(move |chunk| to_encode(chunk))).await {
-                    Err(failed) if failed.is_failed_read() => return Err(failed),
+                    Err(failed) if failed.rejection.cause() == Some(Cause::FailedRead) => return Err(failed),
                     // Clients do not retry a response that has begun, and the snapshot usually contains its revision.
                     Err(failed) if matches!(failed.rejection, RequestError::Unavailable(Unavailable::NotReady(_))) => {
                         sleep(CHECK_INTERVAL).await;
@@ -346,7 +345,7 @@ pub struct RangeStream {
     read_bytes: u64,
     charge: Charge,
     /// Unpins the revision on drop.
-    _pinned: oneshot::Sender<()>,
+    _pinned: watch::Sender<()>,
 }
 
 impl RangeStream {
@@ -418,24 +417,21 @@ impl RangeStream {
     }
 }
 
-/// Pins the revision of a page while its client reads, however slowly. The pin keeps compacted history in the store, where no limit counts
-/// it. It therefore ends if the store would be full without the compactions since now. The page then fails if its revision is compacted.
-fn hold_while_read(mut pin: Pin, shared: Arc<NodeShared>, limits: &LimitsConfig) -> watch::Sender<()> {
-    let reader = shared.reader.clone();
-    let fits_into_memory = memory_check(shared, pin.revision);
-    let free_bytes = match limits.max_store_bytes {
-        0 => UNLIMITED_HISTORY_BYTES,
-        max => max.saturating_sub(reader.logical_bytes()),
-    };
-    let max_written = reader
-        .written_bytes()
-        .saturating_add(free_bytes)
-        .saturating_add(EXTRA_HISTORY_BYTES);
-    let max_pause = limits.max_stream.max(MIN_PAUSE);
+/// Pins a revision until the result is dropped or reports no progress for `max_pause`. The pin keeps compacted history in the store, where
+/// no limit counts it, so it also ends if that history fills `max_store_bytes` or the memory. A compaction then aborts the read.
+fn hold(mut pin: Pin, shared: Arc<NodeShared>, max_pause: Duration, max_store_bytes: u64) -> watch::Sender<()> {
     let (progress, mut chunks) = watch::channel(());
     tokio::spawn(async move {
+        let reader = &shared.reader;
+        let max_retained = || {
+            let in_store = match max_store_bytes {
+                0 => UNLIMITED_HISTORY_BYTES,
+                max => max.saturating_sub(reader.logical_bytes()).saturating_add(EXTRA_HISTORY_BYTES),
+            };
+            in_store.min(shared.quota.memory().for_history.unwrap_or(u64::MAX))
+        };
         let mut read_at = Instant::now();
-        while read_at.elapsed() < max_pause && reader.written_bytes() <= max_written && fits_into_memory() {
+        while read_at.elapsed() < max_pause && reader.bytes_retained_by(&pin) <= max_retained() {
             match timeout(CHECK_INTERVAL, chunks.changed()).await {
                 Ok(Ok(())) => read_at = Instant::now(),
                 Ok(Err(_dropped)) => return,
@@ -448,28 +444,4 @@ fn hold_while_read(mut pin: Pin, shared: Arc<NodeShared>, limits: &LimitsConfig)
         }
     });
     progress
-}
-
-/// Pins a revision until the stream is dropped or the deadline passes, so that a stalled client cannot block compaction.
-fn hold(pin: Pin, shared: Arc<NodeShared>, deadline: Instant) -> oneshot::Sender<()> {
-    let (held, mut dropped) = oneshot::channel();
-    let fits_into_memory = memory_check(shared, pin.revision);
-    tokio::spawn(async move {
-        let _pin = pin;
-        while Instant::now() < deadline && fits_into_memory() {
-            if timeout_at(deadline.min(Instant::now() + CHECK_INTERVAL), &mut dropped)
-                .await
-                .is_ok()
-            {
-                return;
-            }
-        }
-    });
-    held
-}
-
-/// Returns a check whether a pin can keep the history that is compacted from now on.
-fn memory_check(shared: Arc<NodeShared>, revision: u64) -> impl Fn() -> bool {
-    let at_start = shared.reader.compacted_bytes();
-    move || shared.reader.compacted_revision() <= revision || shared.can_retain(shared.reader.compacted_bytes().saturating_sub(at_start))
 }

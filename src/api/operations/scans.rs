@@ -5,13 +5,13 @@
 //! locks and elections from such ranges.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
-use super::error::{FailedRequest, RequestError};
+use super::error::{Cause, FailedRequest, RequestError};
 use crate::listener::{Admission, Charge, ResponseBudget, SMALL_BYTES};
+use crate::replication::raft_loop::Turns;
 use crate::state::command::SortBy;
 use crate::state::outcome::KeyValue;
 use crate::state::reader::{RangeQuery, ReadError, StateReader};
@@ -44,7 +44,7 @@ pub(super) fn memory_of<'a>(kvs: impl IntoIterator<Item = &'a KeyValue>) -> u64 
 }
 
 /// Waits in a queue.
-async fn wait_until<T>(deadline: Option<Instant>, wait: impl Future<Output = T>) -> Result<T, FailedRequest> {
+pub(super) async fn wait_until<T>(deadline: Option<Instant>, wait: impl Future<Output = T>) -> Result<T, FailedRequest> {
     let Some(deadline) = deadline else { return Ok(wait.await) };
     let waited = timeout_at(deadline, wait).await;
     waited.map_err(|_elapsed| RequestError::TooManyScans.into())
@@ -72,10 +72,11 @@ impl Turn {
     }
 }
 
-/// The result of reading a page whose size was unknown.
-enum Attempt<T, R, E> {
+/// The result of reading a page whose size was unknown. A read that must wait returns its closures.
+enum Attempt<T, C> {
     Encoded(T),
-    Postponed { bytes: u64, read: R, encode: E },
+    NeedsBudget(u64, C),
+    NeedsTurn(C),
 }
 
 /// Gets the memory of a page as soon as it is known. If it returns `false`, the page is discarded, and read again later.
@@ -101,11 +102,13 @@ pub(super) struct Scans {
     chunk_threads: Arc<Semaphore>,
     /// For scans that visit any number of keys for a small result. They can take minutes.
     survey_threads: Arc<Semaphore>,
+    cores: usize,
+    large: Arc<Turns>,
     pub(super) budget: Arc<ResponseBudget>,
 }
 
 impl Scans {
-    pub(super) fn new(max_store_bytes: u64, free_bytes: Arc<AtomicU64>) -> Scans {
+    pub(super) fn new(max_store_bytes: u64, large: Arc<Turns>) -> Scans {
         let cores = std::thread::available_parallelism().map_or(1, usize::from).max(2);
         let max_bytes = match max_store_bytes {
             0 => MAX_BUDGET_BYTES,
@@ -116,7 +119,9 @@ impl Scans {
             short_threads: Arc::new(Semaphore::new(4 * cores)),
             chunk_threads: Arc::new(Semaphore::new(cores)),
             survey_threads: Arc::new(Semaphore::new(cores)),
-            budget: ResponseBudget::new(max_bytes, free_bytes),
+            budget: ResponseBudget::new(max_bytes, large.free_bytes.clone()),
+            cores,
+            large,
         }
     }
 
@@ -201,10 +206,15 @@ impl Scans {
         mut read: impl Fn(&StateReader, Admit<'_>) -> Result<P, ReadError> + Send + 'static,
         mut encode: impl FnOnce(P) -> T + Send + 'static,
     ) -> Result<T, FailedRequest> {
-        let mut admission = None;
+        let (mut admission, mut is_large) = (None, false);
         loop {
-            let turn = self.turn(reader, threads, deadline).await?;
-            let (reader, budget, charge) = (reader.clone(), self.budget.clone(), charge.clone());
+            let (mut reader, budget, charge) = (reader.clone(), self.budget.clone(), charge.clone());
+            let turn = match is_large {
+                // The read gets an additional thread, so that no deletion waits for the queue of the other scans.
+                true => Turn(wait_until(deadline, self.large.wait(true)).await?.ok_or(RequestError::Internal)?),
+                false => self.turn(&reader, threads, deadline).await?,
+            };
+            reader.max_selected_bytes = self.large.read_bytes(is_large, self.cores);
             let attempt = turn.run(move || {
                 let mut lacking = None;
                 let page = read(&reader, &mut |bytes| {
@@ -214,23 +224,27 @@ impl Scans {
                     }
                     charge.resize(if lacking.is_none() { bytes } else { 0 });
                     lacking.is_none()
-                })?;
-                Ok(match lacking {
-                    Some(bytes) => Attempt::Postponed { bytes, read, encode },
-                    None => Attempt::Encoded(encode(page)),
-                })
-            });
-            match attempt.await? {
-                Attempt::Encoded(response) => return Ok(response),
-                Attempt::Postponed {
-                    bytes,
-                    read: same_read,
-                    encode: same_encode,
-                } => {
-                    (read, encode) = (same_read, same_encode);
-                    admission = Some(self.wait_for_room(bytes, deadline).await?);
+                });
+                match (page.map_err(FailedRequest::from), lacking) {
+                    (Ok(page), None) => Ok(Attempt::Encoded(encode(page))),
+                    (Ok(_), Some(bytes)) => Ok(Attempt::NeedsBudget(bytes, (read, encode))),
+                    (Err(failed), _) if !is_large && failed.rejection.cause() == Some(Cause::NoMemory) => {
+                        Ok(Attempt::NeedsTurn((read, encode)))
+                    }
+                    (Err(failed), _) => Err(failed),
                 }
-            }
+            });
+            (read, encode) = match attempt.await? {
+                Attempt::Encoded(response) => return Ok(response),
+                Attempt::NeedsBudget(bytes, closures) => {
+                    admission = Some(self.wait_for_room(bytes, deadline).await?);
+                    closures
+                }
+                Attempt::NeedsTurn(closures) => {
+                    (admission, is_large) = (None, true);
+                    closures
+                }
+            };
         }
     }
 }
@@ -284,7 +298,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_list_of_some_keys_does_not_wait_for_long_scans() {
-        let (scans, reader) = (Scans::new(0, Arc::default()), state_with(4 * FEW_KEYS).reader());
+        let (scans, reader) = (Scans::new(0, Turns::new()), state_with(4 * FEW_KEYS).reader());
         scans.threads.forget_permits(usize::MAX);
         let deadline = Some(Instant::now() + Duration::from_secs(30));
         assert!(scans.turn(&reader, Threads::OfRange(&Arc::new(all())), deadline).await.is_ok());

@@ -61,12 +61,15 @@ impl Shortage {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replication::raft_loop::ProposeError;
+    use crate::api::operations::RequestError;
 
     /// The tests of the command line provoke the other limits.
     #[test]
     fn a_lack_of_memory_has_a_remedy_without_a_compaction() {
-        let message = ProposeError::of_memory("the deletion: delete fewer keys: or run `metcd compact 7`").to_string();
+        let error = RequestError::of_memory("the deletion: delete fewer keys: or run `metcd compact 7`");
+        let RequestError::PrefixQuotaExceeded(message) = error else {
+            panic!("{error:?}")
+        };
         let Shortage { limit, cause, remedy } = Shortage::of(&message).unwrap();
         assert_eq!((limit, remedy.as_str()), (Limit::Memory, "add memory"));
         assert!(cause.ends_with("the deletion"), "{cause}");

@@ -9,14 +9,14 @@ use bytes::Bytes;
 
 use super::Api;
 use super::context::{Context, IdempotencyKey, WriteResult, Written};
-use super::error::{FailedRequest, RequestError, TxnList};
+use super::error::{RequestError, TxnList};
 use super::kv::{check_key, check_put};
 use super::request::Request;
-use super::scans::{Admit, Threads, memory_of};
+use super::scans::memory_of;
 use crate::config::{ETCD_RESPONSE_BYTES, LimitsConfig};
 use crate::state::command::{Body, Txn, TxnOp, TxnOpBody};
 use crate::state::outcome::{CommandError, Success, TxnResponse, TxnResult};
-use crate::state::reader::{RangeQuery, StateReader};
+use crate::state::reader::StateReader;
 
 /// Size limit of all get results in a transaction, equal to that of a list page. Larger request or value limits raise it.
 const MAX_ANSWER_BYTES: u64 = 16 << 20;
@@ -30,7 +30,7 @@ const MAX_KEYS: u64 = 1_000_000;
 pub const MAX_TXN_DEPTH: usize = 16;
 
 /// Reading up to this many keys is faster than waking a thread.
-const FEW_KEYS: usize = 16;
+pub(super) const FEW_KEYS: usize = 16;
 
 impl Api {
     /// Executes a transaction. Overwrites the limits in `txn`.
@@ -42,10 +42,6 @@ impl Api {
         }
         if idempotency.is_none() && only_reads(&txn) {
             return self.read_txn(context, txn).await;
-        }
-        let ranges = large_gets(&txn);
-        if !ranges.is_empty() {
-            Box::pin(context.in_queue(self.reserve_for_gets(context, &txn, ranges))).await?;
         }
         let applied = self.write(context, Body::Txn(txn), idempotency, Success::into_txn).await?;
         self.0.access.scans.count(memory_of_txn(&applied.result.responses));
@@ -85,59 +81,6 @@ impl Api {
             result,
         };
         applied.of_kind(Success::into_txn)
-    }
-
-    /// Waits for the memory of the gets of a write, whose result can neither wait nor be read again. The local state gives the estimate.
-    async fn reserve_for_gets(&self, context: &Context<'_>, txn: &Txn, ranges: Vec<Arc<RangeQuery>>) -> Result<(), FailedRequest> {
-        let access = &self.0.access;
-        // The proposal reports a missing permission, after it has ruled out a lag of this member.
-        let Ok(reader) = access.read_on(&context.caller, Request::Txn(txn)) else {
-            return Ok(());
-        };
-        let Some(first) = ranges.first().cloned() else { return Ok(()) };
-        let max_bytes = txn.max_response_bytes;
-        let measure = move |reader: &StateReader, admit: Admit<'_>| {
-            let mut bytes = 0;
-            for range in &ranges {
-                if bytes < max_bytes {
-                    // A member that cannot read can still propose.
-                    bytes += reader.memory_of(range).unwrap_or(0);
-                }
-            }
-            admit(bytes);
-            Ok(())
-        };
-        let threads = Threads::OfRange(&first);
-        let reserved = access.scans.page(reader, threads, context.queue_deadline(), measure, |()| ()).await;
-        reserved.map_err(|failed| access.counted(failed))
-    }
-}
-
-/// Returns the gets of all branches that can return more than [`FEW_KEYS`]. The transactions of locks have none.
-fn large_gets(txn: &Txn) -> Vec<Arc<RangeQuery>> {
-    let mut ranges = Vec::new();
-    collect_large_gets(txn, txn.max_response_bytes, &mut ranges);
-    ranges
-}
-
-fn collect_large_gets(txn: &Txn, max_bytes: u64, ranges: &mut Vec<Arc<RangeQuery>>) {
-    for op in txn.then.iter().chain(&txn.or_else) {
-        if let Some(TxnOpBody::Txn(nested)) = &op.body {
-            collect_large_gets(nested, max_bytes, ranges);
-        }
-        let Some(TxnOpBody::Get(get)) = &op.body else { continue };
-        let limit = if get.is_unlimited || get.limit == 0 { u64::MAX } else { get.limit };
-        if get.count_only || get.span.is_single() || limit <= FEW_KEYS as u64 {
-            continue;
-        }
-        ranges.push(Arc::new(RangeQuery {
-            revision: get.revision,
-            limit: limit.min(max_bytes / RangeQuery::MEMORY_PER_KEY) as usize,
-            descending: get.descending,
-            keys_only: get.keys_only,
-            max_bytes: max_bytes as usize,
-            ..RangeQuery::of(get.span.clone())
-        }));
     }
 }
 

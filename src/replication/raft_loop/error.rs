@@ -60,16 +60,6 @@ pub enum ProposeError {
     PrefixQuota(String),
 }
 
-impl ProposeError {
-    /// The start of each message of [`of_memory`](Self::of_memory).
-    pub(crate) const NO_MEMORY: &str = "this member has too little free memory for";
-
-    /// Rejects one request. Unlike `Quota`, its variant keeps the text in etcd's API, and does not suggest that all writes fail.
-    pub(crate) fn of_memory(request_and_remedy: &str) -> ProposeError {
-        ProposeError::PrefixQuota(format!("{} {request_and_remedy}", ProposeError::NO_MEMORY))
-    }
-}
-
 impl Unavailable {
     /// Returns the error of a member whose engine has failed a read. Clients retry it on another member.
     pub(crate) fn of_failed_read() -> Unavailable {

@@ -31,12 +31,12 @@ mod quotas;
 mod reach;
 mod read_gate;
 mod renewals;
-mod request_memory;
 mod shared;
 mod stages;
 #[cfg(test)]
 mod tests;
 mod time_of_day;
+mod turns;
 
 pub(crate) use quotas::{FREE_PREFIX, RAISE_QUOTA};
 
@@ -60,6 +60,7 @@ use load::Load;
 use log::LogWork;
 use renewals::{Renewal, Renewals};
 pub(crate) use shared::{DISK_TOO_SMALL, MemoryUse, Published};
+pub(crate) use turns::{SMALL_READ_BYTES, Turns};
 
 pub use crate::telemetry::{Histogram, HistogramView};
 pub use backlog::{AppliedBatch, Backlog, Dropped, Link, Predecessor};

@@ -20,7 +20,7 @@ use super::progress::ProgressCounter;
 use super::quotas::PrefixQuotas;
 use super::reach::Unreached;
 use super::stages::ProposalResult;
-use super::{BackupShared, Event, Histogram, ProposeError, ReadGate, TimeoutCause, Unavailable, WalMetrics};
+use super::{BackupShared, Event, Histogram, ProposeError, ReadGate, TimeoutCause, Turns, Unavailable, WalMetrics};
 use crate::datadir;
 use crate::replication::consensus::proposals::{Gate, Proposal};
 use crate::replication::consensus::{HealthVerdict, PeerProgress, View};
@@ -112,21 +112,22 @@ pub(crate) struct StorageQuota {
     /// Whether the next snapshot cannot fit on the disk.
     pub(crate) is_disk_too_small: AtomicBool,
     memory: RwLock<MemoryUse>,
-    /// The part of [`MemoryUse::for_requests`] that requests in flight have reserved.
-    pub(super) reserved_bytes: AtomicU64,
+    pub(crate) turns: Arc<Turns>,
 }
 
-/// The last comparison of the memory store with the memory of this member.
+/// The last measurement of the memory of this member. A limit that is `None` does not apply.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct MemoryUse {
     /// 100 if the store has filled the memory.
     pub(crate) percent: u64,
     pub(crate) limit_bytes: u64,
     pub(crate) rejects_writes: bool,
-    /// So little memory is free that even small deletions must fit into `for_requests`.
+    /// So little memory is free that even small deletions must fit into `for_commands`.
     pub(crate) is_critical: bool,
-    /// The memory that deletions can take. `None` if this member rejects none of them.
-    pub(crate) for_requests: Option<u64>,
+    pub(crate) for_reads: Option<u64>,
+    pub(crate) for_commands: Option<u64>,
+    /// The compacted history that a list can retain.
+    pub(crate) for_history: Option<u64>,
     /// The growth of the store after which writes are rejected at the latest.
     pub(crate) for_store: Option<u64>,
 }
@@ -233,7 +234,7 @@ impl NodeShared {
                 max_store_bytes: parts.max_store_bytes,
                 rejection: RwLock::new(None),
                 memory: RwLock::default(),
-                reserved_bytes: AtomicU64::new(0),
+                turns: Turns::new(),
                 free_disk_bytes: RwLock::default(),
                 is_disk_too_small: AtomicBool::new(false),
             },
@@ -409,6 +410,7 @@ impl StorageQuota {
 
     pub(crate) fn set_memory(&self, memory: MemoryUse) {
         *self.memory.write() = memory;
+        self.turns.free_bytes.store(memory.for_reads.unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
     pub(crate) fn memory(&self) -> MemoryUse {

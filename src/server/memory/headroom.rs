@@ -1,4 +1,4 @@
-//! Decides whether the store has filled the memory.
+//! Computes the free memory for requests, and decides whether the store has filled the memory.
 //!
 //! The size of the store cannot decide that: a stored byte needs from a fraction of a byte (compressed) to five bytes (small values). The
 //! memory of the process is not sufficient either: it also rises for a moment under load, and freed memory can stay with the allocator.
@@ -17,8 +17,17 @@ const BASE_BYTES: u64 = 128 << 20;
 const MIN_BASE_BYTES: u64 = 32 << 20;
 /// The memory that deletions always get between two compactions. Otherwise, a member could never leave its reserve.
 const MIN_REQUEST_BYTES: u64 = 4 << 20;
+/// A list that is read promptly survives a compaction, also on a full member.
+const MIN_RETAINED_BYTES: u64 = 4 << 20;
+/// The caches and write buffers of a store on disk.
+const CACHE_BYTES: u64 = 96 << 20;
 /// No write load takes memory faster.
 const MAX_BYTES_PER_MS: u64 = 2 << 20;
+
+/// Returns the memory for reads, deletions and the writes in flight while the store is full.
+pub(super) fn reserve(limit: u64) -> u64 {
+    (limit / 8).clamp(MIN_RESERVE_BYTES, MAX_RESERVE_BYTES).min(limit / 4)
+}
 
 /// One measurement, in bytes.
 #[derive(Debug, Clone, Copy)]
@@ -32,9 +41,17 @@ pub(super) struct Usage {
 }
 
 impl Usage {
-    /// The memory for reads, deletions and the writes in flight while the store is full.
-    pub(super) fn reserve(self) -> u64 {
-        (self.limit / 8).clamp(MIN_RESERVE_BYTES, MAX_RESERVE_BYTES).min(self.limit / 4)
+    /// Counts the caches of a store on disk as filled, because one large request fills them.
+    pub(super) fn with_store_on_disk(self) -> Usage {
+        let store = self.store.min(CACHE_BYTES);
+        let used = self.used.max(MIN_BASE_BYTES + store);
+        Usage { used, store, ..self }
+    }
+
+    /// Omits the growth since `earlier` that the store does not explain.
+    pub(super) fn without_requests_since(self, earlier: Usage) -> Usage {
+        let used = self.used.min(earlier.used + self.store.saturating_sub(earlier.store) * 3 / 2);
+        Usage { used, ..self }
     }
 
     /// The memory in use, as far as the store and the gaps between its allocations explain it. Lists, watches and snapshots in transit
@@ -44,18 +61,23 @@ impl Usage {
     }
 
     pub(super) fn is_critical(self) -> bool {
-        self.used_for_store() + self.reserve() / 8 > self.limit
+        self.used_for_store() + reserve(self.limit) / 8 > self.limit
     }
 
     /// Returns the memory for deletions. `growth` is that of a full store since its last compaction.
-    pub(super) fn for_requests(self, growth: Option<u64>) -> u64 {
-        self.spare().max(MIN_REQUEST_BYTES.saturating_sub(growth.unwrap_or(0)))
+    pub(super) fn for_commands(self, growth: Option<u64>) -> u64 {
+        self.free().max(MIN_REQUEST_BYTES.saturating_sub(growth.unwrap_or(0)))
     }
 
-    /// Returns the memory for large requests. Half of the reserve stays free: the allocator keeps freed memory for a while, and the peers
-    /// that apply the same deletion can have less.
-    pub(super) fn spare(self) -> u64 {
-        self.limit.saturating_sub(self.used_for_store() + self.reserve() / 2)
+    /// Returns the compacted history that a list can retain. Writes need most of the free memory.
+    pub(super) fn for_history(self) -> u64 {
+        (self.free() / 4).max(MIN_RETAINED_BYTES)
+    }
+
+    /// Returns the free memory, of which all limits of requests are a part. Half of the reserve stays unused: the allocator keeps freed
+    /// memory for a while, and the peers that apply the same deletion can have less.
+    pub(super) fn free(self) -> u64 {
+        self.limit.saturating_sub(self.used_for_store() + reserve(self.limit) / 2)
     }
 
     /// Returns a time in which writes cannot take the free memory.
@@ -78,7 +100,7 @@ pub(super) struct Headroom {
 impl Headroom {
     /// Returns an upper bound of the growth until the store is full. Further memory in use can be gaps that new values fill.
     pub(super) fn max_growth(&self, usage: Usage) -> u64 {
-        let unused = (usage.limit - usage.reserve() / 4 * 3).saturating_sub(usage.used.min(usage.store + MIN_BASE_BYTES));
+        let unused = (usage.limit - reserve(usage.limit) / 4 * 3).saturating_sub(usage.used.min(usage.store + MIN_BASE_BYTES));
         unused.max(self.capacity.unwrap_or(0).saturating_sub(usage.store))
     }
 
@@ -86,7 +108,7 @@ impl Headroom {
     pub(super) fn percent_used(&mut self, usage: Usage) -> u64 {
         let Usage { limit, store, .. } = usage;
         let used = usage.used_for_store();
-        let reserve = usage.reserve();
+        let reserve = reserve(limit);
         let usable = limit - reserve;
         let previous_store = std::mem::replace(&mut self.store, store);
         // No deletion would free a useful amount of memory.
@@ -169,11 +191,34 @@ mod tests {
             used: used << 20,
             store: 170 << 20,
         };
-        assert_eq!(usage(200).for_requests(None), 24 << 20);
-        assert_eq!(usage(210).for_requests(Some(9 << 20)), 14 << 20);
-        assert_eq!(usage(230).for_requests(Some(9 << 20)), 0);
+        assert_eq!(usage(200).for_commands(None), 24 << 20);
+        assert_eq!(usage(210).for_commands(Some(9 << 20)), 14 << 20);
+        assert_eq!(usage(230).for_commands(Some(9 << 20)), 0);
         assert!(!usage(230).is_critical() && usage(250).is_critical());
-        assert_eq!(usage(250).for_requests(Some(0)), MIN_REQUEST_BYTES);
+        assert_eq!(usage(250).for_commands(Some(0)), MIN_REQUEST_BYTES);
+    }
+
+    fn usage(used: u64, store: u64) -> Usage {
+        Usage {
+            limit: 512 << 20,
+            used: used << 20,
+            store: store << 20,
+        }
+    }
+
+    #[test]
+    fn large_request_does_not_lower_the_free_memory_of_the_next() {
+        let idle = usage(140, 100);
+        assert_eq!(usage(450, 100).without_requests_since(idle).free(), idle.free());
+        assert_eq!(usage(450, 120).without_requests_since(idle).free(), idle.free() - (30 << 20));
+        assert_eq!(usage(100, 60).without_requests_since(idle).free(), 380 << 20);
+    }
+
+    #[test]
+    fn store_on_disk_needs_memory_only_for_its_caches() {
+        for (used, store, free) in [(40, 1, 440), (40, 9000, 352), (150, 9000, 330), (500, 9000, 208)] {
+            assert_eq!(usage(used, store).with_store_on_disk().free(), free << 20);
+        }
     }
 
     #[test]

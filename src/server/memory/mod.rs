@@ -1,6 +1,6 @@
-//! Rejects writes that grow the memory store (507) before the kernel kills the member, and warns of a quota that does not fit into memory.
+//! Measures the memory, so that a member rejects requests (507) before the kernel kills it. Warns of a quota that does not fit into memory.
 //!
-//! Like the quota, the check applies only to the requests that this member receives. Apply never depends on it.
+//! Like the quota, the checks apply only to the requests that this member receives. Apply never depends on them.
 
 mod headroom;
 mod system;
@@ -20,6 +20,8 @@ const SMALL_MEMORY: u64 = 1 << 30;
 const DEFAULT_QUOTA: u64 = 4 << 30;
 /// The limit of a running container can change.
 const READ_LIMIT_AFTER: Duration = Duration::from_secs(1);
+/// The time for which the allocator can keep the memory of a large request.
+const RELEASED_AFTER: Duration = Duration::from_secs(3);
 
 fn has_keys_in_memory(config: &Config) -> bool {
     config.store.backend == StoreBackend::Memory && !config.node.witness
@@ -88,33 +90,28 @@ pub(super) fn check_reserve() -> std::io::Result<()> {
     let (Some(limit), Some(used)) = (system::limit(root), system::used(root)) else {
         return Ok(());
     };
-    let usage = Usage {
-        limit: limit.with_swap,
-        used,
-        store: 0,
-    };
-    if used + usage.reserve() > usage.limit {
-        return Err(std::io::Error::other(format!(
-            "the new store does not fit into {} MiB of memory",
-            usage.limit >> 20
-        )));
+    if used + headroom::reserve(limit.with_swap) > limit.with_swap {
+        let problem = format!("the new store does not fit into {} MiB of memory", limit.with_swap >> 20);
+        return Err(std::io::Error::other(problem));
     }
     Ok(())
 }
 
 /// Compares the memory of this process with its limit.
 pub(super) async fn watch(config: Arc<Config>, shared: Arc<NodeShared>) {
-    if !has_keys_in_memory(&config) {
+    if config.node.witness {
         return;
     }
     // etcd accepts writes up to its quota with any memory, and a quota of 0 asks for no limit. Such a member only warns.
     let can_reject = config.as_etcd.is_none() && config.limits.max_store_bytes != 0;
+    let is_in_memory = has_keys_in_memory(&config);
     let root = Path::new("/");
     let mut headroom = Headroom::default();
     let mut limit = system::limit(root);
     let mut limit_read_at = Instant::now();
     // The size of the store when it became full, or at its last compaction.
     let (mut full_bytes, mut compacted_revision) = (0, 0);
+    let (mut without_turn, mut turn_at) = (None, None);
     loop {
         if limit_read_at.elapsed() >= READ_LIMIT_AFTER {
             limit = system::limit(root);
@@ -123,7 +120,6 @@ pub(super) async fn watch(config: Arc<Config>, shared: Arc<NodeShared>) {
         let (Some(limit), Some(used)) = (limit, system::used(root)) else {
             // An old verdict must not outlast its measurement.
             shared.quota.set_memory(MemoryUse::default());
-            shared.reader.set_max_list_bytes(u64::MAX);
             tokio::time::sleep(READ_LIMIT_AFTER).await;
             continue;
         };
@@ -136,19 +132,29 @@ pub(super) async fn watch(config: Arc<Config>, shared: Arc<NodeShared>) {
             used,
             store: shared.store.bytes(),
         };
-        let percent = headroom.percent_used(usage);
+        let usage = if is_in_memory { usage } else { usage.with_store_on_disk() };
+        let percent = if is_in_memory { headroom.percent_used(usage) } else { 0 };
         let is_full = percent == headroom::FULL;
         if !is_full || compacted_revision != shared.reader.compacted_revision() {
             (full_bytes, compacted_revision) = (usage.store, shared.reader.compacted_revision());
         }
         let growth = is_full.then(|| usage.store.saturating_sub(full_bytes));
-        if can_reject {
-            shared.reader.set_max_list_bytes(usage.spare());
+        if shared.quota.turns.is_taken() {
+            turn_at = Some(Instant::now());
         }
+        // A large request reuses the memory of the previous one, which must not count against it.
+        // Deletions on a full member are the exception, because a part of their memory stays and nothing else limits it.
+        let is_deleting = is_full && without_turn.is_some_and(|earlier: Usage| earlier.store < usage.store);
+        if is_deleting || turn_at.is_none_or(|at| at.elapsed() > RELEASED_AFTER) {
+            without_turn = Some(usage);
+        }
+        let of_member = usage.without_requests_since(without_turn.unwrap_or(usage));
         shared.quota.set_memory(MemoryUse {
             is_critical: usage.is_critical(),
-            for_requests: can_reject.then(|| usage.for_requests(growth)),
-            for_store: can_reject.then(|| headroom.max_growth(usage)),
+            for_reads: can_reject.then(|| of_member.free()),
+            for_commands: can_reject.then(|| of_member.for_commands(growth)),
+            for_history: is_in_memory.then(|| of_member.for_history()),
+            for_store: (can_reject && is_in_memory).then(|| headroom.max_growth(usage)),
             percent,
             limit_bytes: limit.with_swap,
             rejects_writes: can_reject && is_full,

@@ -304,7 +304,7 @@ impl<'a> Batch<'a> {
             changed: &self.changed,
             decompressed: &self.decompressed,
             pulse: self.pulse,
-            memory: None,
+            max_bytes: u64::MAX,
         }
     }
 

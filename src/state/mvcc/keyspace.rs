@@ -11,18 +11,17 @@ use bytes::Bytes;
 use super::counts::Counts;
 use super::key::IndexSpan;
 use super::kv::{self, AsOf, Hit};
-use super::list_memory::ListMemory;
 use super::row::{Row, Version, is_compressed, key_value, missing_row, share};
 use crate::state::error::StateError;
 use crate::state::log::command::{KeySpan, RevisionFilter, SortBy};
 use crate::state::log::outcome::KeyValue;
 use crate::state::work;
-use crate::storage::store::KvStore;
+use crate::storage::store::{KvStore, StoreError};
 
 /// Keys per step of a full scan.
-const STEP: usize = 1000;
+pub(in crate::state) const STEP: usize = 1000;
 /// The memory of a selected key without its bytes, including the copies in the sort and in the listing.
-pub(super) const CHOSEN_KEY_BYTES: u64 = 350;
+pub(in crate::state) const CHOSEN_KEY_BYTES: u64 = 350;
 
 /// The newest version of a key that a batch has written.
 pub(in crate::state) struct Pending {
@@ -61,8 +60,8 @@ pub(in crate::state) struct Keyspace<'a> {
     pub(in crate::state) decompressed: &'a Decompressed,
     /// Reports progress during a long scan.
     pub(in crate::state) pulse: &'a dyn Fn(),
-    /// The memory for sorting and filtering. Apply has no limit, because its results must not depend on the member.
-    pub(in crate::state) memory: Option<&'a ListMemory>,
+    /// The memory for selected keys. Apply has no limit, because its results must not depend on the member.
+    pub(in crate::state) max_bytes: u64,
 }
 
 /// Filter, order and limit of a range read.
@@ -160,6 +159,7 @@ impl<'a> Keyspace<'a> {
     pub(in crate::state) fn list(&self, span: &KeySpan, is_descending: bool, limit: usize) -> Result<Vec<(Bytes, Current)>, StateError> {
         // Stored versions of changed keys are stale, so read one extra key per change.
         let from_store = limit.saturating_add(self.changed_in(span).count());
+        let from_store = from_store.min(usize::try_from(self.max_bytes / CHOSEN_KEY_BYTES + 1).unwrap_or(usize::MAX));
         let index = AsOf {
             store: self.store,
             at: self.at,
@@ -172,6 +172,7 @@ impl<'a> Keyspace<'a> {
             from_store,
             self.pulse,
         )?;
+        self.check_memory(hits.len() as u64 * CHOSEN_KEY_BYTES)?;
         let untouched = hits.into_iter().filter(|hit| !self.changed.contains_key(&hit.key[..]));
         let mut keys: Vec<(Bytes, Current)> = untouched
             .map(|Hit { key, version }| (Bytes::from(key), Current { version, row: None }))
@@ -181,6 +182,14 @@ impl<'a> Keyspace<'a> {
         keys.sort_unstable_by(|(a, _), (b, _)| if is_descending { b.cmp(a) } else { a.cmp(b) });
         keys.truncate(limit);
         Ok(keys)
+    }
+
+    fn check_memory(&self, bytes: u64) -> Result<(), StoreError> {
+        if bytes > self.max_bytes {
+            let (what, source) = ("selecting keys".into(), std::io::ErrorKind::OutOfMemory.into());
+            return Err(StoreError::Io { what, source });
+        }
+        Ok(())
     }
 
     /// Selects keys from `span`.
@@ -199,7 +208,7 @@ impl<'a> Keyspace<'a> {
     fn choose_among_all(&self, span: &KeySpan, choice: &Choice) -> Result<Chosen, StateError> {
         let (mut keys, mut count, mut more) = (Vec::new(), 0, false);
         let mut rest = span.clone();
-        let (mut bytes, mut share) = (0, self.memory.map(ListMemory::share));
+        let mut bytes = 0;
         loop {
             let step = self.list(&rest, false, STEP)?;
             let is_last = step.len() < STEP;
@@ -211,9 +220,7 @@ impl<'a> Keyspace<'a> {
             let known = keys.len();
             keys.extend(step.into_iter().filter(wanted));
             bytes += choice.memory_of(&keys[known..]);
-            if let Some(share) = &mut share {
-                share.grow_to(bytes)?;
-            }
+            self.check_memory(bytes)?;
             if is_last || keys.len() / 2 > choice.limit.max(STEP) {
                 self.sort(&mut keys, choice)?;
                 more |= keys.len() > choice.limit;

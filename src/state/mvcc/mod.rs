@@ -2,7 +2,7 @@
 //!
 //! - `key`, `row`, `kv`, `rows`: storage layout and scans
 //! - `blocks`, `counts`: key counts
-//! - `keyspace`, `list_memory`, `txn`: reads at a revision and transaction planning
+//! - `keyspace`, `txn`: reads at a revision and transaction planning
 //! - `gc`: deletion of compacted history
 
 pub(super) mod blocks;
@@ -11,7 +11,6 @@ pub(super) mod gc;
 pub(super) mod key;
 pub(super) mod keyspace;
 pub(super) mod kv;
-pub(super) mod list_memory;
 pub(super) mod row;
 pub(super) mod rows;
 pub(super) mod txn;

@@ -11,7 +11,7 @@ use crate::state::error::{ReadError, StateError};
 use crate::state::log::command::SortBy;
 use crate::state::log::outcome::KeyValue;
 use crate::state::mvcc::key::{IndexSpan, unescape, unescaped_len};
-use crate::state::mvcc::keyspace::Choice;
+use crate::state::mvcc::keyspace::{CHOSEN_KEY_BYTES, Choice, STEP};
 use crate::state::mvcc::kv::{self, Hit, break_if, corrupt_index};
 use crate::state::mvcc::row::Version;
 
@@ -47,7 +47,7 @@ impl KeyShape {
 pub(crate) type EncodedLen = fn(&KeyShape) -> u64;
 
 /// Limits of the keys that a listing keeps. It reads the other keys from the index again. A sorted or filtered listing keeps all keys.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct KeptKeys {
     /// All keys of a page with at most this memory are kept.
     pub(crate) page_bytes: u64,
@@ -122,13 +122,22 @@ impl StateReader {
         self.list(query, &pin, KeptKeys::ALL, |_| 0)?.into_page(self, &pin, admit)
     }
 
-    /// Estimates the memory of the result of a query from the index.
-    pub(crate) fn memory_of(&self, query: &RangeQuery) -> Result<u64, ReadError> {
-        let kept = KeptKeys {
-            page_bytes: 0,
-            key_bytes: 0,
-        };
-        Ok(self.list(query, &self.pin(query.revision)?, kept, |_| 0)?.summary.memory)
+    /// Estimates the memory of the result of a query, and of the selection of its keys. It uses the first keys of the index.
+    pub(crate) fn memory_of(&self, query: &RangeQuery) -> Result<(u64, u64), ReadError> {
+        let mut walk = query.clone();
+        walk.with_count = true;
+        // A sort collects twice its limit before it discards keys.
+        let (mut max_keys, mut copies) = (2 * query.limit as u64, 0);
+        if std::mem::replace(&mut walk.sort_by, SortBy::Key) == SortBy::Value {
+            // Apply lists the whole range. The sort has the row and a copy of each value.
+            (max_keys, copies) = (u64::MAX, 2);
+            (walk.limit, walk.max_bytes) = (2 * query.limit.max(STEP) + STEP, usize::MAX);
+            walk.keys_only = false;
+        }
+        let of_key = |shape: &KeyShape| CHOSEN_KEY_BYTES + shape.key_len;
+        let found = self.list(&walk, &self.pin(query.revision)?, KeptKeys::default(), of_key)?.summary;
+        let of_keys = found.encoded_len / found.keys.max(1) as u64 * found.count.min(max_keys);
+        Ok((found.memory, of_keys + copies * found.memory))
     }
 
     /// Finds the keys of a query at the revision of `pin`.

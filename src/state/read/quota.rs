@@ -286,7 +286,7 @@ impl QuotaMeter {
         if subtracted_until < compacted {
             let mut dead_bytes = match self.dead_bytes {
                 Some(known) => known,
-                None => dead_bytes_at(reader, subtracted_until)?,
+                None => dead_bytes_at(reader, subtracted_until)?.unwrap_or(0),
             };
             let mut has_rows = false;
             // The bytes that a row adds to the dead bytes belong to its key.
@@ -324,17 +324,18 @@ impl QuotaMeter {
     }
 }
 
-/// Returns [`Row::dead_bytes`] at a pinned revision, or 0 if no row follows. Uses the next row, because the last one may be deleted.
-fn dead_bytes_at(reader: &StateReader, revision: u64) -> Result<u64, StateError> {
+/// Returns [`Row::dead_bytes`] at a pinned revision, if a row follows. Uses the next row, because the last one may be deleted.
+pub(super) fn dead_bytes_at(reader: &StateReader, revision: u64) -> Result<Option<u64>, StateError> {
     let (store, mut next) = (&*reader.shared.store, None);
     rows::walk(store, (revision, u64::MAX), &mut |row, _| {
         let own = if row.is_tombstone { logical_size(row.key, 0) } else { 0 };
         next = Some((row.key.to_vec(), row.dead_bytes.saturating_sub(own)));
         ControlFlow::Break(())
     })?;
-    let Some((key, dead_bytes)) = next else { return Ok(0) };
+    let Some((key, dead_bytes)) = next else { return Ok(None) };
     let replaced = kv::newest(store, &key, revision, &mut Vec::new())?.filter(|version| !version.is_tombstone);
-    Ok(dead_bytes.saturating_sub(replaced.map_or(0, |version| version.logical_size(&key))))
+    let replaced_bytes = replaced.map_or(0, |version| version.logical_size(&key));
+    Ok(Some(dead_bytes.saturating_sub(replaced_bytes)))
 }
 
 impl StateReader {

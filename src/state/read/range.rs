@@ -147,7 +147,7 @@ impl StateReader {
             changed,
             decompressed,
             pulse: &|| {},
-            memory: Some(&self.shared.list_memory),
+            max_bytes: self.max_selected_bytes,
         }
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use super::quota::dead_bytes_at;
 pub use super::range::{RangePage, RangeQuery};
 pub use crate::state::error::ReadError;
 use crate::state::log::LogPosition;
@@ -40,6 +41,8 @@ pub enum Admission {
 #[derive(Clone)]
 pub struct StateReader {
     pub(in crate::state) shared: Arc<StateShared>,
+    /// A sorted or filtered read of this handle fails if its keys need more memory.
+    pub(crate) max_selected_bytes: u64,
 }
 
 impl std::fmt::Debug for StateReader {
@@ -319,11 +322,6 @@ impl StateReader {
             .with(|published| published.meta.written_bytes.saturating_sub(published.meta.dead_bytes))
     }
 
-    /// The logical size of all versions that were ever written.
-    pub(crate) fn written_bytes(&self) -> u64 {
-        self.shared.with(|published| published.meta.written_bytes)
-    }
-
     /// Returns the latest sample: cluster time in milliseconds and the revision at that time.
     pub fn last_sample(&self) -> Option<(u64, u64)> {
         self.shared.with(|published| published.samples.last())
@@ -373,23 +371,18 @@ impl StateReader {
         self.shared.with(|published| published.idempotency.records)
     }
 
-    /// The logical size of all history that was ever compacted.
-    pub(crate) fn compacted_bytes(&self) -> u64 {
-        self.shared.with(|published| published.meta.forgotten_bytes)
-    }
-
-    /// The memory for the keys of reads. A sorted or filtered list fails if it needs more.
-    pub(crate) fn max_list_bytes(&self) -> u64 {
-        self.shared.list_memory.max_bytes.load(Ordering::Relaxed)
-    }
-
-    /// Returns [`max_list_bytes`](Self::max_list_bytes) for a layer without a reader.
-    pub(crate) fn spare_memory(&self) -> Arc<std::sync::atomic::AtomicU64> {
-        self.shared.list_memory.max_bytes.clone()
-    }
-
-    pub(crate) fn set_max_list_bytes(&self, bytes: u64) {
-        self.shared.list_memory.max_bytes.store(bytes, Ordering::Relaxed);
+    /// Returns the logical size of the compacted history that only became obsolete after a pinned revision.
+    pub(crate) fn bytes_retained_by(&self, pin: &Pin) -> u64 {
+        if self.compacted_revision() <= pin.revision {
+            return 0;
+        }
+        // The reader of the pin reports a failure of the store.
+        let Ok(Some(older_bytes)) = dead_bytes_at(self, pin.revision) else {
+            return 0;
+        };
+        self.shared
+            .with(|published| published.meta.forgotten_bytes)
+            .saturating_sub(older_bytes)
     }
 
     /// Whether the engine has reported corruption or an I/O error to a reader.

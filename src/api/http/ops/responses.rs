@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::api::{self, BackupStatus, Limit, PeerProgress};
+use crate::api::{self, BackupStatus, PeerProgress, Rejected};
 
 /// The response of `GET /status`.
 #[derive(Debug, Default, Deserialize, Serialize)]
@@ -131,11 +131,11 @@ pub(crate) struct ExhaustedLimit {
     pub detail: String,
 }
 
-impl From<Limit> for ExhaustedLimit {
-    fn from(limit: Limit) -> Self {
+impl From<Rejected> for ExhaustedLimit {
+    fn from(limit: Rejected) -> Self {
         ExhaustedLimit {
-            limit: limit.name().to_owned(),
-            detail: limit.detail().to_owned(),
+            limit: limit.name.to_owned(),
+            detail: limit.detail.to_owned(),
         }
     }
 }

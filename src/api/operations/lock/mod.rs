@@ -24,6 +24,7 @@ pub use self::acquire::{Claim, Tenure};
 pub use self::fence::Fence;
 pub use self::list::LockPage;
 use super::context::{Caller, Consistency, Context, IdempotencyKey, WriteResult, Written};
+use super::error::Cause;
 use super::error::{FailedRequest, RequestError};
 use super::request::Request;
 use super::{Api, CommandError, GetResult, Stages, Unavailable, Watch};
@@ -302,7 +303,7 @@ impl Lock {
 }
 
 fn is_transient(failed: &FailedRequest) -> bool {
-    !failed.is_failed_read()
+    failed.rejection.cause() != Some(Cause::FailedRead)
         && matches!(
             failed.rejection,
             RequestError::Unavailable(Unavailable::NoLeader | Unavailable::Timeout(_) | Unavailable::NotReady(_)) | RequestError::QueueFull

@@ -1,0 +1,191 @@
+//! The memory for the keys that a command deletes or selects, under the rule of [`Turns`](crate::replication::raft_loop::Turns).
+//!
+//! A deletion needs memory for all its keys at once. It also adds tombstones, and only the next compaction frees anything.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::oneshot::{self, Sender};
+use tokio::time::{Instant, sleep_until};
+
+use super::context::Context;
+use super::error::{FailedRequest, RequestError};
+use super::node::Node;
+use super::scans::{Admit, Scans, Threads, wait_until};
+use super::txn::FEW_KEYS;
+use crate::replication::raft_loop::{NodeShared, SMALL_READ_BYTES, Stages};
+use crate::state::command::{Body, DeleteRange, Evict, SortBy, Txn, TxnOp, TxnOpBody};
+use crate::state::lease::MAX_ATOMIC_KEYS;
+use crate::state::reader::{RangeQuery, StateReader};
+use crate::state::{DEFAULT_GET_LIMIT, RESPONSE_OVERHEAD};
+
+/// The memory of a deleted key during apply, and the number of copies of the key.
+const DELETED_KEY_BYTES: u64 = 700;
+const DELETED_KEY_COPIES: u64 = 5;
+/// The part that stays until the compaction.
+const TOMBSTONE_BYTES: u64 = 100;
+/// Locks and leases need deletions up to this size, so these never wait, and are rejected last.
+const SMALL_BYTES: u64 = 32 * DELETED_KEY_BYTES;
+/// The number of keys from which the length of all keys in a range is estimated.
+const SAMPLE_KEYS: usize = 16;
+/// The time for which a command without a caller keeps its memory at most.
+const MAX_ABANDONED: Duration = Duration::from_secs(20);
+
+/// Waits for the memory of a command. The caller sends a message to the result when the command has been applied, or never will be.
+pub(super) async fn reserve(node: &Node, scans: &Scans, context: &Context<'_>, body: &Body) -> Result<Option<Sender<()>>, FailedRequest> {
+    let shared = node.shared();
+    let selected = reserve_for_gets(node.reader(), scans, context, body).await?;
+    let memory = shared.quota.memory();
+    let Some(free) = memory.for_commands else { return Ok(None) };
+    let bytes = selected + bytes_to_delete(node.reader(), body);
+    if memory.is_critical && bytes > free {
+        return Err(no_memory(shared, selected));
+    }
+    if bytes <= SMALL_BYTES {
+        return Ok(None);
+    }
+    if let Some(permit) = shared.quota.turns.try_small_command(bytes, free) {
+        return Ok(Some(hold_until_settled(node.clone(), permit)));
+    }
+    let turn = Box::pin(context.in_queue(wait_for_turn(shared, context, selected > 0))).await?;
+    // The earlier commands may have deleted the keys, or used the memory.
+    if selected + bytes_to_delete(node.reader(), body) > shared.quota.memory().for_commands.unwrap_or(u64::MAX) {
+        return Err(no_memory(shared, selected));
+    }
+    Ok(Some(hold_until_settled(node.clone(), turn)))
+}
+
+async fn wait_for_turn(shared: &NodeShared, context: &Context<'_>, is_read: bool) -> Result<OwnedSemaphorePermit, FailedRequest> {
+    // The default timeout ends the wait only if the cluster is unavailable.
+    let unavailable = sleep_until(context.extended_deadline()).then(|()| shared.cut_off());
+    tokio::select! {
+        turn = wait_until(context.queue_deadline(), shared.quota.turns.wait(is_read)) => Ok(turn?.ok_or(RequestError::Internal)?),
+        cause = unavailable => Err(cause.into()),
+    }
+}
+
+/// After a timeout or a disconnect, a command can still be applied. Its permit then ends with a later command that has no effect.
+fn hold_until_settled(node: Node, permit: OwnedSemaphorePermit) -> Sender<()> {
+    let (settled, is_settled) = oneshot::channel();
+    tokio::spawn(async move {
+        if is_settled.await.is_err() {
+            let (void, deadline) = (Body::Evict(Evict::default()), Instant::now() + MAX_ABANDONED);
+            let _ = node
+                .propose_as(None, usize::MAX / 2, void, None, deadline, &Stages::default())
+                .await;
+        }
+        drop(permit);
+    });
+    settled
+}
+
+fn no_memory(shared: &NodeShared, selected_bytes: u64) -> FailedRequest {
+    let cause = if selected_bytes > 0 {
+        "the keys that the transaction selects: set a lower limit, narrow the range, or add memory"
+    } else if shared.store.keeps_records() {
+        "the deletion: delete fewer keys at once (`metcd del --prefix P --batches`), or add memory"
+    } else {
+        &format!(
+            "the deletion, because deleted keys need memory until their compaction: delete fewer keys at once (`metcd del --prefix P \
+             --batches`). If that also fails, add memory, or discard all history with `metcd compact {}`",
+            shared.reader.revision()
+        )
+    };
+    RequestError::of_memory(cause).into()
+}
+
+/// Waits for the response budget of the gets of a write, whose result can neither wait nor be read again. Returns the memory in which
+/// apply selects their keys. The local state gives both estimates.
+async fn reserve_for_gets(reader: &StateReader, scans: &Scans, context: &Context<'_>, body: &Body) -> Result<u64, FailedRequest> {
+    let Body::Txn(txn) = body else { return Ok(0) };
+    let (max_bytes, mut ranges) = (txn.max_response_bytes, Vec::new());
+    collect_large_gets(txn, max_bytes, reader.revision(), &mut ranges);
+    let Some(first) = ranges.first().cloned() else { return Ok(0) };
+    let measure = move |reader: &StateReader, admit: Admit<'_>| {
+        let (mut bytes, mut selected) = (0, 0);
+        for range in &ranges {
+            if bytes < max_bytes || range.sort_by == SortBy::Value {
+                // A member that cannot read can still propose.
+                let (of_result, of_selection) = reader.memory_of(range).unwrap_or_default();
+                bytes += of_result;
+                selected = selected.max(of_selection);
+            }
+        }
+        admit(bytes);
+        Ok(if selected > SMALL_READ_BYTES { selected } else { 0 })
+    };
+    let reserved = scans.page(reader, Threads::OfRange(&first), context.queue_deadline(), measure, |bytes| bytes);
+    Box::pin(context.in_queue(reserved)).await
+}
+
+/// Adds the gets of all branches that can hold more than [`FEW_KEYS`]. The transactions of locks have none.
+fn collect_large_gets(txn: &Txn, max_bytes: u64, current: u64, ranges: &mut Vec<Arc<RangeQuery>>) {
+    for op in txn.then.iter().chain(&txn.or_else) {
+        if let Some(TxnOpBody::Txn(nested)) = &op.body {
+            collect_large_gets(nested, max_bytes, current, ranges);
+        }
+        let Some(TxnOpBody::Get(get)) = &op.body else { continue };
+        let limit = if get.limit == 0 { DEFAULT_GET_LIMIT } else { get.limit };
+        let limit = if get.is_unlimited { u64::MAX } else { limit };
+        if get.count_only || get.span.is_single() || (limit <= FEW_KEYS as u64 && get.sort_by() != SortBy::Value) {
+            continue;
+        }
+        ranges.push(Arc::new(RangeQuery {
+            // A lagging member does not have the revision yet.
+            revision: get.revision.filter(|revision| *revision <= current),
+            limit: limit.min(max_bytes / RESPONSE_OVERHEAD) as usize,
+            descending: get.descending,
+            keys_only: get.keys_only,
+            max_bytes: max_bytes as usize,
+            sort_by: get.sort_by(),
+            ..RangeQuery::of(get.span.clone())
+        }));
+    }
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other commands of clients delete no keys")]
+fn bytes_to_delete(reader: &StateReader, body: &Body) -> u64 {
+    match body {
+        Body::Delete(_) => DELETED_KEY_BYTES,
+        Body::DeleteRange(delete) => bytes_of_range(reader, delete),
+        Body::Txn(txn) => bytes_of_transaction(reader, txn),
+        Body::LeaseRevoke(revoke) => match reader.count_lease_keys(revoke.id, usize::MAX) {
+            count @ ..=MAX_ATOMIC_KEYS => count as u64 * DELETED_KEY_BYTES,
+            // Such a lease is deleted in steps.
+            count => count as u64 * TOMBSTONE_BYTES,
+        },
+        _ => 0,
+    }
+}
+
+fn bytes_of_transaction(reader: &StateReader, txn: &Txn) -> u64 {
+    let of_operation = |op: &TxnOp| match &op.body {
+        Some(TxnOpBody::Delete(delete)) => bytes_of_range(reader, delete),
+        Some(TxnOpBody::Txn(nested)) => bytes_of_transaction(reader, nested),
+        Some(TxnOpBody::Get(_) | TxnOpBody::Put(_)) | None => 0,
+    };
+    let of_branch = |branch: &[TxnOp]| branch.iter().map(of_operation).sum::<u64>();
+    of_branch(&txn.then).max(of_branch(&txn.or_else))
+}
+
+fn bytes_of_range(reader: &StateReader, delete: &DeleteRange) -> u64 {
+    if delete.span.is_single() {
+        return DELETED_KEY_BYTES;
+    }
+    let sample = RangeQuery {
+        limit: SAMPLE_KEYS,
+        keys_only: true,
+        with_count: true,
+        ..RangeQuery::of(delete.span.clone())
+    };
+    // The read fails while a snapshot replaces the state.
+    let Ok(page) = reader.range(&sample) else { return 0 };
+    // Apply rejects this command with its own error.
+    if delete.max_keys != 0 && page.count > delete.max_keys {
+        return 0;
+    }
+    let mean_length = page.kvs.iter().map(|kv| kv.key.len()).sum::<usize>() / page.kvs.len().max(1);
+    page.count * (DELETED_KEY_BYTES + DELETED_KEY_COPIES * mean_length as u64)
+}

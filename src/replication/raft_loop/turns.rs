@@ -1,0 +1,105 @@
+//! The rule for requests that hold many keys at once: large requests take turns, and one fails only if it alone exceeds the free memory.
+//!
+//! The holder of the turn waits for no client, thread or response budget. A request that waits for the turn holds none of its keys.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
+
+/// A request up to this fraction of the free memory needs no turn.
+const SMALL_FRACTION: u64 = 16;
+/// Locks and elections need reads up to this size, which never wait or fail. A list with the limit 1 keeps up to 3,000 keys.
+pub(crate) const SMALL_READ_BYTES: u64 = 2 << 20;
+/// The parts of the free memory. Small commands get a quarter of them, because no number of threads bounds these commands.
+const PARTS: u64 = 1 << 18;
+
+pub(crate) struct Turns {
+    /// The result of the last measurement, or `u64::MAX` if this member rejects nothing.
+    pub(crate) free_bytes: Arc<AtomicU64>,
+    turn: Arc<Semaphore>,
+    /// Reads queue here first, so that at most two of them precede a deletion.
+    next_read: Mutex<()>,
+    small_commands: Arc<Semaphore>,
+}
+
+impl Turns {
+    pub(crate) fn new() -> Arc<Turns> {
+        Arc::new(Turns {
+            free_bytes: Arc::new(AtomicU64::new(u64::MAX)),
+            turn: Arc::new(Semaphore::new(1)),
+            next_read: Mutex::new(()),
+            small_commands: Arc::new(Semaphore::new(PARTS as usize / 4)),
+        })
+    }
+
+    /// Returns the memory of a read with the turn, or of each of `threads` reads without it.
+    pub(crate) fn read_bytes(&self, has_turn: bool, threads: usize) -> u64 {
+        let fraction = if has_turn { 1 } else { SMALL_FRACTION.max(2 * threads as u64) };
+        (self.free_bytes.load(Ordering::Relaxed) / fraction).max(SMALL_READ_BYTES)
+    }
+
+    /// Returns `None` if a command needs the turn.
+    pub(crate) fn try_small_command(&self, bytes: u64, free_bytes: u64) -> Option<OwnedSemaphorePermit> {
+        if bytes >= free_bytes / SMALL_FRACTION {
+            return None;
+        }
+        let parts = (bytes * PARTS).div_ceil(free_bytes);
+        self.small_commands.clone().try_acquire_many_owned(parts as u32).ok()
+    }
+
+    pub(crate) async fn wait(&self, is_read: bool) -> Option<OwnedSemaphorePermit> {
+        let _first = if is_read { Some(self.next_read.lock().await) } else { None };
+        self.turn.clone().acquire_owned().await.ok()
+    }
+
+    pub(crate) fn is_taken(&self) -> bool {
+        self.turn.available_permits() == 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[test]
+    fn deletion_waits_for_two_reads_at_most_and_starves_none() {
+        let turns = Turns::new();
+        let mut turn = turns.wait(true).now_or_never().unwrap();
+        let kinds = [true, true, true, false, false];
+        let mut waiting = Vec::from_iter(kinds.into_iter().enumerate().map(|(n, is_read)| (n, Box::pin(turns.wait(is_read)))));
+        assert!(waiting.iter_mut().all(|(_, wait)| wait.now_or_never().is_none()));
+        for expected in [0, 3, 4, 1, 2] {
+            drop(turn.take());
+            waiting.retain_mut(|(n, wait)| {
+                let Some(permit) = wait.now_or_never() else { return true };
+                assert_eq!(*n, expected);
+                turn = permit;
+                false
+            });
+            assert!(turn.is_some());
+        }
+    }
+
+    #[test]
+    fn cancelled_wait_blocks_no_request() {
+        let turns = Turns::new();
+        let turn = turns.wait(false).now_or_never().unwrap();
+        assert!(turns.wait(true).now_or_never().is_none() && turns.is_taken());
+        drop(turn);
+        assert!(!turns.is_taken());
+        assert!(turns.wait(true).now_or_never().is_some());
+    }
+
+    #[test]
+    fn small_commands_are_concurrent_until_their_sum_is_large() {
+        let (turns, free_bytes) = (Turns::new(), 1 << 30);
+        let _turn = turns.wait(true).now_or_never().unwrap();
+        assert!(turns.try_small_command(free_bytes / 16, free_bytes).is_none());
+        assert!(turns.try_small_command(1, 0).is_none());
+        let admitted = Vec::from_iter(std::iter::from_fn(|| turns.try_small_command(1 << 20, free_bytes)));
+        assert_eq!(admitted.len(), 256);
+    }
+}

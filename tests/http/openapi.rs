@@ -452,6 +452,7 @@ fn response_bodies_match_the_document() {
         "Problem.health",
         "Member.witness",
         "Problem.reason",
+        "Status.shortage",
         "WatchMessage.code",
         "WatchMessage.detail",
         "WatchMessage.compacted_revision",

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until};
 use super::context::Context;
 use super::error::{FailedRequest, RequestError};
 use super::node::Node;
-use super::scans::{Admit, Scans, Threads, wait_until};
+use super::scans::{Admit, Scans, Threads, blocking, wait_until};
 use super::txn::FEW_KEYS;
 use crate::replication::raft_loop::{NodeShared, SMALL_READ_BYTES, Stages};
 use crate::state::command::{Body, DeleteRange, Evict, SortBy, Txn, TxnOp, TxnOpBody};
@@ -39,7 +39,7 @@ pub(super) async fn reserve(node: &Node, scans: &Scans, context: &Context<'_>, b
     let selected = reserve_for_gets(node.reader(), scans, context, body).await?;
     let memory = shared.quota.memory();
     let Some(free) = memory.for_commands else { return Ok(None) };
-    let bytes = selected + bytes_to_delete(node.reader(), body);
+    let bytes = selected + measure_deletions(node, body).await?;
     if memory.is_critical && bytes > free {
         return Err(no_memory(shared, selected));
     }
@@ -51,7 +51,7 @@ pub(super) async fn reserve(node: &Node, scans: &Scans, context: &Context<'_>, b
     }
     let turn = Box::pin(context.in_queue(wait_for_turn(shared, context, selected > 0))).await?;
     // The earlier commands may have deleted the keys, or used the memory.
-    if selected + bytes_to_delete(node.reader(), body) > shared.quota.memory().for_commands.unwrap_or(u64::MAX) {
+    if selected + measure_deletions(node, body).await? > shared.quota.memory().for_commands.unwrap_or(u64::MAX) {
         return Err(no_memory(shared, selected));
     }
     Ok(Some(hold_until_settled(node.clone(), turn)))
@@ -143,6 +143,24 @@ fn collect_large_gets(txn: &Txn, max_bytes: u64, current: u64, ranges: &mut Vec<
             ..RangeQuery::of(get.span.clone())
         }));
     }
+}
+
+/// The count of a range can wait for the disk, which must not delay the other requests of this thread.
+async fn measure_deletions(node: &Node, body: &Body) -> Result<u64, FailedRequest> {
+    let has_range = matches!(body, Body::DeleteRange(_)) || matches!(body, Body::Txn(txn) if deletes_range(txn));
+    if !has_range || !node.shared().store.keeps_records() {
+        return Ok(bytes_to_delete(node.reader(), body));
+    }
+    let (reader, body) = (node.reader().clone(), body.clone());
+    Box::pin(blocking(move || Ok(bytes_to_delete(&reader, &body)))).await
+}
+
+fn deletes_range(txn: &Txn) -> bool {
+    txn.then.iter().chain(&txn.or_else).any(|op| match &op.body {
+        Some(TxnOpBody::Delete(delete)) => !delete.span.is_single(),
+        Some(TxnOpBody::Txn(nested)) => deletes_range(nested),
+        Some(TxnOpBody::Get(_) | TxnOpBody::Put(_)) | None => false,
+    })
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other commands of clients delete no keys")]

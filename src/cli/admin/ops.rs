@@ -43,7 +43,7 @@ pub struct HealthArgs {
 /// `metcd compact`
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  metcd compact 12000\n  metcd compact --all\n\n`metcd log --prefix ''` lists the revisions with their times. A \
+    after_help = "Examples:\n  metcd compact 12000\n  metcd compact --all\n\nThe command `log --prefix ''` lists the revisions with their times. A \
                   compaction keeps the current values. A restore from the history cannot undo earlier changes afterwards.",
     group(clap::ArgGroup::new("extent").args(["revision", "all"]).required(true))
 )]

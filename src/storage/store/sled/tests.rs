@@ -137,7 +137,8 @@ fn store_survives_a_crash_before_the_switch_to_its_copy() {
     let keys = close_unescaped(dir.path(), false);
     let files = StoreDir::open(dir.path(), "sled").unwrap();
     let closed = files.take_clean().unwrap().unwrap();
-    let engine = Engine::open(&files.current(), DEFAULT_CACHE_BYTES).unwrap();
+    let mut engine = Engine::open(&files.current(), DEFAULT_CACHE_BYTES).unwrap();
+    engine.has_escaped_keys = closed.has_escaped_keys;
     engine.escaped_copy(&files, DEFAULT_CACHE_BYTES, closed).unwrap();
     drop(engine);
     // The copy can be the cause of the crash, so only the second start repeats it.

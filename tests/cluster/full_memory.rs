@@ -187,6 +187,9 @@ async fn compact(cluster: &Cluster) {
 async fn full_members_survive_large_reads_and_the_advised_deletion() {
     let Some(mut limited) = start(3, 192).await else { return };
     let cluster = &limited.cluster;
+    for n in 0..17 {
+        assert!(cluster.put(1, &format!("a/{n}"), &"v".repeat(1 << 20)).await.unwrap().is_success());
+    }
     for round in 0.. {
         let write = |id: u64| {
             let put = |n| json!({"put": {"key": format!("k/{round:05}{id}{n:03}"), "value": "v".repeat(100)}});
@@ -212,9 +215,17 @@ async fn full_members_survive_large_reads_and_the_advised_deletion() {
     }
     // A transaction that writes selects its keys on each member.
     let sorted = json!({"request_range": {"key": "aw==", "range_end": "ay8wMDA2Ng==", "keys_only": true, "sort_target": "MOD"}});
-    let txn = json!({"success": [{"request_delete_range": {"key": "eA=="}}, sorted]});
-    let (status, error) = cluster.call(Method::POST, 1, "/v3/kv/txn", Some(txn)).await;
-    assert_eq!(status, 429, "{:.200}", error.to_string());
+    let selecting = json!([{"request_delete_range": {"key": "eA=="}}, sorted]);
+    // The result of the other branch does not hide them.
+    let large = json!([{"request_range": {"key": "YS8=", "range_end": "YTA="}}]);
+    let never = json!([{"key": "eA==", "target": "VERSION", "version": 7}]);
+    for txn in [
+        json!({"success": selecting}),
+        json!({"compare": never, "success": large, "failure": selecting}),
+    ] {
+        let (status, error) = cluster.call(Method::POST, 1, "/v3/kv/txn", Some(txn)).await;
+        assert_eq!(status, 429, "{:.200}", error.to_string());
+    }
     let (status, error) = cluster.call(Method::DELETE, 1, "/v1/kv?start=k/&end=k/00066", None).await;
     assert!(status == 507 && error.to_string().contains("--batches"), "{status} {error}");
 

@@ -30,6 +30,7 @@ const TOMBSTONE_BYTES: u64 = 100;
 const SMALL_BYTES: u64 = 32 * DELETED_KEY_BYTES;
 /// The number of keys from which the length of all keys in a range is estimated.
 const SAMPLE_KEYS: usize = 16;
+const SAMPLE_BYTES: usize = 16 << 10;
 /// The time for which a command without a caller keeps its memory at most.
 const MAX_ABANDONED: Duration = Duration::from_secs(20);
 
@@ -106,12 +107,17 @@ async fn reserve_for_gets(reader: &StateReader, scans: &Scans, context: &Context
     let measure = move |reader: &StateReader, admit: Admit<'_>| {
         let (mut bytes, mut selected) = (0, 0);
         for range in &ranges {
-            if bytes < max_bytes || range.sort_by == SortBy::Value {
-                // A member that cannot read can still propose.
-                let (of_result, of_selection) = reader.memory_of(range).unwrap_or_default();
-                bytes += of_result;
-                selected = selected.max(of_selection);
+            // The gets of the other branch can have filled the result. The selection then follows from the first keys and the count.
+            let mut range = RangeQuery::clone(range);
+            if bytes >= max_bytes {
+                range.max_bytes = SAMPLE_BYTES;
             }
+            // A member that cannot read can still propose.
+            let (of_result, of_selection) = reader.memory_of(&range).unwrap_or_default();
+            if bytes < max_bytes {
+                bytes += of_result;
+            }
+            selected = selected.max(of_selection);
         }
         admit(bytes);
         Ok(if selected > SMALL_READ_BYTES { selected } else { 0 })

@@ -25,8 +25,11 @@ impl SledStore {
             return Ok(());
         }
         let root = self.files.root();
-        let usable_bytes = disk::free_bytes(root).unwrap_or(0).saturating_sub(MIN_FREE_BYTES);
-        let percent = ((live_bytes + 1) * 100).div_ceil(usable_bytes.max(1));
+        let percent_of_free = || {
+            let usable_bytes = disk::free_bytes(root).unwrap_or(0).saturating_sub(MIN_FREE_BYTES);
+            ((live_bytes + 1) * 100).div_ceil(usable_bytes.max(1))
+        };
+        let percent = percent_of_free();
         // Deletions wait for a copy, so a failed one is repeated only with a clearly better chance.
         if percent > 100 || percent > self.failed_percent.load(Ordering::Relaxed) / 4 * 3 + 1 {
             return Err(io_error("copying", root, rustix::io::Errno::NOSPC.into()));
@@ -54,8 +57,9 @@ impl SledStore {
                 Ok(())
             }
             Err(error) => {
-                self.failed_percent.store(percent, Ordering::Relaxed);
                 self.files.remove_other_generations()?;
+                // Another program can have taken the space during the copy.
+                self.failed_percent.store(percent.max(percent_of_free()), Ordering::Relaxed);
                 if error.is_disk_full() {
                     return Err(error);
                 }

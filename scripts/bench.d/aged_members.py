@@ -26,7 +26,7 @@ from members import wait_until
 # The minimums of docs/sizing.md, and the keys with which a member uses about 70 % of them.
 MEMORY_MIB = {"memory": 256, "rocksdb": 256, "sled": 512}
 VOLUME_MIB = {"memory": 512, "rocksdb": 512, "sled": 768}
-DATA_MIB = {"memory": 110, "volume": 60}
+DATA_MIB = {"memory": 90, "volume": 60}
 AMPLE_VOLUME_MIB = 2048
 # The variation between two runs of the same work.
 TOLERANCE_MIB = 32
@@ -63,7 +63,7 @@ class Run:
 
     def lengthen_log(self) -> None:
         """Ages the member until it has written nearly enough for its next snapshot. That is the worst moment for a start."""
-        wanted_mib = self.choices.randrange(64, 116)
+        wanted_mib = self.choices.randrange(96, 112)
         written_mib = 0
         known = self.cluster.newest_snapshot()
         while written_mib < wanted_mib:

@@ -23,6 +23,8 @@ from members import wait_until
 MIB = 1 << 20
 # The overwrites between two compactions.
 ROUND_MIB = 4
+# The rebuild of a sled store takes minutes on a busy machine.
+MAX_START_S = 600
 # The kernel does not enforce this limit, so the same check works with both versions of control groups.
 SHOW_LIMIT = 'mount --bind groups /sys/fs/cgroup; exec "$@"'
 # The peers retain this many entries, so that small writes can take a stopped member beyond their logs.
@@ -100,7 +102,7 @@ class AgedCluster(MixedStores):
         if self.processes[0].returncode:
             raise SystemExit(f"the graceful shutdown has exited with {self.processes[0].returncode}")
 
-    def request(self, index: int, path: str, body: bytes | None = None) -> Any:
+    def request(self, index: int, path: str, body: bytes | None = None, seconds: float = TIMEOUT_S) -> Any:
         """Repeats a request during a start, an election or a checkpoint on a full disk."""
 
         def attempt() -> bytes:
@@ -115,7 +117,7 @@ class AgedCluster(MixedStores):
                 pass
             return b""
 
-        return json.loads(wait_until(f"{path} on member {index + 1}", attempt))
+        return json.loads(wait_until(f"{path} on member {index + 1}", attempt, seconds))
 
 
 class Keys:
@@ -149,7 +151,7 @@ class Keys:
 
     def verify(self) -> None:
         """Compares the first member with a peer, and some of its values with those that were written."""
-        hashes = [self.cluster.request(index, f"/v1/hash?timeout={TIMEOUT_S}s") for index in (0, 1)]
+        hashes = [self.cluster.request(index, f"/v1/hash?timeout={TIMEOUT_S}s", seconds=MAX_START_S) for index in (0, 1)]
         if hashes[0] != hashes[1]:
             raise SystemExit(f"the hashes differ: {hashes}")
         for key in self.choices.sample(range(self.count), 50):

@@ -24,9 +24,9 @@ def serve_command(program: str, host: Host, hosts: list[Host]) -> list[str]:
     return [program, "serve", *flags.split(), *(f"--member={other.number}={other.peer_url}" for other in hosts)]
 
 
-def wait_until(what: str, attempt: Callable[[], T]) -> T:
+def wait_until(what: str, attempt: Callable[[], T], seconds: float = WAIT_SECONDS) -> T:
     """Returns the first result that is true."""
-    deadline = time.monotonic() + WAIT_SECONDS
+    deadline = time.monotonic() + seconds
     while not (result := attempt()):
         if time.monotonic() > deadline:
             raise SystemExit(f"timeout while waiting for {what}")

@@ -322,6 +322,7 @@ async fn start(
         ));
     }
     spawn_maintenance(&config, data_dir, &shared, &transport);
+    spawn_while_running(&shared, memory::watch(config.clone(), member_store.clone(), shared.clone()));
     spawn_while_running(&shared, reclaim::watch(config.clone(), member_store, shared.clone()));
     if datadir::etcd::is_converting(data_dir.path()) {
         let path = data_dir.path().to_owned();
@@ -371,7 +372,6 @@ fn spawn_maintenance(config: &Arc<Config>, data_dir: &DataDir, shared: &Arc<Node
         [data_dir.wal_dir(), data_dir.snapshot_dir()],
         shared.clone(),
     ));
-    spawn_while_running(shared, memory::watch(config.clone(), shared.clone()));
     spawn_while_running(shared, full_store::watch(shared.clone()));
     spawn_while_running(shared, raft_loop::count_quotas(shared.clone()));
     spawn_while_running(shared, keep_addresses(shared.clone(), transport.clone()));
@@ -450,13 +450,14 @@ fn start_protocol(
 ) -> Result<Protocol, ServerError> {
     #[expect(clippy::disallowed_methods, reason = "each sender is bounded: see `runtime`")]
     let (events_tx, events_rx) = unbounded_channel();
-    let core = Consensus::start(
+    let mut core = Consensus::start(
         protocol_options(config, identity),
         found.image,
         found.state.applied(),
         found.state.reader().cluster_time_ms(),
         &slog_bridge(),
     )?;
+    core.limit_backlog(memory::max_backlog_bytes());
     let shared = Arc::new(NodeShared::new(SharedParts {
         id: identity.member,
         boot: identity.boot,

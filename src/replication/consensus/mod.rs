@@ -14,6 +14,7 @@
 //! Debug builds check the bookkeeping after each step ([`invariants`]).
 
 mod announce;
+mod backlog;
 mod batching;
 mod cluster_clock;
 mod contacts;
@@ -127,6 +128,8 @@ pub struct Consensus {
     /// See [`has_lost_log`](Self::has_lost_log).
     has_lost_log: bool,
     log_size: LogSize,
+    /// See [`limit_backlog`](Self::limit_backlog).
+    max_backlog_bytes: usize,
     effects: Effects,
 }
 
@@ -199,6 +202,7 @@ impl Consensus {
             refused: BTreeSet::new(),
             has_lost_log: false,
             log_size: image.size,
+            max_backlog_bytes: usize::MAX,
             effects: Effects::default(),
         };
         consensus.note_own_membership();
@@ -603,12 +607,6 @@ impl Consensus {
         for entry in message.mut_entries() {
             entry.context = stamp.clone();
         }
-    }
-
-    /// Whether unapplied entries exceed their memory limit. Applied entries are evicted down to [`MAX_CACHED_BYTES`], so any excess is
-    /// unapplied.
-    fn is_apply_behind(&self) -> bool {
-        self.node.store().cached_bytes() > MAX_CACHED_BYTES + self.options.max_unapplied_bytes
     }
 
     /// Whether a ReadIndex round can start immediately. If so, the caller submits all waiting reads as one batch.

@@ -21,6 +21,8 @@ const MIN_REQUEST_BYTES: u64 = 4 << 20;
 const MIN_RETAINED_BYTES: u64 = 4 << 20;
 /// The caches and write buffers of a store on disk.
 const CACHE_BYTES: u64 = 96 << 20;
+/// Their part for the copy of a key index.
+const INCLUDED_INDEX_BYTES: u64 = 16 << 20;
 /// No write load takes memory faster.
 const MAX_BYTES_PER_MS: u64 = 2 << 20;
 
@@ -42,8 +44,8 @@ pub(super) struct Usage {
 
 impl Usage {
     /// Counts the caches of a store on disk as filled, because one large request fills them.
-    pub(super) fn with_store_on_disk(self) -> Usage {
-        let store = self.store.min(CACHE_BYTES);
+    pub(super) fn with_store_on_disk(self, index_cache_bytes: u64) -> Usage {
+        let store = self.store.min(CACHE_BYTES) + index_cache_bytes.saturating_sub(INCLUDED_INDEX_BYTES);
         let used = self.used.max(MIN_BASE_BYTES + store);
         Usage { used, store, ..self }
     }
@@ -217,8 +219,9 @@ mod tests {
     #[test]
     fn store_on_disk_needs_memory_only_for_its_caches() {
         for (used, store, free) in [(40, 1, 440), (40, 9000, 352), (150, 9000, 330), (500, 9000, 208)] {
-            assert_eq!(usage(used, store).with_store_on_disk().free(), free << 20);
+            assert_eq!(usage(used, store).with_store_on_disk(0).free(), free << 20);
         }
+        assert_eq!(usage(40, 9000).with_store_on_disk(32 << 20).free(), 336 << 20);
     }
 
     #[test]

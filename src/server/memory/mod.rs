@@ -5,12 +5,14 @@
 mod headroom;
 mod system;
 
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::config::{Config, RaftConfig, StoreBackend};
 use crate::replication::raft_loop::{MemoryUse, NodeShared};
+use crate::storage::store::MemberStore;
 use headroom::{Headroom, Usage};
 use system::Limit;
 
@@ -22,6 +24,24 @@ const DEFAULT_QUOTA: u64 = 4 << 30;
 const READ_LIMIT_AFTER: Duration = Duration::from_secs(1);
 /// The time for which the allocator can keep the memory of a large request.
 const RELEASED_AFTER: Duration = Duration::from_secs(3);
+
+/// The copy of the key index and the backlog of a follower each get this fraction of the memory, which is at most half of the reserve.
+const SHARES: u64 = 16;
+const INDEX_CACHE_BYTES: RangeInclusive<u64> = 8 << 20..=512 << 20;
+const BACKLOG_BYTES: RangeInclusive<u64> = 16 << 20..=128 << 20;
+
+fn share_of(memory: u64, limits: RangeInclusive<u64>) -> u64 {
+    (memory / SHARES).clamp(*limits.start(), *limits.end())
+}
+
+fn own_memory() -> u64 {
+    system::limit(Path::new("/")).map_or(u64::MAX, |limit| limit.memory)
+}
+
+/// Returns the limit of the committed entries that a follower has not applied.
+pub(super) fn max_backlog_bytes() -> usize {
+    share_of(own_memory(), BACKLOG_BYTES) as usize
+}
 
 fn has_keys_in_memory(config: &Config) -> bool {
     config.store.backend == StoreBackend::Memory && !config.node.witness
@@ -38,7 +58,7 @@ pub(super) fn warn_of_large_quota(config: &Config) {
 
 /// Returns the settings of Raft for the memory of this member.
 pub(super) fn raft_settings(config: &Config) -> RaftConfig {
-    raft_settings_within(config, system::limit(Path::new("/")).map_or(u64::MAX, |limit| limit.memory))
+    raft_settings_within(config, own_memory())
 }
 
 /// Without counts, a log of small entries takes up to 80 MB more, which a small member needs for its store.
@@ -98,7 +118,7 @@ pub(super) fn check_reserve() -> std::io::Result<()> {
 }
 
 /// Compares the memory of this process with its limit.
-pub(super) async fn watch(config: Arc<Config>, shared: Arc<NodeShared>) {
+pub(super) async fn watch(config: Arc<Config>, store: Arc<dyn MemberStore>, shared: Arc<NodeShared>) {
     if config.node.witness {
         return;
     }
@@ -117,6 +137,10 @@ pub(super) async fn watch(config: Arc<Config>, shared: Arc<NodeShared>) {
             limit = system::limit(root);
             limit_read_at = Instant::now();
         }
+        // A failed measurement must not evict the copy. Where none succeeds, the default of the store stays.
+        if let Some(limit) = limit {
+            store.limit_index_cache(share_of(limit.memory, INDEX_CACHE_BYTES));
+        }
         let (Some(limit), Some(used)) = (limit, system::used(root)) else {
             // An old verdict must not outlast its measurement.
             shared.quota.set_memory(MemoryUse::default());
@@ -132,7 +156,11 @@ pub(super) async fn watch(config: Arc<Config>, shared: Arc<NodeShared>) {
             used,
             store: shared.store.bytes(),
         };
-        let usage = if is_in_memory { usage } else { usage.with_store_on_disk() };
+        let usage = if is_in_memory {
+            usage
+        } else {
+            usage.with_store_on_disk(store.index_cache_bytes())
+        };
         let percent = if is_in_memory { headroom.percent_used(usage) } else { 0 };
         let is_full = percent == headroom::FULL;
         if !is_full || compacted_revision != shared.reader.compacted_revision() {
@@ -184,6 +212,14 @@ mod tests {
         assert_eq!(raft_settings_within(&config, GIB), config.raft);
         let small = raft_settings_within(&config, GIB / 4);
         assert_eq!((small.snapshot_entries, small.keep_entries), (100_000, 50_000));
+    }
+
+    #[test]
+    fn index_and_backlog_follow_the_memory() {
+        for (memory, index, backlog) in [(64, 8, 16), (256, 16, 16), (1024, 64, 64), (2048, 128, 128), (65_536, 512, 128)] {
+            assert_eq!(share_of(memory << 20, INDEX_CACHE_BYTES), index << 20);
+            assert_eq!(share_of(memory << 20, BACKLOG_BYTES), backlog << 20);
+        }
     }
 
     #[test]

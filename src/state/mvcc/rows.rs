@@ -7,7 +7,7 @@ use super::key::{ROW_KEY_LEN, row_key, split_row_key};
 use super::kv::{break_if, row_of};
 use super::row::{Row, Version, missing_row};
 use crate::state::error::StateError;
-use crate::storage::store::{KvStore, Order, Table};
+use crate::storage::store::{KvStore, Order, RowKeys, Table};
 
 /// Limits per store scan. They bound the time for which an engine lock is held.
 const STEP_ROWS: usize = 1000;
@@ -18,6 +18,8 @@ const BYTES_PER_KEY: u64 = 256;
 const ROWS_PER_LOOKUP: u64 = 8;
 /// Fewer lookups are faster than the start of a scan.
 const MIN_RUN: usize = 4;
+/// RocksDB looks up this many keys together.
+const ROWS_PER_CALL: usize = 32;
 /// The copy of a larger value costs more than its lookup.
 const SMALL_VALUE_BYTES: u64 = 2048;
 
@@ -69,17 +71,14 @@ pub(in crate::state) fn walk(
 pub(in crate::state) fn rows_of(store: &dyn KvStore, versions: &[&Version]) -> Result<Vec<Arc<[u8]>>, StateError> {
     let mut rows = vec![None; versions.len()];
     let mut wanted = Vec::from_iter(versions.iter().zip(&mut rows).map(|(version, row)| Wanted { version, row }));
-    let is_on_disk = store.keeps_records();
-    if is_on_disk {
+    if store.keeps_records() {
         wanted.sort_unstable_by_key(|wanted| (wanted.version.revision, wanted.version.position));
+        let runs = wanted.chunk_by_mut(|a, b| are_neighbors(a.version, b.version));
+        runs.filter(|run| run.len() >= MIN_RUN).for_each(|run| scan_run(store, run));
+        look_up_small_rows(store, &mut wanted)?;
     }
-    for run in wanted.chunk_by_mut(|a, b| is_on_disk && are_neighbors(a.version, b.version)) {
-        if run.len() >= MIN_RUN {
-            scan_run(store, run);
-        }
-        for Wanted { version, row } in run.iter_mut().filter(|wanted| wanted.row.is_none()) {
-            **row = Some(row_of(store, version)?.ok_or_else(|| missing_row(version))?);
-        }
+    for Wanted { version, row } in wanted.into_iter().filter(|wanted| wanted.row.is_none()) {
+        *row = Some(row_of(store, version)?.ok_or_else(|| missing_row(version))?);
     }
     Ok(rows.into_iter().flatten().collect())
 }
@@ -120,6 +119,20 @@ fn scan_run(store: &dyn KvStore, run: &mut [Wanted<'_>]) {
         }
         break_if(skipped > ROWS_PER_LOOKUP || rest.peek().is_none())
     });
+}
+
+/// Fills the missing rows with small values. The engine holds the blocks of all rows of a call at once.
+fn look_up_small_rows(store: &dyn KvStore, wanted: &mut [Wanted<'_>]) -> Result<(), StateError> {
+    let is_due = |wanted: &&mut Wanted<'_>| wanted.row.is_none() && wanted.version.value_len <= SMALL_VALUE_BYTES;
+    let mut due = Vec::from_iter(wanted.iter_mut().filter(is_due));
+    for part in due.chunks_mut(ROWS_PER_CALL).filter(|part| part.len() > 1) {
+        let keys = Vec::from_iter(part.iter().map(|wanted| wanted.key()));
+        let found = store.get_rows(RowKeys(&Vec::from_iter(keys.iter().map(|key| &key[..]))))?;
+        for (wanted, row) in part.iter_mut().zip(found) {
+            *wanted.row = row;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the leader's wall-clock time at an uncompacted revision, if the history has it.

@@ -11,15 +11,34 @@ use std::{
 
 use proptest::{prelude::*, test_runner::TestRunner};
 
-use super::{KvStore, MAX_KEY_BYTES, Op, Order, StoreError, TABLES, Table, WriteBatch};
+#[cfg(feature = "rocksdb")]
+use super::rocksdb::cache_states::CacheState;
+use super::{KvStore, MAX_KEY_BYTES, Op, Order, RowKeys, StoreError, TABLES, Table, WriteBatch};
 use crate::config::StoreBackend;
 use crate::testing::random::Random;
 
 type Records = Vec<(Vec<u8>, Vec<u8>)>;
 type Model = BTreeMap<(Table, Vec<u8>), Vec<u8>>;
 
-fn open(backend: StoreBackend, dir: &Path) -> Arc<dyn KvStore> {
-    super::open(backend, dir).unwrap()
+#[derive(Clone, Copy)]
+enum Engine {
+    Backend(StoreBackend),
+    #[cfg(feature = "rocksdb")]
+    RocksDb(CacheState),
+}
+
+impl Engine {
+    fn open(self, dir: &Path) -> Result<Arc<dyn KvStore>, StoreError> {
+        match self {
+            Engine::Backend(backend) => super::open(backend, dir),
+            #[cfg(feature = "rocksdb")]
+            Engine::RocksDb(cache) => cache.open(dir),
+        }
+    }
+}
+
+fn open(engine: Engine, dir: &Path) -> Arc<dyn KvStore> {
+    engine.open(dir).unwrap()
 }
 
 fn get(store: &dyn KvStore, table: Table, key: &[u8]) -> Option<Vec<u8>> {
@@ -88,9 +107,9 @@ fn apply_to_model(model: &mut Model, batch: &WriteBatch) {
     }
 }
 
-fn put_get_and_delete_work(backend: StoreBackend) {
+fn put_get_and_delete_work(engine: Engine) {
     let dir = tempfile::tempdir().unwrap();
-    let store = open(backend, dir.path());
+    let store = open(engine, dir.path());
     assert_eq!(get(&*store, Table::Meta, b"a"), None);
     put(&*store, Table::Meta, b"a", b"1");
     put(&*store, Table::Meta, b"a", b"2");
@@ -102,9 +121,9 @@ fn put_get_and_delete_work(backend: StoreBackend) {
     assert_eq!(get(&*store, Table::Meta, b"a"), None);
 }
 
-fn scans_keep_to_their_bounds_in_both_orders(backend: StoreBackend) {
+fn scans_keep_to_their_bounds_in_both_orders(engine: Engine) {
     let dir = tempfile::tempdir().unwrap();
-    let store = open(backend, dir.path());
+    let store = open(engine, dir.path());
     let keys: [&[u8]; 9] = [b"", b"\0", b"\0\0", b"a", b"a\0", b"a\0\0\x01", b"b", b"b\xff", b"\xff\xff"];
     let mut model = Model::new();
     let mut batch = WriteBatch::default();
@@ -128,9 +147,9 @@ fn scans_keep_to_their_bounds_in_both_orders(backend: StoreBackend) {
     }
 }
 
-fn a_scan_stops_where_the_visitor_breaks(backend: StoreBackend) {
+fn a_scan_stops_where_the_visitor_breaks(engine: Engine) {
     let dir = tempfile::tempdir().unwrap();
-    let store = open(backend, dir.path());
+    let store = open(engine, dir.path());
     let mut batch = WriteBatch::default();
     for i in 0..2000_u32 {
         batch.put(Table::Index, i.to_be_bytes(), *b"x");
@@ -153,9 +172,9 @@ fn a_scan_stops_where_the_visitor_breaks(backend: StoreBackend) {
     }
 }
 
-fn the_last_operation_of_a_batch_on_a_key_wins(backend: StoreBackend) {
+fn the_last_operation_of_a_batch_on_a_key_wins(engine: Engine) {
     let dir = tempfile::tempdir().unwrap();
-    let store = open(backend, dir.path());
+    let store = open(engine, dir.path());
     let mut batch = WriteBatch::default();
     batch.put(Table::Index, *b"put last", value_of(1, 20_000));
     batch.delete(Table::Index, *b"put last");
@@ -166,9 +185,9 @@ fn the_last_operation_of_a_batch_on_a_key_wins(backend: StoreBackend) {
     assert_eq!(scan_all(&*store, Table::Index), [(b"put last".to_vec(), b"short".to_vec())]);
 }
 
-fn keys_and_values_of_every_size_round_trip(backend: StoreBackend) {
+fn keys_and_values_of_every_size_round_trip(engine: Engine) {
     let dir = tempfile::tempdir().unwrap();
-    let store = open(backend, dir.path());
+    let store = open(engine, dir.path());
     let mut model = Model::new();
     for (i, len) in [0, 1, 1023, 1024, 1025, 4079, 4080, 4081, 4095, 4096, 4097, 65_536, 1 << 20]
         .into_iter()
@@ -203,9 +222,9 @@ fn keys_and_values_of_every_size_round_trip(backend: StoreBackend) {
     assert!(scan_all(&*store, Table::Revision) == expected);
 }
 
-fn oversized_key_rejects_the_entire_batch(backend: StoreBackend) {
+fn oversized_key_rejects_the_entire_batch(engine: Engine) {
     let dir = tempfile::tempdir().unwrap();
-    let store = open(backend, dir.path());
+    let store = open(engine, dir.path());
     let mut batch = WriteBatch::default();
     batch.put(Table::Meta, *b"a", *b"1");
     batch.put(Table::Meta, vec![0; MAX_KEY_BYTES + 1], *b"1");
@@ -213,9 +232,9 @@ fn oversized_key_rejects_the_entire_batch(backend: StoreBackend) {
     assert_eq!(get(&*store, Table::Meta, b"a"), None);
 }
 
-fn tables_are_independent_and_clear_empties_all(backend: StoreBackend) {
+fn tables_are_independent_and_clear_empties_all(engine: Engine) {
     let dir = tempfile::tempdir().unwrap();
-    let store = open(backend, dir.path());
+    let store = open(engine, dir.path());
     let mut batch = WriteBatch::default();
     for table in TABLES {
         batch.put(table, *b"key", [table as u8]);
@@ -232,7 +251,7 @@ fn tables_are_independent_and_clear_empties_all(backend: StoreBackend) {
     put(&*store, Table::Lease, b"after", b"1");
     store.close().unwrap();
     drop(store);
-    let reopened = open(backend, dir.path());
+    let reopened = open(engine, dir.path());
     let expected = usize::from(reopened.keeps_records());
     assert_eq!(
         TABLES.iter().map(|table| scan_all(&*reopened, *table).len()).sum::<usize>(),
@@ -240,11 +259,11 @@ fn tables_are_independent_and_clear_empties_all(backend: StoreBackend) {
     );
 }
 
-fn data_survives_close_and_reopen(backend: StoreBackend) {
+fn data_survives_close_and_reopen(engine: Engine) {
     let dir = tempfile::tempdir().unwrap();
     let mut model = Model::new();
     for round in 0..3_u64 {
-        let store = open(backend, dir.path());
+        let store = open(engine, dir.path());
         if !store.keeps_records() {
             return;
         }
@@ -258,7 +277,7 @@ fn data_survives_close_and_reopen(backend: StoreBackend) {
         }
         store.close().unwrap();
         drop(store);
-        let store = open(backend, dir.path());
+        let store = open(engine, dir.path());
         for table in [Table::Meta, Table::Revision] {
             let expected = model_scan(&model, table, (Bound::Unbounded, Bound::Unbounded), Order::Asc);
             assert!(scan_all(&*store, table) == expected, "round {round}, {table:?}");
@@ -269,19 +288,19 @@ fn data_survives_close_and_reopen(backend: StoreBackend) {
 }
 
 /// An engine that is not crash-safe must reopen empty.
-fn synced_data_survives_without_close_on_crash_safe_engines(backend: StoreBackend) {
+fn synced_data_survives_without_close_on_crash_safe_engines(engine: Engine) {
     let dir = tempfile::tempdir().unwrap();
-    let store = open(backend, dir.path());
+    let store = open(engine, dir.path());
     (0..100_u64).for_each(|i| put(&*store, Table::Index, &i.to_be_bytes(), &value_of(i, 300)));
     store.sync().unwrap();
     let expected = if store.survives_crashes() { 100 } else { 0 };
     drop(store);
-    assert_eq!(scan_all(&*open(backend, dir.path()), Table::Index).len(), expected);
+    assert_eq!(scan_all(&*open(engine, dir.path()), Table::Index).len(), expected);
 }
 
-fn concurrent_reader_sees_only_complete_values(backend: StoreBackend) {
+fn concurrent_reader_sees_only_complete_values(engine: Engine) {
     let dir = tempfile::tempdir().unwrap();
-    let store = open(backend, dir.path());
+    let store = open(engine, dir.path());
     let done = AtomicBool::new(false);
     let keys = 40_u64;
     let write_all = |round: u64| {
@@ -310,9 +329,9 @@ fn concurrent_reader_sees_only_complete_values(backend: StoreBackend) {
     });
 }
 
-fn concurrent_scan_is_ordered_and_sees_unchanged_keys(backend: StoreBackend) {
+fn concurrent_scan_is_ordered_and_sees_unchanged_keys(engine: Engine) {
     let dir = tempfile::tempdir().unwrap();
-    let store = open(backend, dir.path());
+    let store = open(engine, dir.path());
     let stays = |i: u32| i.is_multiple_of(10);
     let mut batch = WriteBatch::default();
     (0..5000_u32)
@@ -348,16 +367,22 @@ fn concurrent_scan_is_ordered_and_sees_unchanged_keys(backend: StoreBackend) {
     assert_eq!(scan_all(&*store, Table::Index).len(), 500);
 }
 
-fn a_flipped_bit_is_an_error_and_never_other_data(backend: StoreBackend) {
+fn a_flipped_bit_is_an_error_and_never_other_data(engine: Engine) {
+    for table in [Table::Revision, Table::Index] {
+        flip_a_bit(engine, table);
+    }
+}
+
+fn flip_a_bit(engine: Engine, table: Table) {
     let dir = tempfile::tempdir().unwrap();
-    let store = open(backend, dir.path());
+    let store = open(engine, dir.path());
     if !store.keeps_records() {
         return;
     }
     let records = 200_u64;
     let value = |i: u64| value_of(i, 500);
     for i in 0..records {
-        put(&*store, Table::Revision, &i.to_be_bytes(), &value(i));
+        put(&*store, table, &i.to_be_bytes(), &value(i));
     }
     store.close().unwrap();
     drop(store);
@@ -366,20 +391,26 @@ fn a_flipped_bit_is_an_error_and_never_other_data(backend: StoreBackend) {
     let mut bytes = std::fs::read(&path).unwrap();
     bytes[offset] ^= 0x10;
     std::fs::write(&path, &bytes).unwrap();
-    let Ok(store) = super::open(backend, dir.path()) else { return };
-    if !store.survives_crashes() && scan_all(&*store, Table::Revision).is_empty() {
+    let Ok(store) = engine.open(dir.path()) else { return };
+    if !store.survives_crashes() && scan_all(&*store, table).is_empty() {
         // The store detected the corruption on open and was discarded.
         return;
     }
     let mut errors = 0;
     for i in 0..records {
-        match store.get(Table::Revision, &i.to_be_bytes()) {
+        match store.get(table, &i.to_be_bytes()) {
             Ok(Some(found)) => assert_eq!(*found, *value(i), "record {i} differs from the written value"),
             Ok(None) => panic!("record {i} was lost silently"),
             Err(_) => errors += 1,
         }
     }
     assert!(errors > 0, "the corruption was not detected");
+    let scanned = store.scan(table, (Bound::Unbounded, Bound::Unbounded), Order::Asc, &mut |_, _| {
+        ControlFlow::Continue(())
+    });
+    assert!(scanned.is_err(), "a scan has passed the corruption");
+    let rows = store.get_rows(RowKeys(&[&99_u64.to_be_bytes(), &100_u64.to_be_bytes()]));
+    assert_eq!(rows.is_err(), table == Table::Revision);
 }
 
 /// Returns the last file that contains `needle`, and the offset.
@@ -438,9 +469,9 @@ fn key_bound(bound: &Bound<Vec<u8>>) -> Bound<&[u8]> {
     bound.as_ref().map(Vec::as_slice)
 }
 
-fn run_against_model(backend: StoreBackend, actions: Vec<Action>) {
+fn run_against_model(engine: Engine, actions: Vec<Action>) {
     let dir = tempfile::tempdir().unwrap();
-    let mut store = open(backend, dir.path());
+    let mut store = open(engine, dir.path());
     let mut model = Model::new();
     for (step, action) in actions.into_iter().enumerate() {
         match action {
@@ -467,7 +498,7 @@ fn run_against_model(backend: StoreBackend, actions: Vec<Action>) {
             Action::Reopen if store.keeps_records() => {
                 store.close().unwrap();
                 drop(store);
-                store = open(backend, dir.path());
+                store = open(engine, dir.path());
             }
             Action::Reopen => {}
             Action::Clear => {
@@ -483,12 +514,17 @@ fn run_against_model(backend: StoreBackend, actions: Vec<Action>) {
             assert!(get(&*store, table, &key) == Some(value));
         }
     }
+    let mut keys = Vec::from_iter((0..600).map(key_of));
+    keys.sort();
+    let rows = store.get_rows(RowKeys(&Vec::from_iter(keys.iter().map(Vec::as_slice)))).unwrap();
+    let expected = keys.into_iter().map(|key| model.get(&(Table::Revision, key)).map(Vec::as_slice));
+    assert!(rows.iter().map(Option::as_deref).eq(expected));
 }
 
 /// Many keys share each prefix, so the boundaries between the pages of an engine contain the runs.
-fn keys_with_runs_of_extreme_bytes_keep_their_order(backend: StoreBackend) {
+fn keys_with_runs_of_extreme_bytes_keep_their_order(engine: Engine) {
     let dir = tempfile::tempdir().unwrap();
-    let store = open(backend, dir.path());
+    let store = open(engine, dir.path());
     let mut random = Random(1);
     let mut random_key = || {
         let mut key = vec![random.below(30) as u8];
@@ -532,11 +568,11 @@ fn keys_with_runs_of_extreme_bytes_keep_their_order(backend: StoreBackend) {
 }
 
 /// Runs tests of third-party engines in a child process that can be killed if it hangs.
-fn bounded(backend: StoreBackend, test: &str, body: impl FnOnce()) {
-    match backend {
-        StoreBackend::Memory => body(),
-        StoreBackend::Sled | StoreBackend::RocksDb => crate::testing::child::run(test.trim_start_matches("metcd::"), body),
+fn bounded(engine: Engine, test: &str, body: impl FnOnce()) {
+    if matches!(engine, Engine::Backend(StoreBackend::Memory)) {
+        return body();
     }
+    crate::testing::child::run(test.trim_start_matches("metcd::"), body);
 }
 
 macro_rules! engines {
@@ -585,8 +621,14 @@ macro_rules! engines {
 }
 
 engines! {
-    memory: StoreBackend::Memory, 200, #[ignore = "extended: tries many sequences"];
-    sled: StoreBackend::Sled, 12;
+    memory: Engine::Backend(StoreBackend::Memory), 200, #[ignore = "extended: tries many sequences"];
+    sled: Engine::Backend(StoreBackend::Sled), 12;
     #[cfg(feature = "rocksdb")]
-    rocksdb: StoreBackend::RocksDb, 12;
+    rocksdb: Engine::RocksDb(CacheState::Complete), 12;
+    #[cfg(feature = "rocksdb")]
+    rocksdb_with_empty_cache: Engine::RocksDb(CacheState::Empty), 6;
+    #[cfg(feature = "rocksdb")]
+    rocksdb_with_loading_cache: Engine::RocksDb(CacheState::Loading), 6;
+    #[cfg(feature = "rocksdb")]
+    rocksdb_with_full_cache: Engine::RocksDb(CacheState::AboveLimit), 6;
 }

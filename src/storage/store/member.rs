@@ -27,6 +27,14 @@ pub(crate) trait MemberStore: KvStore {
     /// From now on, a write [waits](crate::storage::disk::SpaceWait) if the disk is completely full.
     fn begin_service(&self) {}
 
+    /// Sets the memory for a copy of the key index. Call it again after each change of the member's memory.
+    fn limit_index_cache(&self, _bytes: u64) {}
+
+    /// Returns the memory that this copy uses.
+    fn index_cache_bytes(&self) -> u64 {
+        0
+    }
+
     /// Suspends background work for which the disk has no space, or resumes it. Call it regularly.
     fn adapt_to_disk(&self) {}
 

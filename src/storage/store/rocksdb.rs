@@ -13,28 +13,34 @@
 //! - Blocks are checksummed (XXH3) and verified on every read. With paranoid checks, corruption causes an error instead of missing data
 //!   (rule 8).
 
+#[cfg(test)]
+pub(super) mod cache_states;
 mod range_cache;
 mod space;
 mod sweeper;
 
-use std::{path::Path, sync::Arc};
+use std::{ops::ControlFlow, path::Path, sync::Arc};
 
 use parking_lot::{Mutex, RwLock};
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, FlushOptions, LruCacheOptions, Options, ReadOptions,
-    SliceTransform, WriteOptions,
+    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, DEFAULT_COLUMN_FAMILY_NAME, FlushOptions, LruCacheOptions,
+    Options, ReadOptions, SliceTransform, WriteOptions,
 };
 
 use self::range_cache::RangeCache;
 use self::space::{Compactions, Sizes};
 use self::sweeper::{FEW_TOMBSTONES, Sweeper, passed_tombstones};
 use super::files::{StoreDir, io_error, require_space};
-use super::tagged::{Change, lower_bound, tagged, upper_bound};
-use super::{KeyRange, KvStore, MemberStore, Order, Shortage, StoreError, Table, Visitor, WriteBatch, check_keys};
+use super::tagged::{lower_bound, set_tagged, tagged, upper_bound};
+use super::{KeyRange, KvStore, MemberStore, Op, Order, RowKeys, Shortage, StoreError, Table, Visitor, WriteBatch, check_keys};
 use crate::storage::disk::SpaceWait;
 
-const BLOCK_CACHE_BYTES: usize = 64 << 20;
-/// Four shards instead of the default 64 of 1 MiB. An unpartitioned filter written by an earlier release fills half of such a small shard
+/// With the [`RangeCache`] of the smallest member, the caches have 64 MiB.
+const BLOCK_CACHE_BYTES: usize = 48 << 20;
+/// One of this many reads of the history adds its blocks to the cache. Each insertion evicts a block, which costs as much as the read.
+/// Blocks that are read often, such as those of the indexes and filters, still get there.
+const READS_PER_FILL: u32 = 16;
+/// Four shards instead of the default 64. An unpartitioned filter written by an earlier release would fill most of such a small shard,
 /// and would be reread from disk for every key.
 const CACHE_SHARD_BITS: i32 = 2;
 const MAX_MEMTABLES: i32 = 3;
@@ -49,7 +55,7 @@ pub struct RocksDbStore {
     maintenance: Mutex<Compactions>,
     /// Replaced when the store is cleared.
     db: Arc<RwLock<DB>>,
-    /// Its lock precedes `batches`, which precedes `db`.
+    /// Its lock of the writes precedes `batches`, which precedes `db`.
     cache: Arc<RangeCache>,
     sweeper: Sweeper,
     /// Serialises writers.
@@ -76,7 +82,7 @@ impl RocksDbStore {
     pub(super) fn open_unchecked(dir: &Path) -> Result<RocksDbStore, StoreError> {
         let files = StoreDir::open(dir, "rocksdb")?;
         let sizes = Sizes::for_disk_of(dir);
-        let db = open_db(&files.current(), &options(sizes))?;
+        let db = open_db(&files.current(), &options(sizes)?)?;
         let batch = newest_batch(&db)?;
         let batches = BatchNumbers {
             newest: batch,
@@ -84,7 +90,7 @@ impl RocksDbStore {
             is_behind: files.check_durability_record(batch).is_err(),
         };
         let db = Arc::new(RwLock::new(db));
-        let cache = Arc::new(RangeCache::default());
+        let cache = Arc::new(RangeCache::new());
         let sweeper = Sweeper::start(db.clone(), cache.clone(), dir.to_owned());
         Ok(RocksDbStore {
             files,
@@ -98,12 +104,14 @@ impl RocksDbStore {
         })
     }
 
-    fn write_numbered(&self, changes: &[Change], stores_number: bool) -> Result<(), StoreError> {
-        let mut encoded = rocksdb::WriteBatch::default();
-        for Change { key, value } in changes {
-            match value {
-                Some(value) => encoded.put(key, value),
-                None => encoded.delete(key),
+    fn write_numbered(&self, ops: &[&Op], stores_number: bool) -> Result<(), StoreError> {
+        let mut encoded = rocksdb::WriteBatch::with_capacity_bytes(ops.iter().map(|op| encoded_bytes(op)).sum());
+        let mut key = Vec::new();
+        for op in ops {
+            set_tagged(&mut key, op.table(), op.key());
+            match op {
+                Op::Put { value, .. } => encoded.put(&key, value),
+                Op::Delete { .. } => encoded.delete(&key),
             }
         }
         let mut batches = self.batches.lock();
@@ -124,7 +132,7 @@ impl RocksDbStore {
 
     fn replace_database(&self) -> Result<(), StoreError> {
         let mut batches = self.batches.lock();
-        let next = open_db(&self.files.prepare_next()?, &options(self.sizes))?;
+        let next = open_db(&self.files.prepare_next()?, &options(self.sizes)?)?;
         self.files.switch_to_next()?;
         // A manual compaction would keep the lock until its end.
         self.db.read().cancel_all_background_work(false);
@@ -163,6 +171,15 @@ impl RocksDbStore {
     }
 }
 
+/// Returns enough space for a change and the number of its batch, so that RocksDB copies each value only once.
+fn encoded_bytes(op: &Op) -> usize {
+    const FRAME_BYTES: usize = 36;
+    match op {
+        Op::Put { key, value, .. } => FRAME_BYTES + key.len() + value.len(),
+        Op::Delete { key, .. } => FRAME_BYTES + key.len(),
+    }
+}
+
 fn flush_memtables(db: &DB) -> Result<(), StoreError> {
     let mut wait = FlushOptions::default();
     wait.set_wait(true);
@@ -171,11 +188,12 @@ fn flush_memtables(db: &DB) -> Result<(), StoreError> {
 
 fn open_db(dir: &Path, options: &Options) -> Result<DB, StoreError> {
     crate::storage::engines::rocksdb::cut_torn_manifest(dir).map_err(|error| io_error("repairing", dir, error))?;
-    DB::open(options, dir).map_err(failed)
+    // A lookup of several keys needs the handle of the column family.
+    DB::open_cf_with_opts(options, dir, [(DEFAULT_COLUMN_FAMILY_NAME, options.clone())]).map_err(failed)
 }
 
 /// Options for a bounded memory (cache, memtables, open files) and a disk close to the live bytes.
-fn options(sizes: Sizes) -> Options {
+fn options(sizes: Sizes) -> Result<Options, StoreError> {
     let mut cache = LruCacheOptions::default();
     cache.set_capacity(BLOCK_CACHE_BYTES);
     cache.set_num_shard_bits(CACHE_SHARD_BITS);
@@ -192,7 +210,10 @@ fn options(sizes: Sizes) -> Options {
     blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
     blocks.set_format_version(6);
 
-    let mut options = Options::default();
+    // A file with the end of the index and the newest history would overlap all older history. Files of one table can change their level
+    // without being rewritten. The bindings have no method for this option.
+    let partitioner = "sst_partitioner_factory={id=SstPartitionerFixedPrefixFactory;length=1}";
+    let mut options = Options::default().get_options_from_string(partitioner).map_err(failed)?;
     options.create_if_missing(true);
     options.set_block_based_table_factory(&blocks);
     // The filters then also serve the scan for the newest version of a key. RocksDB ignores this for a file of an earlier release.
@@ -202,6 +223,7 @@ fn options(sizes: Sizes) -> Options {
         Some(|key| user_part(key).is_some()),
     ));
     options.set_memtable_prefix_bloom_ratio(0.02);
+    options.set_memtable_whole_key_filtering(true);
     options.set_max_write_buffer_number(MAX_MEMTABLES);
     sizes.apply_to(&mut options);
     options.set_level_compaction_dynamic_level_bytes(true);
@@ -215,7 +237,7 @@ fn options(sizes: Sizes) -> Options {
     options.set_paranoid_checks(true);
     // History is deleted in write order. Compacting files that are mostly tombstones reclaims their space automatically.
     options.add_compact_on_deletion_collector_factory(4096, 1024, 0.5);
-    options
+    Ok(options)
 }
 
 /// Returns the part of an engine key that all versions of a user key share. It ends with the first `00 01` (`state::mvcc::key`).
@@ -238,6 +260,17 @@ fn unfiltered() -> ReadOptions {
     read
 }
 
+/// Returns whether the next read of a table adds its blocks to the cache.
+fn fills_cache(table: Table) -> bool {
+    table != Table::Revision || rand::random_ratio(1, READS_PER_FILL)
+}
+
+fn lookup_options(table: Table) -> ReadOptions {
+    let mut read = ReadOptions::default();
+    read.fill_cache(fills_cache(table));
+    read
+}
+
 fn newest_batch(db: &DB) -> Result<u64, StoreError> {
     match db.get_pinned(BATCH_KEY).map_err(failed)? {
         Some(bytes) => match <[u8; 8]>::try_from(&*bytes) {
@@ -251,8 +284,21 @@ fn newest_batch(db: &DB) -> Result<u64, StoreError> {
 impl KvStore for RocksDbStore {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Arc<[u8]>>, StoreError> {
         let db = self.db.read();
-        let value = db.get_pinned(tagged(table, key)).map_err(failed)?;
+        let value = db.get_pinned_opt(tagged(table, key), &lookup_options(table)).map_err(failed)?;
         Ok(value.map(|bytes| Arc::from(&*bytes)))
+    }
+
+    fn get_rows(&self, keys: RowKeys<'_>) -> Result<Vec<Option<Arc<[u8]>>>, StoreError> {
+        let keys = Vec::from_iter(keys.0.iter().map(|key| tagged(Table::Revision, key)));
+        let db = self.db.read();
+        let family = db.cf_handle(DEFAULT_COLUMN_FAMILY_NAME);
+        let family = family.ok_or_else(|| StoreError::Engine("rocksdb: the database could not be reopened".into()))?;
+        let is_sorted = true;
+        let values = db.batched_multi_get_cf_opt(family, &keys, is_sorted, &lookup_options(Table::Revision));
+        let rows = values
+            .into_iter()
+            .map(|value| Ok(value.map_err(failed)?.map(|bytes| Arc::from(&*bytes))));
+        rows.collect()
     }
 
     fn scan(&self, table: Table, range: KeyRange<'_>, order: Order, visit: Visitor<'_>) -> Result<(), StoreError> {
@@ -262,10 +308,12 @@ impl KvStore for RocksDbStore {
         }
         // The history is large, and is deleted in write order, which RocksDB compacts automatically.
         let is_swept = table != Table::Revision;
-        // The iterator must continue in the state that the cache had.
-        let delayed_writes = if is_swept { self.cache.delay_writes() } else { None };
-        if delayed_writes.is_some() && (self.cache.scan(&mut rest, order, visit).is_break() || rest.is_empty()) {
-            return Ok(());
+        let mut delayed_writes = None;
+        if is_swept {
+            match self.cache.scan(&mut rest, order, visit) {
+                ControlFlow::Continue(guard) => delayed_writes = guard,
+                ControlFlow::Break(()) => return Ok(()),
+            }
         }
         let mut read = unfiltered();
         if order == Order::Asc && user_part(&rest.start).is_some_and(|user| rest.end.starts_with(user)) {
@@ -273,6 +321,7 @@ impl KvStore for RocksDbStore {
             read.set_prefix_same_as_start(true);
         }
         read.set_iterate_range(rest.clone());
+        read.fill_cache(fills_cache(table));
         let db = self.db.read();
         let passed_before = passed_tombstones();
         let mut visited = 0;
@@ -309,14 +358,18 @@ impl KvStore for RocksDbStore {
         check_keys(&batch)?;
         self.sweeper.note_deletes(&batch);
         let stores_number = batch.ops.iter().any(|op| op.table() == Table::Meta);
-        let mut changes = Vec::from_iter(batch.ops.into_iter().map(Change::from));
+        let mut sorted = Vec::from_iter(&batch.ops);
         // The memtable starts each search at the previous key. The sort is stable, so the last change of a key still wins.
-        changes.sort_by(|a, b| a.key.cmp(&b.key));
-        self.cache.write(changes, |changes| {
+        sorted.sort_by_key(|op| (op.table(), op.key()));
+        self.cache.write(&batch.ops, || {
             // After a flush without space, RocksDB rejects each write completely, until it has repeated that flush.
             self.space
-                .retry(|| self.write_numbered(changes, stores_number), StoreError::is_disk_full)
-        })
+                .retry(|| self.write_numbered(&sorted, stores_number), StoreError::is_disk_full)
+        })?;
+        if self.cache.wants_index() {
+            self.sweeper.wake();
+        }
+        Ok(())
     }
 
     fn sync(&self) -> Result<(), StoreError> {
@@ -372,6 +425,16 @@ impl MemberStore for RocksDbStore {
         self.space.set_enabled(true);
     }
 
+    fn limit_index_cache(&self, bytes: u64) {
+        if self.cache.set_max_bytes(usize::try_from(bytes).unwrap_or(usize::MAX)) {
+            self.sweeper.wake();
+        }
+    }
+
+    fn index_cache_bytes(&self) -> u64 {
+        self.cache.bytes() as u64
+    }
+
     fn adapt_to_disk(&self) {
         self.pause_or_resume_compactions();
     }
@@ -402,7 +465,7 @@ fn failed(error: rocksdb::Error) -> StoreError {
 
 #[cfg(test)]
 mod tests {
-    use std::ops::{Bound, ControlFlow};
+    use std::ops::Bound;
 
     use super::*;
 
@@ -451,7 +514,7 @@ mod tests {
             }
         };
         store
-            .scan(Table::Index, (Bound::Unbounded, Bound::Unbounded), order, visit)
+            .scan(Table::Index, (Bound::Included(&[0]), Bound::Unbounded), order, visit)
             .unwrap();
         keys
     }
@@ -462,10 +525,64 @@ mod tests {
         store.write(batch).unwrap();
     }
 
+    /// Returns a store with a first record that ends the load of the index.
+    fn with_uncached_index(dir: &Path) -> RocksDbStore {
+        let store = RocksDbStore::open(dir).unwrap();
+        let mut batch = WriteBatch::default();
+        batch.put(Table::Index, [], vec![7; range_cache::DEFAULT_MAX_BYTES]);
+        store.write(batch).unwrap();
+        wait_for_load(&store);
+        store
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "a thread is polled, with a deadline")]
+    fn wait_for_load(store: &RocksDbStore) {
+        let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
+        while store.cache.wants_index() {
+            assert!(std::time::Instant::now() < deadline, "the load has not ended");
+            std::thread::sleep(std::time::Duration::from_millis(1));
+        }
+    }
+
+    #[test]
+    fn index_is_loaded_after_a_start() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = RocksDbStore::open(dir.path()).unwrap();
+        put_and_delete(&store, 100..2000);
+        (0..100).for_each(|key| put(&store, key, 1));
+        store.close().unwrap();
+        drop(store);
+        let store = RocksDbStore::open(dir.path()).unwrap();
+        wait_for_load(&store);
+        let before = passed_tombstones();
+        assert_eq!(list(&store, Order::Asc, usize::MAX), Vec::from_iter(0..100));
+        assert!(passed_tombstones() == before && store.index_cache_bytes() > 1000);
+    }
+
+    #[test]
+    fn compaction_gives_each_table_its_own_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = RocksDbStore::open(dir.path()).unwrap();
+        for _ in 0..2 {
+            put(&store, 1, 1);
+            write(&store, Table::Revision);
+        }
+        store.db.read().compact_range::<&[u8], &[u8]>(None, None);
+        assert_eq!(tags_of_files(&store), [[0; 2], [INDEX_TAG; 2], [Table::Revision as u8; 2]]);
+    }
+
+    /// Returns the tags of the first and the last key of each file.
+    fn tags_of_files(store: &RocksDbStore) -> Vec<[u8; 2]> {
+        let files = store.db.read().live_files().unwrap().into_iter();
+        let mut tags = Vec::from_iter(files.map(|file| [file.start_key, file.end_key].map(|key| key.unwrap()[0])));
+        tags.sort_unstable();
+        tags
+    }
+
     #[test]
     fn list_passes_no_tombstones_under_continuous_deletes() {
         let dir = tempfile::tempdir().unwrap();
-        let store = RocksDbStore::open(dir.path()).unwrap();
+        let store = with_uncached_index(dir.path());
         let mut live = Vec::from_iter((0..100).map(|number| number * 401));
         live.iter().for_each(|key| put(&store, *key, 1));
         let churn = |gap: u32| put_and_delete(&store, gap * 401 + 1..(gap + 1) * 401);
@@ -493,7 +610,7 @@ mod tests {
     fn range_that_exceeds_the_cache_is_compacted() {
         let dir = tempfile::tempdir().unwrap();
         let store = RocksDbStore::open(dir.path()).unwrap();
-        put(&store, 0, range_cache::MAX_BYTES);
+        put(&store, 0, range_cache::DEFAULT_MAX_BYTES);
         for (round, order) in [(0, Order::Asc), (1, Order::Desc)] {
             put_and_delete(&store, round * 2000 + 1..(round + 1) * 2000);
             // Tombstones are in the memtable or in a file.
@@ -508,7 +625,7 @@ mod tests {
     #[test]
     fn range_whose_scans_begin_ever_earlier_is_compacted() {
         let dir = tempfile::tempdir().unwrap();
-        let store = RocksDbStore::open(dir.path()).unwrap();
+        let store = with_uncached_index(dir.path());
         let mut start: u32 = 1_000_000;
         put_and_delete(&store, start..start + 2000);
         becomes_cheap(|| {
@@ -535,13 +652,7 @@ mod tests {
         let store = RocksDbStore::open(dir.path()).unwrap();
         write(&store, Table::Meta);
         write(&store, Table::Revision);
-        let files = store.db.read().live_files().unwrap();
-        let mut tags = Vec::from_iter(
-            files
-                .into_iter()
-                .map(|file| [file.start_key, file.end_key].map(|key| key.unwrap()[0])),
-        );
-        tags.sort_unstable();
+        let tags = tags_of_files(&store);
         assert_eq!(tags, [[0, 0], [0, Table::Meta as u8], [Table::Revision as u8; 2]]);
     }
 

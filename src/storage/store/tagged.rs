@@ -26,6 +26,14 @@ pub(super) fn tagged(table: Table, key: &[u8]) -> Vec<u8> {
     [&[table as u8], key].concat()
 }
 
+/// Like [`tagged`], without an allocation for each key.
+#[cfg(feature = "rocksdb")]
+pub(super) fn set_tagged(buffer: &mut Vec<u8>, table: Table, key: &[u8]) {
+    buffer.clear();
+    buffer.push(table as u8);
+    buffer.extend_from_slice(key);
+}
+
 /// Returns the smallest engine key greater than `key`.
 fn behind(table: Table, key: &[u8]) -> Vec<u8> {
     [&[table as u8], key, &[0]].concat()

@@ -24,22 +24,22 @@ use std::{
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 
 use super::{KeyRange, KvStore, Op, Order, StoreError, TABLES, Table, Visitor, WriteBatch, check_keys};
-use table::Step;
+pub(super) use table::{Step, Table as PackedTable};
 
 /// Maximum changes per lock acquisition. Bounds the wait time of readers.
-const OPS_PER_HOLD: usize = 1024;
+pub(super) const OPS_PER_HOLD: usize = 1024;
 /// Maximum records scanned per lock acquisition.
 const RECORDS_PER_HOLD: usize = super::ATOMIC_SCAN_RECORDS;
 
 /// Page capacity for sequential inserts.
 const LARGE_PAGE: u16 = 16 * 1024;
 /// Page capacity for random inserts. Small pages keep the number of touched cache lines low.
-const SMALL_PAGE: u16 = 4 * 1024;
+pub(super) const SMALL_PAGE: u16 = 4 * 1024;
 
 /// The in-memory [`KvStore`].
 #[derive(Debug)]
 pub struct MemoryStore {
-    tables: [RwLock<table::Table>; TABLES.len()],
+    tables: [RwLock<PackedTable>; TABLES.len()],
     /// Serializes writers (see the last invariant).
     writing: Mutex<()>,
     heap: AtomicU64,
@@ -59,18 +59,18 @@ impl MemoryStore {
             | Table::Auth => SMALL_PAGE,
         };
         MemoryStore {
-            tables: TABLES.map(|table| RwLock::new(table::Table::new(capacity(table)))),
+            tables: TABLES.map(|table| RwLock::new(PackedTable::new(capacity(table)))),
             writing: Mutex::new(()),
             heap: AtomicU64::new(0),
         }
     }
 
-    fn table(&self, table: Table) -> &RwLock<table::Table> {
+    fn table(&self, table: Table) -> &RwLock<PackedTable> {
         &self.tables[slot(table)]
     }
 
     /// Locks the tables that the batch touches, in the order of their tags.
-    fn lock_touched(&self, batch: &WriteBatch) -> [Option<RwLockWriteGuard<'_, table::Table>>; TABLES.len()] {
+    fn lock_touched(&self, batch: &WriteBatch) -> [Option<RwLockWriteGuard<'_, PackedTable>>; TABLES.len()] {
         let mut touched = [false; TABLES.len()];
         for op in &batch.ops {
             touched[slot(op.table())] = true;

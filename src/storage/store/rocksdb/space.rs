@@ -126,8 +126,8 @@ impl RocksDbStore {
         flush_memtables(&self.db.read())?;
         let dir = self.files.current();
         require_space("reopening", &dir, BYTES_TO_REOPEN)?;
+        let mut options = options(self.sizes)?;
         self.db.read().cancel_all_background_work(true);
-        let mut options = options(self.sizes);
         options.set_disable_auto_compactions(true);
         *compactions = Compactions::Paused;
         let mut db = self.db.write();

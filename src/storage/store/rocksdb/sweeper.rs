@@ -1,7 +1,7 @@
-//! Keeps tombstones from slowing scans down.
+//! The thread that loads the key index into the [`RangeCache`], and keeps tombstones from slowing scans down.
 //!
-//! An iterator passes each tombstone in its range, and RocksDB drops tombstones only when further writes cause a compaction. A thread
-//! therefore copies the range of a slow scan to the [`RangeCache`]. It compacts a range in two cases:
+//! An iterator passes each tombstone in its range, and RocksDB drops tombstones only when further writes cause a compaction. The thread
+//! therefore copies the range of a slow scan to the cache. It compacts a range in two cases:
 //! - A burst of deletes has left many adjacent tombstones.
 //! - Scans have spent about as much time on tombstones as the last compaction took, which bounds the cost of both. The cache does not serve
 //!   a range that is too large, or scans that begin before the cached range, such as the lookups of a key at a growing revision.
@@ -16,10 +16,10 @@ use parking_lot::{Mutex, RwLock};
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 use rocksdb::{BottommostLevelCompaction, CompactOptions, DB};
 
-use super::range_cache::{MAX_BYTES, RangeCache, Span};
+use super::range_cache::{Part, RangeCache, Span};
 use crate::storage::disk;
 use crate::storage::store::tagged::Change;
-use crate::storage::store::{Op, Table, WriteBatch};
+use crate::storage::store::{Op, StoreError, Table, WriteBatch};
 
 /// A scan can pass this many tombstones, and one per record, without counting as slow.
 pub(super) const FEW_TOMBSTONES: u64 = 128;
@@ -29,6 +29,9 @@ const TOMBSTONE_NANOS: u64 = 400;
 const MIN_PASSED: u64 = 50_000;
 /// Number of ranges that can wait for the thread. A further range is added by a later scan.
 const MAX_UNCACHED: usize = 64;
+/// One step of a load ends at either limit. Readers and writes wait while its records enter the cache.
+const LOADED_RECORDS: usize = if cfg!(test) { 16 } else { 2048 };
+const LOADED_BYTES: usize = 256 << 10;
 /// Number of deletes that count as a burst.
 const MANY_DELETES: u64 = 8192;
 /// A burst has ended after this time without deletes.
@@ -129,7 +132,7 @@ impl Sweeper {
         self.wake();
     }
 
-    fn wake(&self) {
+    pub(super) fn wake(&self) {
         if let Some((wake, _)) = &self.thread {
             // A full channel already wakes the thread.
             let _ = wake.try_send(());
@@ -151,9 +154,22 @@ impl Drop for Sweeper {
 impl Work {
     fn run(&self, woken: &Receiver<()>) {
         loop {
-            let timeout = if self.burst.lock().sample.is_some() { QUIET } else { Duration::MAX };
+            let is_loading = self.cache.wants_index();
+            // The member stays ready until a request needs the unreadable block.
+            if is_loading && let Err(error) = self.cache.load_index(|gap| self.read(gap)) {
+                tracing::error!(%error, "cannot load the key index into memory, so requests read the rest from the disk");
+            }
+            let timeout = match (is_loading, self.burst.lock().sample.is_some()) {
+                (true, _) => Duration::ZERO,
+                (false, true) => QUIET,
+                (false, false) => Duration::MAX,
+            };
             match woken.recv_timeout(timeout) {
-                Ok(()) => self.handle_slow_scans(),
+                Ok(()) => {
+                    self.cache.evict();
+                    self.handle_slow_scans();
+                }
+                Err(RecvTimeoutError::Timeout) if is_loading => {}
                 Err(RecvTimeoutError::Timeout) => self.end_burst(),
                 Err(RecvTimeoutError::Disconnected) => return,
             }
@@ -162,36 +178,39 @@ impl Work {
 
     fn handle_slow_scans(&self) {
         let uncached = std::mem::take(&mut self.slow.lock().uncached);
-        for span in uncached {
-            self.cache.load(span, |missing| self.read(missing));
+        for mut rest in uncached {
+            // The next scan reports an error.
+            while let Ok(Some(end)) = self.cache.load_slow_range(&rest, |gap| self.read(gap)) {
+                rest.start = end;
+            }
         }
         let Some(due) = self.slow.lock().due.clone() else { return };
         self.compact(due);
     }
 
-    /// Returns `None` if the records exceed the cache, or after an error, which the next scan reports.
-    fn read(&self, span: &Span) -> Option<Vec<Change>> {
+    fn read(&self, span: &Span) -> Result<Part, StoreError> {
         let mut read = super::unfiltered();
         read.set_iterate_range(span.clone());
+        read.fill_cache(false);
         let db = self.db.read();
-        let mut records = db.raw_iterator_opt(read);
-        let mut copied = Vec::new();
+        let mut stored = db.raw_iterator_opt(read);
+        let mut records = Vec::new();
         let mut bytes = 0;
-        records.seek_to_first();
-        while let Some((key, value)) = records.item() {
-            let record = Change {
+        stored.seek_to_first();
+        while let Some((key, value)) = stored.item()
+            && records.len() < LOADED_RECORDS
+            && bytes < LOADED_BYTES
+        {
+            bytes += key.len() + value.len();
+            records.push(Change {
                 key: key.to_vec(),
                 value: Some(value.into()),
-            };
-            bytes += record.bytes();
-            if bytes > MAX_BYTES {
-                return None;
-            }
-            copied.push(record);
-            records.next();
+            });
+            stored.next();
         }
-        records.status().ok()?;
-        Some(copied)
+        stored.status().map_err(super::failed)?;
+        let end = stored.key().unwrap_or(&span.end).to_vec();
+        Ok(Part { records, end })
     }
 
     /// Compacts the range between the two records around the sample, if it has many tombstones.

@@ -110,7 +110,7 @@ async fn reserve_for_gets(reader: &StateReader, scans: &Scans, context: &Context
             // The gets of the other branch can have filled the result. The selection then follows from the first keys and the count.
             let mut range = RangeQuery::clone(range);
             if bytes >= max_bytes {
-                range.max_bytes = SAMPLE_BYTES;
+                limit_to_sample(&mut range);
             }
             // A member that cannot read can still propose.
             let (of_result, of_selection) = reader.memory_of(&range).unwrap_or_default();
@@ -124,6 +124,12 @@ async fn reserve_for_gets(reader: &StateReader, scans: &Scans, context: &Context
     };
     let reserved = scans.page(reader, Threads::OfRange(&first), context.queue_deadline(), measure, |bytes| bytes);
     Box::pin(context.in_queue(reserved)).await
+}
+
+fn limit_to_sample(range: &mut RangeQuery) {
+    range.max_bytes = SAMPLE_BYTES;
+    // A list without values ignores its size limit.
+    range.keys_only = false;
 }
 
 /// Adds the gets of all branches that can hold more than [`FEW_KEYS`]. The transactions of locks have none.
@@ -212,4 +218,58 @@ fn bytes_of_range(reader: &StateReader, delete: &DeleteRange) -> u64 {
     }
     let mean_length = page.kvs.iter().map(|kv| kv.key.len()).sum::<usize>() / page.kvs.len().max(1);
     page.count * (DELETED_KEY_BYTES + DELETED_KEY_COPIES * mean_length as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message as _;
+
+    use super::*;
+    use crate::state::State;
+    use crate::state::command::{Command, EntryPayload, KeySpan, MemberRecord, Put};
+    use crate::storage::store::MemoryStore;
+
+    #[test]
+    fn sample_of_a_list_without_values_is_short_and_gives_the_same_selection() {
+        let mut state = State::open(Arc::new(MemoryStore::new())).unwrap();
+        let member = MemberRecord {
+            id: 1,
+            ..MemberRecord::default()
+        };
+        state.bootstrap(1, &[member]).unwrap();
+        let put = |seq: u64| Command {
+            seq,
+            body: Some(Body::Put(Put {
+                key: format!("{seq:0100}").into(),
+                ..Put::default()
+            })),
+            ..Command::default()
+        };
+        let payload = EntryPayload {
+            feature_level: 1,
+            member: 1,
+            boot: 1,
+            low_water: 1,
+            commands: (1..=2000).map(put).collect(),
+        };
+        let entry = raft::eraftpb::Entry {
+            index: 2,
+            term: 1,
+            data: payload.encode_to_vec().into(),
+            ..Default::default()
+        };
+        state.apply(&[entry]).unwrap();
+        let mut range = RangeQuery {
+            limit: 100_000,
+            keys_only: true,
+            ..RangeQuery::of(KeySpan::prefix(b""))
+        };
+        let (whole, selection) = state.reader().memory_of(&range).unwrap();
+        limit_to_sample(&mut range);
+        let (sample, estimate) = state.reader().memory_of(&range).unwrap();
+        assert!(
+            sample < whole / 10 && estimate == selection,
+            "{sample} of {whole}, {estimate} for {selection}"
+        );
+    }
 }

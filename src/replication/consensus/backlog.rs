@@ -3,8 +3,12 @@
 use super::log::weight;
 use super::{Consensus, MAX_CACHED_BYTES};
 
+/// A backlog with this many entries counts as full, because each dropped append would otherwise measure all of them.
+const MAX_MEASURED_ENTRIES: usize = 10_000;
+
 impl Consensus {
-    /// Sets a lower limit for the committed entries that a follower has not applied. A catch-up delivers them faster than that.
+    /// Sets a lower limit for the committed entries that a follower has not applied. They can use these bytes in addition to
+    /// [`MAX_CACHED_BYTES`]. A catch-up delivers entries faster than they are applied.
     ///
     /// Uncommitted entries do not count, because only a further append can commit or replace them. A leader has no such limit, because it
     /// would drop the requests of its peers.
@@ -22,12 +26,11 @@ impl Consensus {
     fn has_full_backlog(&self) -> bool {
         let commit_index = self.node.raft.raft_log.committed;
         let mut bytes = 0;
-        self.unapplied_entries()
-            .take_while(|entry| entry.index <= commit_index)
-            .any(|entry| {
-                bytes += weight(entry);
-                bytes > self.max_backlog_bytes
-            })
+        let backlog = self.unapplied_entries().take_while(|entry| entry.index <= commit_index);
+        backlog.enumerate().any(|(count, entry)| {
+            bytes += weight(entry);
+            bytes > self.max_backlog_bytes || count >= MAX_MEASURED_ENTRIES
+        })
     }
 }
 
@@ -125,7 +128,7 @@ mod tests {
                 cluster_time_ms: 0,
                 settled: Vec::new(),
             });
-            core.step(Input::Tick);
+            assert!(core.cached_bytes() <= MAX_CACHED_BYTES);
         }
     }
 

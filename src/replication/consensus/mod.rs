@@ -416,6 +416,10 @@ impl Consensus {
         self.note_growth();
         self.tick_witnesses();
         self.tick_candidacy();
+        self.trim_cache();
+    }
+
+    fn trim_cache(&mut self) {
         let settled = self.delivery.settled_index();
         let max_bytes = if self.options.witness {
             MAX_WITNESS_CACHED_BYTES
@@ -569,6 +573,10 @@ impl Consensus {
     fn handle_applied(&mut self, index: LogIndex, cluster_time_ms: u64, settled: &[u64]) {
         self.delivery.note_applied(index);
         self.advance_apply();
+        // A catch-up applies many megabytes between two ticks.
+        if !self.is_leader() {
+            self.trim_cache();
+        }
         self.clock.note_applied(cluster_time_ms);
         for &seq in settled {
             self.proposals.settle(seq);

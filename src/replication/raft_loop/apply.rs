@@ -174,7 +174,8 @@ impl ApplyThread {
             return false;
         }
         let has_time = self.saved_time.is_available(state.reader().cluster_time_ms(), Instant::now());
-        state.has_outgrown_its_compaction() && has_time
+        // A restarted member has no clients yet, and saves no time if the cluster has written at full speed.
+        state.has_outgrown_its_compaction() && (has_time || self.shared.is_catching_up_after_restart())
     }
 
     /// Executes one work item without batching. Returns `true` if the thread must stop.

@@ -82,6 +82,11 @@ impl NodeShared {
         Ok(())
     }
 
+    /// Returns whether a restarted member still applies the entries that it has missed.
+    pub(super) fn is_catching_up_after_restart(&self) -> bool {
+        self.auth_gate.is_catching_up.load(Ordering::Acquire) || self.auth_gate.is_lagging.load(Ordering::Acquire)
+    }
+
     /// Fails while a restarted member knows that it lacks committed entries.
     pub(crate) fn ensure_caught_up(&self) -> Result<(), Unavailable> {
         if self.auth_gate.is_lagging.load(Ordering::Acquire) {

@@ -25,7 +25,7 @@ const READ_LIMIT_AFTER: Duration = Duration::from_secs(1);
 /// The time for which the allocator can keep the memory of a large request.
 const RELEASED_AFTER: Duration = Duration::from_secs(3);
 
-/// The copy of the key index and the backlog of a follower each get this fraction of the memory, which is at most half of the reserve.
+/// The copy of the key index and the backlog of a follower each get this fraction of the memory.
 const SHARES: u64 = 16;
 const INDEX_CACHE_BYTES: RangeInclusive<u64> = 8 << 20..=512 << 20;
 const BACKLOG_BYTES: RangeInclusive<u64> = 16 << 20..=128 << 20;
@@ -38,7 +38,7 @@ fn own_memory() -> u64 {
     system::limit(Path::new("/")).map_or(u64::MAX, |limit| limit.memory)
 }
 
-/// Returns the limit of the committed entries that a follower has not applied.
+/// Returns what the unapplied entries of a follower can add to the cache of its log.
 pub(super) fn max_backlog_bytes() -> usize {
     share_of(own_memory(), BACKLOG_BYTES) as usize
 }

@@ -51,6 +51,8 @@ type load struct {
 	client  *clientv3.Client
 	member  member
 	results map[string]float64
+	// The part of the current phase that only showed its end.
+	idled time.Duration
 }
 
 func keyOf(number int) string { return fmt.Sprintf("%s%09d", prefix, number) }
@@ -108,7 +110,7 @@ func (l *load) put() (int64, error) {
 	return response.Header.Revision, nil
 }
 
-// compact measures the puts of a bystander. Both servers delete the history after their response, so it ends with an idle member.
+// compact measures the first puts of a bystander. Both servers delete the history after their response, so it ends with an idle member.
 func (l *load) compact() error {
 	revision, err := l.put()
 	if err != nil {
@@ -127,6 +129,7 @@ func (l *load) compact() error {
 		time.Sleep(5 * time.Millisecond)
 	}
 	l.results["slowest_put_ms"] = slowest.Seconds() * 1000
+	l.idled = idleTime
 	return l.member.waitUntilIdle(l.ctx)
 }
 
@@ -174,11 +177,10 @@ func (l *load) measure(name string, count int, phase func() error) {
 	if err := phase(); err != nil {
 		log.Fatalf("%s: %v", name, err)
 	}
-	l.results[name+"_per_s"] = float64(count) / time.Since(began).Seconds()
+	l.results[name+"_per_s"] = float64(count) / (time.Since(began) - l.idled).Seconds()
+	l.idled = 0
 	l.results[name+"_cpu_us"] = float64((l.member.cpuTime() - cpu).Microseconds()) / float64(count)
-	if megabytes := float64(l.member.writtenBytes()-written) / 1e6; megabytes >= 1 {
-		l.results[name+"_written_mb"] = megabytes
-	}
+	l.results[name+"_written_mb"] = float64(l.member.writtenBytes()-written) / 1e6
 }
 
 func (l *load) age() {

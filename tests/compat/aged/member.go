@@ -49,7 +49,7 @@ func (m member) cpuTime() time.Duration {
 
 func (m member) writtenBytes() int64 { return m.number("io", "\nwrite_bytes:", 0) }
 
-// waitUntilIdle returns after the idle time, so that time is part of a measured phase.
+// waitUntilIdle returns after the idle time.
 func (m member) waitUntilIdle(ctx context.Context) error {
 	const window = int(idleTime / pollInterval)
 	var samples []time.Duration

@@ -9,7 +9,8 @@
 //! - Within one scan, the state never gets older: the scan can continue from the cache into the database, but not the other way.
 //! - Above its limit, the cache evicts the end of its *first range*, with which the index begins. The index is loaded again only after
 //!   half of the limit was freed, so that loads cost less than those deletions.
-//! - The other ranges save more per byte, and displace a part of the first range. Above [`MAX_SLOW_BYTES`], all of them are evicted.
+//! - The other ranges save more per byte, and displace a part of the first range. Above a quarter of the limit or
+//!   [`MAX_SLOW_BYTES`], all of them are evicted.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow, Range};
@@ -203,7 +204,7 @@ impl RangeCache {
             }
         }
         copies.add_range(gap.start.clone()..end.clone());
-        if copies.range_with(INDEX_START).is_none_or(|first| !first.contains(&&gap.start)) {
+        if copies.range_with(&gap.start).is_some_and(|range| !is_first(&range)) {
             copies.slow_bytes += copies.bytes().saturating_sub(bytes_before);
         }
         drop(writes);
@@ -306,10 +307,14 @@ impl Copies {
 
     /// Applies a change with this engine key if it is cached, or keeps it for the current load.
     fn note_change(&mut self, key: &[u8], op: &Op) {
-        if self.range_with(key).is_some() {
+        if let Some(is_first) = self.range_with(key).map(|range| is_first(&range)) {
+            let bytes_before = self.bytes();
             match op {
                 Op::Put { value, .. } => self.records.put(key, value),
                 Op::Delete { .. } => self.records.delete(key),
+            }
+            if !is_first {
+                self.slow_bytes = (self.slow_bytes + self.bytes()).saturating_sub(bytes_before);
             }
         } else if let Some(Loading { span, changes, bytes }) = &mut self.loading
             && (&span.start[..]..&span.end[..]).contains(&key)
@@ -342,7 +347,7 @@ impl Copies {
     }
 
     fn range_to_evict(&mut self) -> Option<Span> {
-        let has_many_slow_ranges = self.slow_bytes > MAX_SLOW_BYTES.min(self.max_bytes / 2);
+        let has_many_slow_ranges = self.slow_bytes > MAX_SLOW_BYTES.min(self.max_bytes / 4);
         if !has_many_slow_ranges && self.bytes() <= self.max_bytes {
             return None;
         }
@@ -354,6 +359,7 @@ impl Copies {
         }
         if other.is_none() {
             self.slow_bytes = 0;
+            self.wants_index |= has_many_slow_ranges && !self.is_half_full();
         }
         if self.bytes() <= self.max_bytes {
             return None;
@@ -377,6 +383,10 @@ impl Copies {
             self.add_range(range.start..end);
         }
     }
+}
+
+fn is_first(range: &Range<&Vec<u8>>) -> bool {
+    (&range.start[..]..&range.end[..]).contains(&INDEX_START)
 }
 
 fn bytes_of(span: &Span) -> usize {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::SledStore;
 use crate::storage::disk;
-use crate::storage::store::files::{io_error, require_space};
+use crate::storage::store::files::io_error;
 use crate::storage::store::{KvStore as _, StoreError};
 
 /// A new file needs up to this multiple of its records, and [`BASE_BYTES`].
@@ -24,15 +24,20 @@ impl SledStore {
         if self.bytes() < FACTOR * live_bytes + BASE_BYTES {
             return Ok(());
         }
+        self.copy_if_it_fits(live_bytes, &|| disk::free_bytes(self.files.root()).unwrap_or(0))
+    }
+
+    pub(super) fn copy_if_it_fits(&self, live_bytes: u64, free_bytes: &dyn Fn() -> u64) -> Result<(), StoreError> {
         let root = self.files.root();
+        let no_space = || Err(io_error("copying", root, rustix::io::Errno::NOSPC.into()));
         let percent_of_free = || {
-            let usable_bytes = disk::free_bytes(root).unwrap_or(0).saturating_sub(MIN_FREE_BYTES);
+            let usable_bytes = free_bytes().saturating_sub(MIN_FREE_BYTES);
             ((live_bytes + 1) * 100).div_ceil(usable_bytes.max(1))
         };
         let percent = percent_of_free();
         // Deletions wait for a copy, so a failed one is repeated only with a clearly better chance.
         if percent > 100 || percent > self.failed_percent.load(Ordering::Relaxed) / 4 * 3 + 1 {
-            return Err(io_error("copying", root, rustix::io::Errno::NOSPC.into()));
+            return no_space();
         }
         let mut writer = self.writer.lock();
         if writer.check_open().is_err() {
@@ -43,7 +48,7 @@ impl SledStore {
             if Instant::now() > deadline {
                 return Err(io_error("copying", root, io::ErrorKind::TimedOut.into()));
             }
-            require_space("copying", root, MIN_FREE_BYTES)
+            if free_bytes() < MIN_FREE_BYTES { no_space() } else { Ok(()) }
         };
         let next = self.files.prepare_next();
         match next.and_then(|dir| self.engine.read().copy_to(&dir, self.cache_bytes, &check)) {

@@ -327,3 +327,22 @@ fn file_stays_small_under_updates_and_compactions() {
     }
     assert!(store.bytes() < 70 << 20, "{} MiB", store.bytes() >> 20);
 }
+
+#[test]
+fn failed_copy_is_repeated_only_with_a_better_chance() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    store.writer.lock().max_buffered_bytes = 0;
+    write(&store, 0..1, 12, 100);
+    // A copy measures the free space before its start, at its first record, and after a failure.
+    let is_copied = |free_mib: &[u64]| {
+        let measurements = Mutex::new(free_mib.iter());
+        let result = store.copy_if_it_fits(10 << 20, &|| measurements.lock().next().unwrap() << 20);
+        assert!(measurements.lock().next().is_none(), "{free_mib:?}");
+        result.inspect_err(|error| assert!(error.is_disk_full(), "{error}")).is_ok()
+    };
+    assert!(!is_copied(&[100, 0, 0]), "another program takes the space");
+    assert!(!is_copied(&[100, 0, 100]), "the copy itself fills the disk");
+    assert!(!is_copied(&[100]));
+    assert!(is_copied(&[200, 200]));
+}

@@ -168,9 +168,9 @@ fn copies_follow_a_changed_limit() {
 #[test]
 fn range_with_tombstones_displaces_the_end_of_the_index() {
     let (cache, database) = filled(10_000, 100_000);
-    let slow = engine_key(18_000)..engine_key(19_000);
+    let slow = engine_key(18_000)..engine_key(18_600);
     cache.load_slow_range(&slow, |gap| Ok(read(&database, gap, 1000))).unwrap();
-    assert_eq!(scan(&cache, slow, Order::Desc).0.len(), 500);
+    assert_eq!(scan(&cache, slow, Order::Desc).0.len(), 300);
     assert!(cached_records(&cache) > 500 && cache.bytes() <= 100_000);
 }
 
@@ -184,7 +184,20 @@ fn slow_scan_of_the_whole_index_neither_evicts_its_start_nor_repeats_its_load() 
     while let Some(end) = cache.load_slow_range(&rest, |gap| Ok(read(&database, gap, 100))).unwrap() {
         rest.start = end;
     }
-    assert!(cached_records(&cache) > first_part / 3 && !cache.wants_index());
+    assert!(cached_records(&cache) > first_part / 2 && !cache.wants_index());
+}
+
+#[test]
+fn growing_range_with_tombstones_does_not_displace_the_index() {
+    let (cache, mut database) = filled(1000, 100_000);
+    let leases = vec![Table::Lease as u8]..vec![Table::Lease as u8 + 1];
+    cache.load_slow_range(&leases, |gap| Ok(read(&database, gap, 10))).unwrap();
+    assert!(scan(&cache, leases.clone(), Order::Asc).1.is_empty());
+    for number in 0..5000_u16 {
+        let (table, key, value) = (Table::Lease, number.to_be_bytes().to_vec(), vec![1; 30].into());
+        write(&cache, &mut database, Op::Put { table, key, value });
+    }
+    assert_eq!((cached_records(&cache), scan(&cache, leases.clone(), Order::Asc).1), (1000, leases));
 }
 
 #[test]

@@ -457,7 +457,7 @@ fn start_protocol(
         found.state.reader().cluster_time_ms(),
         &slog_bridge(),
     )?;
-    core.limit_backlog(memory::max_backlog_bytes());
+    core.limit_catch_up(memory::catch_up_bytes(memory::own_limit()));
     let shared = Arc::new(NodeShared::new(SharedParts {
         id: identity.member,
         boot: identity.boot,

@@ -1,42 +1,87 @@
-//! The limits of the entries that wait in memory for the state machine.
+//! The limits of the entries that wait in memory for the log and the state machine.
+//!
+//! A catch-up delivers entries faster than a member stores them, so it has a lower limit. A commit waits for those entries only if the
+//! quorum needs this member. A follower that is up to date keeps the higher limit, because each dropped append would delay writes.
 
-use super::log::weight;
+use raft::eraftpb::{Entry, Message, MessageType};
+
 use super::{Consensus, MAX_CACHED_BYTES};
 
-/// A backlog with this many entries counts as full, because each dropped append would otherwise measure all of them.
-const MAX_MEASURED_ENTRIES: usize = 10_000;
+#[derive(Debug)]
+pub(super) struct CatchUp {
+    max_bytes: usize,
+    /// Whether the last append began with an entry that was committed without this member.
+    is_active: bool,
+}
+
+impl CatchUp {
+    pub(super) fn new(max_bytes: usize) -> CatchUp {
+        CatchUp {
+            max_bytes,
+            is_active: false,
+        }
+    }
+}
 
 impl Consensus {
-    /// Sets a lower limit for the committed entries that a follower has not applied. They can use these bytes in addition to
-    /// [`MAX_CACHED_BYTES`]. A catch-up delivers entries faster than they are applied.
-    ///
-    /// Uncommitted entries do not count, because only a further append can commit or replace them. A leader has no such limit, because it
-    /// would drop the requests of its peers.
-    pub(crate) fn limit_backlog(&mut self, bytes: usize) {
-        self.max_backlog_bytes = bytes;
+    /// Lowers the limit of the entries that a catch-up keeps in memory.
+    pub(crate) fn limit_catch_up(&mut self, bytes: usize) {
+        self.catch_up.max_bytes = self.catch_up.max_bytes.min(bytes);
+    }
+
+    /// Notes whether an append belongs to a catch-up, and removes its entries above the limit. The leader sends them again.
+    pub(super) fn fit_into_catch_up(&mut self, message: &mut Message) {
+        let is_append = message.get_msg_type() == MessageType::MsgAppend && message.term >= self.node.raft.term;
+        let Some(first) = message.entries.first().filter(|_| is_append) else {
+            return;
+        };
+        self.catch_up.is_active = first.index <= message.commit;
+        self.trim_during_catch_up();
+        if !self.is_catching_up() {
+            return;
+        }
+        // Entries that the log already has need no memory, and the first new entry ensures progress.
+        let last_index = self.node.raft.raft_log.last_index();
+        let mut bytes = self.backlog_bytes();
+        let fits = |entry: &&Entry| {
+            let has_space = entry.index <= last_index + 1 || bytes <= self.catch_up.max_bytes;
+            bytes += if entry.index > last_index { entry.data.len() } else { 0 };
+            has_space
+        };
+        let count = message.entries.iter().take_while(fits).count();
+        message.entries.truncate(count.max(1));
+    }
+
+    /// Leaves only the backlog in the cache. No peer needs the older entries of this member.
+    pub(super) fn trim_during_catch_up(&mut self) {
+        if self.is_catching_up() {
+            self.node.mut_store().trim(self.delivery.settled_index(), 0);
+        }
     }
 
     /// Whether unapplied entries exceed a memory limit. Applied entries are evicted down to [`MAX_CACHED_BYTES`], so any excess is
     /// unapplied.
     pub(super) fn is_apply_behind(&self) -> bool {
-        let excess = self.node.store().cached_bytes().saturating_sub(MAX_CACHED_BYTES);
-        excess > self.options.max_unapplied_bytes || (excess > self.max_backlog_bytes && !self.is_leader() && self.has_full_backlog())
+        let store = self.node.store();
+        // Only a further append can commit or replace uncommitted entries, so they alone must not block a catch-up.
+        let can_shrink = self.delivery.settled_index().max(store.start().index) < self.node.raft.raft_log.committed;
+        store.cached_bytes() > MAX_CACHED_BYTES + self.options.max_unapplied_bytes
+            || (self.is_catching_up() && can_shrink && self.backlog_bytes() > self.catch_up.max_bytes)
     }
 
-    fn has_full_backlog(&self) -> bool {
-        let commit_index = self.node.raft.raft_log.committed;
-        let mut bytes = 0;
-        let backlog = self.unapplied_entries().take_while(|entry| entry.index <= commit_index);
-        backlog.enumerate().any(|(count, entry)| {
-            bytes += weight(entry);
-            bytes > self.max_backlog_bytes || count >= MAX_MEASURED_ENTRIES
-        })
+    fn is_catching_up(&self) -> bool {
+        self.catch_up.is_active && !self.is_leader()
+    }
+
+    /// The cache gets the appends of this round only with the next Ready.
+    fn backlog_bytes(&self) -> usize {
+        self.node.store().cached_bytes() + self.node.raft.raft_log.unstable.entries_size
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use raft::eraftpb::{ConfState, Entry, HardState, Message, MessageType};
+    use raft::eraftpb::{ConfState, HardState, Snapshot};
 
     use super::super::{Input, LogImage, Options};
     use super::*;
@@ -80,36 +125,49 @@ mod tests {
         };
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let mut core = Consensus::start(options, image, applied, 0, &logger).unwrap();
-        core.limit_backlog(16 * MIB);
+        core.limit_catch_up(8 * MIB);
         core
     }
 
-    /// Sends each missing entry once, and returns the last index of the follower.
-    fn send_log(core: &mut Consensus, commit_index: u64) -> u64 {
-        for index in core.view().last_index..LAST_INDEX {
-            let entry = Entry {
-                index: index + 1,
-                term: 1,
-                data: vec![0; MIB].into(),
-                ..Entry::default()
-            };
-            core.step(Input::Message(Message {
-                msg_type: MessageType::MsgAppend,
-                from: 1,
-                to: 2,
-                term: 1,
-                log_term: 1,
-                index,
-                commit: commit_index,
-                entries: vec![entry].into(),
-                ..Message::default()
-            }));
-            for unit in core.drain().persist {
-                core.step(Input::Persisted(unit.number));
-            }
-            core.drain();
+    fn append(previous_index: u64, commit: u64) -> Message {
+        let entry = Entry {
+            index: previous_index + 1,
+            term: 1,
+            data: vec![0; MIB].into(),
+            ..Entry::default()
+        };
+        Message {
+            msg_type: MessageType::MsgAppend,
+            from: 1,
+            to: 2,
+            term: 1,
+            log_term: 1,
+            index: previous_index,
+            commit,
+            entries: vec![entry].into(),
+            ..Message::default()
         }
+    }
+
+    /// Sends the missing entries in one round, and returns the last index of the follower.
+    fn send_log(core: &mut Consensus, commit_index_at: impl Fn(u64) -> u64) -> u64 {
+        for index in core.view().last_index..LAST_INDEX {
+            core.step(Input::Message(append(index, commit_index_at(index))));
+        }
+        for unit in core.drain().persist {
+            core.step(Input::Persisted(unit.number));
+        }
+        // A Ready has a limited size.
+        while !core.drain().apply.is_empty() {}
         core.view().last_index
+    }
+
+    fn apply_up_to(core: &mut Consensus, index: u64) {
+        core.step(Input::Applied {
+            index,
+            cluster_time_ms: 0,
+            settled: Vec::new(),
+        });
     }
 
     #[test]
@@ -117,25 +175,53 @@ mod tests {
         let mut core = follower();
         let mut last_index = 1;
         while last_index < LAST_INDEX {
-            let received = send_log(&mut core, LAST_INDEX);
+            let [.., received] = [(); 3].map(|()| send_log(&mut core, |_| LAST_INDEX + 1));
             assert!(
-                received > last_index && core.cached_bytes() < 34 * MIB,
+                received > last_index && core.cached_bytes() < 10 * MIB,
                 "{last_index} to {received}"
             );
+            assert!(received == LAST_INDEX || core.is_apply_behind());
             last_index = received;
-            core.step(Input::Applied {
-                index: last_index,
-                cluster_time_ms: 0,
-                settled: Vec::new(),
-            });
-            assert!(core.cached_bytes() <= MAX_CACHED_BYTES);
+            apply_up_to(&mut core, last_index);
+            assert!(!core.is_apply_behind());
         }
     }
 
     #[test]
-    fn uncommitted_entries_are_no_backlog() {
+    fn follower_that_is_up_to_date_has_the_higher_limit() {
         let mut core = follower();
-        assert_eq!(send_log(&mut core, 1), LAST_INDEX);
+        assert_eq!(send_log(&mut core, |previous| previous), LAST_INDEX);
         assert!(!core.is_apply_behind());
+    }
+
+    #[test]
+    fn long_append_of_a_catch_up_is_shortened() {
+        let mut core = follower();
+        let mut message = append(1, LAST_INDEX);
+        message.entries = (1..LAST_INDEX).flat_map(|previous| append(previous, 0).entries).collect();
+        core.step(Input::Message(message));
+        assert_eq!(core.view().last_index, 10);
+    }
+
+    #[test]
+    fn uncommitted_entries_after_a_snapshot_do_not_block_a_catch_up() {
+        let mut core = follower();
+        let mut snapshot = Snapshot::default();
+        let metadata = snapshot.mut_metadata();
+        (metadata.index, metadata.term) = (5, 1);
+        metadata.set_conf_state(ConfState::from((vec![1, 2, 3], vec![])));
+        let mut message = append(0, 0);
+        message.msg_type = MessageType::MsgSnapshot;
+        message.entries.clear();
+        message.set_snapshot(snapshot);
+        core.step(Input::Message(message));
+        for unit in core.drain().persist {
+            core.step(Input::Persisted(unit.number));
+        }
+        apply_up_to(&mut core, 5);
+        assert_eq!(core.view().last_index, 5);
+        assert_eq!(send_log(&mut core, |_| 5), LAST_INDEX);
+        core.step(Input::Message(append(LAST_INDEX, LAST_INDEX + 9)));
+        assert_eq!(core.view().last_index, LAST_INDEX + 1);
     }
 }

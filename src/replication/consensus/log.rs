@@ -248,7 +248,7 @@ pub fn compaction_point(durable_index: LogIndex, keep_entries: u64, bulky_index:
     wanted.min(offered_index.unwrap_or(u64::MAX)).min(durable_index)
 }
 
-pub(super) fn weight(entry: &Entry) -> usize {
+fn weight(entry: &Entry) -> usize {
     entry.data.len() + entry.context.len() + 64
 }
 

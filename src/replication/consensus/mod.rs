@@ -128,8 +128,7 @@ pub struct Consensus {
     /// See [`has_lost_log`](Self::has_lost_log).
     has_lost_log: bool,
     log_size: LogSize,
-    /// See [`limit_backlog`](Self::limit_backlog).
-    max_backlog_bytes: usize,
+    catch_up: backlog::CatchUp,
     effects: Effects,
 }
 
@@ -181,6 +180,7 @@ impl Consensus {
             proposals: Proposals::new(options.id, options.boot),
             reads: Reads::new(options.id, options.boot),
             health: health::Health::new(options.id),
+            catch_up: backlog::CatchUp::new(options.max_unapplied_bytes),
             options,
             node,
             tick: Tick(0),
@@ -202,7 +202,6 @@ impl Consensus {
             refused: BTreeSet::new(),
             has_lost_log: false,
             log_size: image.size,
-            max_backlog_bytes: usize::MAX,
             effects: Effects::default(),
         };
         consensus.note_own_membership();
@@ -416,10 +415,6 @@ impl Consensus {
         self.note_growth();
         self.tick_witnesses();
         self.tick_candidacy();
-        self.trim_cache();
-    }
-
-    fn trim_cache(&mut self) {
         let settled = self.delivery.settled_index();
         let max_bytes = if self.options.witness {
             MAX_WITNESS_CACHED_BYTES
@@ -474,7 +469,7 @@ impl Consensus {
         }
     }
 
-    fn handle_message(&mut self, message: Message) {
+    fn handle_message(&mut self, mut message: Message) {
         if self.has_lost_log {
             return;
         }
@@ -513,6 +508,7 @@ impl Consensus {
         }
         let brings_entries =
             matches!(message.get_msg_type(), MessageType::MsgAppend | MessageType::MsgPropose) && !message.entries.is_empty();
+        self.fit_into_catch_up(&mut message);
         if brings_entries && self.is_apply_behind() {
             return;
         }
@@ -573,10 +569,7 @@ impl Consensus {
     fn handle_applied(&mut self, index: LogIndex, cluster_time_ms: u64, settled: &[u64]) {
         self.delivery.note_applied(index);
         self.advance_apply();
-        // A catch-up applies many megabytes between two ticks.
-        if !self.is_leader() {
-            self.trim_cache();
-        }
+        self.trim_during_catch_up();
         self.clock.note_applied(cluster_time_ms);
         for &seq in settled {
             self.proposals.settle(seq);

@@ -9,7 +9,7 @@
 //!
 //! The channels are unbounded, but their producers are limited. Events are limited by `raft.proposal_queue`, one read batch, the
 //! transport's windows and one unit of work per thread. Log jobs are limited by Raft's uncommitted bytes and in-flight appends. Apply jobs
-//! are limited by [`crate::replication::consensus::Options::max_unapplied_bytes`], and on a follower by its backlog.
+//! are limited by [`crate::replication::consensus::Options::max_unapplied_bytes`].
 
 mod apply;
 mod auth_gate;

@@ -5,7 +5,6 @@
 mod headroom;
 mod system;
 
-use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,22 +24,18 @@ const READ_LIMIT_AFTER: Duration = Duration::from_secs(1);
 /// The time for which the allocator can keep the memory of a large request.
 const RELEASED_AFTER: Duration = Duration::from_secs(3);
 
-/// The copy of the key index and the backlog of a follower each get this fraction of the memory.
-const SHARES: u64 = 16;
-const INDEX_CACHE_BYTES: RangeInclusive<u64> = 8 << 20..=512 << 20;
-const BACKLOG_BYTES: RangeInclusive<u64> = 16 << 20..=128 << 20;
-
-fn share_of(memory: u64, limits: RangeInclusive<u64>) -> u64 {
-    (memory / SHARES).clamp(*limits.start(), *limits.end())
-}
-
-fn own_memory() -> u64 {
+/// Returns the memory of this member.
+pub(super) fn own_limit() -> u64 {
     system::limit(Path::new("/")).map_or(u64::MAX, |limit| limit.memory)
 }
 
-/// Returns what the unapplied entries of a follower can add to the cache of its log.
-pub(super) fn max_backlog_bytes() -> usize {
-    share_of(own_memory(), BACKLOG_BYTES) as usize
+fn index_cache_bytes(memory: u64) -> u64 {
+    (memory / 16).clamp(8 << 20, 512 << 20)
+}
+
+/// Returns the limit of the entries that a catch-up keeps in memory. The transport and the log need several copies of them.
+pub(super) fn catch_up_bytes(memory: u64) -> usize {
+    (memory / 64).clamp(4 << 20, 128 << 20) as usize
 }
 
 fn has_keys_in_memory(config: &Config) -> bool {
@@ -58,7 +53,7 @@ pub(super) fn warn_of_large_quota(config: &Config) {
 
 /// Returns the settings of Raft for the memory of this member.
 pub(super) fn raft_settings(config: &Config) -> RaftConfig {
-    raft_settings_within(config, own_memory())
+    raft_settings_within(config, own_limit())
 }
 
 /// Without counts, a log of small entries takes up to 80 MB more, which a small member needs for its store.
@@ -139,7 +134,7 @@ pub(super) async fn watch(config: Arc<Config>, store: Arc<dyn MemberStore>, shar
         }
         // A failed measurement must not evict the copy. Where none succeeds, the default of the store stays.
         if let Some(limit) = limit {
-            store.limit_index_cache(share_of(limit.memory, INDEX_CACHE_BYTES));
+            store.limit_index_cache(index_cache_bytes(limit.memory));
         }
         let (Some(limit), Some(used)) = (limit, system::used(root)) else {
             // An old verdict must not outlast its measurement.
@@ -215,10 +210,10 @@ mod tests {
     }
 
     #[test]
-    fn index_and_backlog_follow_the_memory() {
-        for (memory, index, backlog) in [(64, 8, 16), (256, 16, 16), (1024, 64, 64), (2048, 128, 128), (65_536, 512, 128)] {
-            assert_eq!(share_of(memory << 20, INDEX_CACHE_BYTES), index << 20);
-            assert_eq!(share_of(memory << 20, BACKLOG_BYTES), backlog << 20);
+    fn index_and_catch_up_follow_the_memory() {
+        for (memory, index, catch_up) in [(64, 8, 4), (256, 16, 4), (1024, 64, 16), (4096, 256, 64), (65_536, 512, 128)] {
+            assert_eq!(index_cache_bytes(memory << 20), index << 20);
+            assert_eq!(catch_up_bytes(memory << 20), catch_up << 20);
         }
     }
 

@@ -12,8 +12,9 @@ pub const MAX_BODY_BYTES: usize = 193 << 20;
 const PORTABLE_COMMAND_BYTES: usize = 36 << 20;
 /// Room for the framing of a command in its entry.
 const FRAMING_BYTES: usize = 1 << 10;
-/// Size above which an append with several entries is split. raft-rs merges the appends of one round without any limit.
-const MAX_APPEND_BYTES: usize = 8 << 20;
+/// Size above which an append with several entries is split. raft-rs merges the appends of one round without any limit, and a
+/// follower needs several times the size of a message to receive it.
+const MAX_APPEND_BYTES: usize = 1 << 20;
 
 /// Returns the feature level at which all members accept a command of this size.
 pub fn level_for_command(bytes: usize) -> u32 {
@@ -61,6 +62,10 @@ mod tests {
     use crate::replication::transport::validate;
 
     fn message(kind: MessageType, mebibytes: &[usize]) -> Message {
+        with_sizes(kind, mebibytes, 1 << 20)
+    }
+
+    fn with_sizes(kind: MessageType, sizes: &[usize], unit_bytes: usize) -> Message {
         let mut message = Message {
             from: 1,
             to: 2,
@@ -71,8 +76,8 @@ mod tests {
             ..Message::default()
         };
         message.set_msg_type(kind);
-        for (index, size) in (8..).zip(mebibytes) {
-            let data = vec![0; size << 20].into();
+        for (index, size) in (8..).zip(sizes) {
+            let data = vec![0; size * unit_bytes].into();
             message.entries.push(Entry {
                 index,
                 term: index,
@@ -85,6 +90,7 @@ mod tests {
 
     #[test]
     fn large_append_is_split_into_valid_appends_with_the_same_entries() {
+        let message = |kind, eighths: &[usize]| with_sizes(kind, eighths, MAX_APPEND_BYTES / 8);
         let whole = message(MessageType::MsgAppend, &[9, 0, 4, 4, 1, 20, 1]);
         let parts: Vec<Message> = split(whole.clone()).collect();
         let shape: Vec<_> = parts.iter().map(|part| (part.index, part.log_term, part.entries.len())).collect();

@@ -155,6 +155,10 @@ impl Writer {
     /// sled reuses a segment only after it has moved each leaf out of it, and it moves one leaf per ten changes. With the changes of the
     /// records alone, its file grows to more than ten times their size. Each deletion therefore adds a change of a separate, tiny tree.
     ///
+    /// That causes most of the writes of a compaction. Three changes per deletion would shrink the file by a third, but nearly double them.
+    /// Appends cost four times their size, because each split rewrites the leaf. Empty entries as in `write_chunks` avoid that, but leave
+    /// each leaf in ten fragments, which halves the speed of lists.
+    ///
     /// The background thread of sled would move leaves too, but it syncs after each segment, and would write after a clean close.
     fn drive_cleaner(&mut self, engine: &Engine, deletions: usize) -> Result<(), StoreError> {
         if deletions == 0 {

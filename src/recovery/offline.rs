@@ -37,7 +37,9 @@ pub(super) fn latest_with_committed_revision(config: &Config, data_dir: &DataDir
     let (found, wal, log) = start::open_offline(config, data_dir)?;
     let mut state = match config.store.backend {
         StoreBackend::Memory => found,
-        StoreBackend::Sled | StoreBackend::RocksDb => copy(&found, Scratch::for_size(scratch, found.reader().logical_bytes())?)?,
+        StoreBackend::Sled => copy(&found, Scratch::for_size(scratch, found.reader().logical_bytes())?)?,
+        // The engine for small copies is sled, which needs more memory than this member did.
+        StoreBackend::RocksDb => copy(&found, Scratch::for_size(scratch, u64::MAX)?)?,
     };
     let mut next = state.applied().index + 1;
     let mut apply_through = |last: u64| -> Result<u64, RecoveryError> {

@@ -200,7 +200,7 @@ configuration! {
         election_ticks: usize, default 20, Integer(2, 1_000);
         /// Maximum number of unacknowledged append messages per follower.
         max_inflight: usize, default 256, Integer(1, 1_024);
-        /// Maximum size of an append message. A larger entry is sent in a separate message.
+        /// Maximum size of an append message. It is sent in parts of 1MiB, and a larger entry in a separate message.
         max_message_bytes: u64, default "1MiB", Size(4 * KIB, 64 * MIB);
         /// Maximum time for which a member with busy processors or a busy log collects concurrent requests in one batch. A single
         /// client never waits. "0s" uses more CPU time under load.

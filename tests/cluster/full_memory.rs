@@ -371,9 +371,9 @@ async fn deletion_that_exceeds_the_memory_of_a_store_on_disk_fails_and_a_smaller
         "{error}"
     );
     assert_eq!(memory_rejections(cluster).await, 1);
-    let output = run(cluster, &["del", "--prefix", "k/00", "--batches", "--timeout", "60s"]);
+    let output = run(cluster, &["del", "--prefix", "k/", "--batches", "--timeout", "60s"]);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    assert!(cluster.all(1, "k/00").await.is_empty());
+    assert!(cluster.all(1, "k/").await.is_empty());
 }
 
 /// Without a quorum, a deletion stays in the log, and can be applied at any time.

@@ -205,15 +205,23 @@ fn options(sizes: Sizes) -> Result<Options, StoreError> {
     // Partition indexes and filters, so that a read loads only one partition.
     blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     blocks.set_partition_filters(true);
+    // The top level stays in memory, and has one key of each partition. With keys of 4 kB, it has a quarter of their bytes.
+    blocks.set_metadata_block_size(16 << 10);
     blocks.set_pin_top_level_index_and_filter(true);
     blocks.set_cache_index_and_filter_blocks(true);
     blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
     blocks.set_format_version(6);
 
     // A file with the end of the index and the newest history would overlap all older history. Files of one table can change their level
-    // without being rewritten. The bindings have no method for this option.
+    // without being rewritten.
     let partitioner = "sst_partitioner_factory={id=SstPartitionerFixedPrefixFactory;length=1}";
-    let mut options = Options::default().get_options_from_string(partitioner).map_err(failed)?;
+    // A compaction keeps the uncompressed index of its output in memory. Between two versions of a key, the index needs that whole key,
+    // so it can be a hundred times as large as the compressed records. It must count toward the size of the file. RocksDB
+    // splits no file of level 0, so a merge within that level can still need more.
+    let size_with_index = "target_file_size_is_upper_bound=true";
+    // The bindings have no methods for these options.
+    let text = format!("{partitioner};{size_with_index}");
+    let mut options = Options::default().get_options_from_string(text).map_err(failed)?;
     options.create_if_missing(true);
     options.set_block_based_table_factory(&blocks);
     // The filters then also serve the scan for the newest version of a key. RocksDB ignores this for a file of an earlier release.

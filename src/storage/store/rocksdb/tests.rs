@@ -106,6 +106,30 @@ fn compaction_gives_each_table_its_own_files() {
     assert_eq!(tags_of_files(&store), [[0; 2], [INDEX_TAG; 2], [Table::Revision as u8; 2]]);
 }
 
+#[test]
+fn index_of_long_keys_with_two_versions_needs_little_memory() {
+    const KEYS: u64 = 10_000;
+    const KEY_BYTES: u64 = 4000;
+    let dir = tempfile::tempdir().unwrap();
+    let store = RocksDbStore::open(dir.path()).unwrap();
+    for version in [1, 2] {
+        let mut batch = WriteBatch::default();
+        for key in 0..KEYS {
+            let key = format!("{key:05}{}{version}", "x".repeat(KEY_BYTES as usize));
+            batch.put(Table::Index, key.into_bytes(), b"v".to_vec());
+        }
+        store.write(batch).and_then(|()| store.sync()).unwrap();
+    }
+    store.db.read().compact_range::<&[u8], &[u8]>(None, None);
+    let files = store.db.read().live_files().unwrap();
+    let index_of_file = files.iter().map(|file| file.num_entries / 2 * KEY_BYTES).max().unwrap();
+    let top_levels = store.property("rocksdb.block-cache-pinned-usage");
+    assert!(
+        index_of_file < 20 << 20 && (1..KEYS * KEY_BYTES / 3).contains(&top_levels),
+        "the index of a file has {index_of_file} bytes, and {top_levels} stay in memory"
+    );
+}
+
 /// Returns the tags of the first and the last key of each file.
 fn tags_of_files(store: &RocksDbStore) -> Vec<[u8; 2]> {
     let files = store.db.read().live_files().unwrap().into_iter();

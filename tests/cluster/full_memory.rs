@@ -317,7 +317,7 @@ async fn large_lists_take_turns_and_fail_only_if_one_exceeds_the_memory() {
             return;
         };
         let (cluster, value) = (&limited.cluster, noise(1_000_000));
-        fill(cluster, 0..50, &value).await;
+        fill(cluster, 0..70, &value).await;
         let _stuck = begin_list(cluster, json!({"sort_target": "VALUE"}), "1H").await;
         let sorted = || list_status(cluster, json!({"sort_target": "VALUE", "keys_only": true}), "1H");
         let get = json!({"request_range": {"key": "ay8=", "range_end": "azA=", "limit": 1, "sort_target": "VALUE"}});
@@ -331,7 +331,7 @@ async fn large_lists_take_turns_and_fail_only_if_one_exceeds_the_memory() {
         assert_eq!(statuses, (vec![200; 8], vec![200; 4]), "{store}");
         assert_eq!(memory_rejections(cluster).await, 0);
 
-        fill(cluster, 50..190, &value).await;
+        fill(cluster, 70..190, &value).await;
         assert_eq!([sorted().await, txn(&read).await, txn(&write).await], [429; 3], "{store}");
         assert_eq!(memory_rejections(cluster).await, 3);
         assert_eq!(cluster.status(1).await["exhausted_limits"][0]["limit"], "memory");
@@ -340,6 +340,18 @@ async fn large_lists_take_turns_and_fail_only_if_one_exceeds_the_memory() {
             200
         );
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sort_by_value_does_not_copy_the_values() {
+    let mut cluster = Cluster::start(Setup::of(1)).await;
+    fill(&cluster, 0..100, &noise(1_000_000)).await;
+    cluster.node(1).forget_peak();
+    let (before, ..) = cluster.node(1).figures();
+    let sorted = json!({"sort_target": "VALUE", "keys_only": true});
+    assert_eq!(list_status(&cluster, sorted, "1H").await, 200);
+    let (_, peak, _) = cluster.node(1).figures();
+    assert!(peak < before + (40 << 20), "from {before} to {peak} bytes");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::counts::Counts;
 use super::key::IndexSpan;
 use super::kv::{self, AsOf, Hit};
-use super::row::{Row, Version, is_compressed, key_value, missing_row, share};
+use super::row::{Version, is_compressed, key_value, missing_row, share};
 use crate::state::error::StateError;
 use crate::state::log::command::{KeySpan, RevisionFilter, SortBy};
 use crate::state::log::outcome::KeyValue;
@@ -74,7 +74,7 @@ pub(in crate::state) struct Choice {
 
 impl Choice {
     fn memory_of(&self, keys: &[(Bytes, Current)]) -> u64 {
-        // A sort by value has the row and a copy of the value.
+        // A sort by value has the row and, if that is compressed, the original value.
         let copies = if self.sort_by == SortBy::Value { 2 } else { 0 };
         keys.iter()
             .map(|(key, current)| CHOSEN_KEY_BYTES + key.len() as u64 + copies * current.version.value_len)
@@ -261,8 +261,8 @@ impl<'a> Keyspace<'a> {
         }
         // Decoding errors are reported later, when the response is built.
         let value = |current: &Current| {
-            let row = current.row.as_deref().and_then(|row| Row::decode(current.version.revision, row));
-            row.and_then(|row| row.value.original().ok()).unwrap_or_default().into_owned()
+            let row = current.row.clone().map(share).unwrap_or_default();
+            key_value(current.version.revision, &row).map(|kv| kv.value).unwrap_or_default()
         };
         if is_descending {
             keys.sort_by_cached_key(|(_, current)| Reverse(value(current)));

@@ -129,7 +129,7 @@ impl StateReader {
         // A sort collects twice its limit before it discards keys.
         let (mut max_keys, mut copies) = (2 * query.limit as u64, 0);
         if std::mem::replace(&mut walk.sort_by, SortBy::Key) == SortBy::Value {
-            // Apply lists the whole range. The sort has the row and a copy of each value.
+            // Apply lists the whole range. The sort has each row, and can need a decompressed copy.
             (max_keys, copies) = (u64::MAX, 2);
             (walk.limit, walk.max_bytes) = (2 * query.limit.max(STEP) + STEP, usize::MAX);
             walk.keys_only = false;

@@ -169,6 +169,11 @@ impl ResponseBudget {
         !totals.waiting.is_empty() || totals.used_bytes() > self.limits().max_bytes / 4 * 3
     }
 
+    #[cfg(test)]
+    pub(crate) fn waiting_count(&self) -> usize {
+        self.totals.lock().waiting.len()
+    }
+
     /// Returns the memory that responses can use to save work.
     pub(crate) fn spare_bytes(&self) -> u64 {
         (self.limits().max_bytes / 2).saturating_sub(self.totals.lock().used_bytes())

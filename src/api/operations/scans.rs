@@ -206,9 +206,11 @@ impl Scans {
         mut read: impl Fn(&StateReader, Admit<'_>) -> Result<P, ReadError> + Send + 'static,
         mut encode: impl FnOnce(P) -> T + Send + 'static,
     ) -> Result<T, FailedRequest> {
-        let (mut admission, mut is_large) = (None, false);
+        let mut admission = None;
+        let mut is_admitted = false;
+        let mut is_large = false;
         loop {
-            let (mut reader, budget, charge) = (reader.clone(), self.budget.clone(), charge.clone());
+            let (mut reader, budget, page_charge) = (reader.clone(), self.budget.clone(), charge.clone());
             let turn = match is_large {
                 // The read gets an additional thread, so that no deletion waits for the queue of the other scans.
                 true => Turn(wait_until(deadline, self.large.wait(true)).await?.ok_or(RequestError::Internal)?),
@@ -216,13 +218,14 @@ impl Scans {
             };
             reader.max_selected_bytes = self.large.read_bytes(is_large, self.cores);
             let attempt = turn.run(move || {
+                let _admission = admission;
                 let mut lacking = None;
                 let page = read(&reader, &mut |bytes| {
                     // The growth of its own page does not make a request wait again.
-                    if admission.is_none() && !budget.has_room(bytes) {
+                    if !is_admitted && !budget.has_room(bytes) {
                         lacking = Some(bytes);
                     }
-                    charge.resize(if lacking.is_none() { bytes } else { 0 });
+                    page_charge.resize(if lacking.is_none() { bytes } else { 0 });
                     lacking.is_none()
                 });
                 match (page.map_err(FailedRequest::from), lacking) {
@@ -238,10 +241,18 @@ impl Scans {
                 Attempt::Encoded(response) => return Ok(response),
                 Attempt::NeedsBudget(bytes, closures) => {
                     admission = Some(self.wait_for_room(bytes, deadline).await?);
+                    is_admitted = true;
+                    // Later responses wait behind an admission, and must not wait for the turn. The charge keeps the memory instead.
+                    if is_large {
+                        charge.resize(bytes);
+                        admission = None;
+                    }
                     closures
                 }
                 Attempt::NeedsTurn(closures) => {
-                    (admission, is_large) = (None, true);
+                    admission = None;
+                    is_admitted = false;
+                    is_large = true;
                     closures
                 }
             };
@@ -260,7 +271,7 @@ mod tests {
     use crate::state::State;
     use crate::state::command::{Body, Command, EntryPayload, KeySpan, MemberRecord, Put, Stamp};
     use crate::state::listing::KeptKeys;
-    use crate::storage::store::MemoryStore;
+    use crate::storage::store::{MemoryStore, StoreError};
 
     fn state_with(keys: u64) -> State {
         let mut state = State::open(Arc::new(MemoryStore::new())).unwrap();
@@ -302,6 +313,39 @@ mod tests {
         scans.threads.forget_permits(usize::MAX);
         let deadline = Some(Instant::now() + Duration::from_secs(30));
         assert!(scans.turn(&reader, Threads::OfRange(&Arc::new(all())), deadline).await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn a_read_that_waits_for_the_turn_leaves_the_queue_of_the_budget() {
+        const BYTES: u64 = 5 << 20;
+        const FREE_BYTES: u64 = 1 << 30;
+        let scans = Scans::new(0, Turns::new());
+        scans.large.free_bytes.store(FREE_BYTES, std::sync::atomic::Ordering::Relaxed);
+        let reader = state_with(1).reader();
+        let read = |reader: &StateReader, admit: Admit<'_>| {
+            if reader.max_selected_bytes < FREE_BYTES {
+                let source = std::io::ErrorKind::OutOfMemory.into();
+                return Err(ReadError::State(StoreError::Io { what: "".into(), source }.into()));
+            }
+            Ok(admit(BYTES))
+        };
+        let slow_response = scans.budget.charge();
+        slow_response.resize(MAX_BUDGET_BYTES);
+        let deadline = Instant::now() + Duration::from_secs(60);
+        let large = scans.page(&reader, Threads::Scans, Some(deadline), read, |is_admitted| is_admitted);
+        let bystander = async {
+            while scans.budget.waiting_count() == 0 {
+                assert!(Instant::now() < deadline, "the read does not wait for the budget");
+                tokio::task::yield_now().await;
+            }
+            let _deletion = scans.large.wait(false).await;
+            drop(slow_response);
+            assert!(scans.wait_for_room(BYTES, Some(deadline)).await.is_ok());
+            scans.budget.spare_bytes()
+        };
+        let (is_admitted, spare_bytes) = tokio::join!(large, bystander);
+        assert!(matches!(is_admitted, Ok(true)));
+        assert_eq!(spare_bytes, MAX_BUDGET_BYTES / 2 - BYTES, "the waiting read is counted");
     }
 
     #[test]

@@ -15,6 +15,7 @@ use std::path::Path;
 use super::read::open_for;
 use super::{SnapshotError, files, fill, io_error};
 use crate::state::level;
+use crate::storage::disk::SpaceWait;
 use crate::storage::linux;
 use crate::storage::store::KvStore;
 
@@ -25,6 +26,11 @@ const MIN_STEP_BYTES: u64 = 4 << 20;
 /// Replaces the contents of the store with a verified file of the snapshot directory, or continues to do so. If the store survives crashes,
 /// the file is no longer a snapshot afterwards.
 pub fn consume(path: &Path, store: &dyn KvStore) -> Result<(), SnapshotError> {
+    consume_with(path, store, &SpaceWait::default())
+}
+
+/// Like [`consume`], with a wait for the space of each record. The store has its own wait.
+pub(crate) fn consume_with(path: &Path, store: &dyn KvStore, space: &SpaceWait) -> Result<(), SnapshotError> {
     let mut reader = open_for(path, "installing the snapshot")?;
     let size = path.metadata().map_err(io_error("reading", path))?.len();
     let (header_bytes, step_bytes) = (reader.meta().bytes, MIN_STEP_BYTES.max(size / STEPS));
@@ -41,7 +47,8 @@ pub fn consume(path: &Path, store: &dyn KvStore) -> Result<(), SnapshotError> {
         let records = reader.next_records()?;
         if position - installed >= step_bytes || (records.is_none() && position > installed) {
             store.sync()?;
-            files::mark_installed(path, position).map_err(io_error("installing", path))?;
+            let marked = space.retry_io(|| files::mark_installed(path, position));
+            marked.map_err(io_error("installing", path))?;
             if let Err(error) = release(path, header_bytes, position) {
                 tracing::debug!(path = %path.display(), %error, "the installed part of the snapshot keeps its disk space");
             }

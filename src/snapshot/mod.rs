@@ -30,7 +30,7 @@ use std::sync::mpsc;
 use std::thread;
 
 pub use consume::consume;
-pub(crate) use consume::is_partly_installed;
+pub(crate) use consume::{consume_with, is_partly_installed};
 pub use error::SnapshotError;
 use error::{corrupt, io_error};
 pub use format::{CHUNK_BYTES, MAGIC, SnapshotMeta};

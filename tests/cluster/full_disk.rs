@@ -6,9 +6,10 @@ use reqwest::Method;
 use serde_json::json;
 
 use crate::engines::{STORES, built, is_sampled};
-use crate::harness::{Cluster, SOON, Setup, eventually};
+use crate::harness::{Cluster, SOON, Setup, copy_dir, eventually};
 use crate::noise::noise;
 use crate::small_disk::SmallDisk;
+use crate::stores::stop;
 
 async fn status_of_put(cluster: &Cluster, key: &str) -> Option<u16> {
     Some(cluster.put(1, key, "v").await.ok()?.as_u16())
@@ -390,6 +391,135 @@ async fn each_store_outlasts_another_program_that_fills_the_disk_during_writes()
         }
         keeps_its_keys_after_a_crash(cluster).await;
     }
+}
+
+async fn start_with_short_logs(store: &'static str) -> Cluster {
+    let setup = Setup::of(3).engines("sled", store).proxied();
+    Cluster::start(setup.set("raft.snapshot_entries=20").set("raft.keep_entries=5")).await
+}
+
+/// Isolates member 1 until it needs a snapshot. Returns the first index that it lacks.
+async fn isolate_beyond_the_log(cluster: &Cluster) -> u64 {
+    cluster.links.isolate(1, &[2, 3]);
+    cluster.leader_of(&[2, 3]).await;
+    // RocksDB installs a snapshot of this size in steps.
+    for n in 0..6 {
+        let status = cluster.put(2, &format!("k/{n}?timeout=60s"), &noise(1 << 20)).await;
+        assert_eq!(status.unwrap(), 201);
+    }
+    let wal = async |id, field: &str| cluster.status(id).await["wal"][field].as_u64().unwrap();
+    let next_index = wal(1, "last_index").await + 1;
+    eventually("the log compaction", 3 * SOON, async || {
+        cluster.put(2, "small", "v").await.ok()?;
+        (wal(2, "first_index").await.min(wal(3, "first_index").await) > next_index).then_some(())
+    })
+    .await;
+    next_index
+}
+
+/// A rename needs space only if its directory must grow, so strace injects the error.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "extended: needs strace and root"]
+async fn renames_of_the_log_and_of_a_received_snapshot_wait_for_space() {
+    let mut cluster = start_with_short_logs("memory").await;
+    isolate_beyond_the_log(&cluster).await;
+    let trace = cluster.dir().join("trace");
+    let mut strace = std::process::Command::new("strace")
+        .args(["-f", "-e", "trace=/^rename", "-e", "inject=/^rename(at)?$:error=ENOSPC:when=1+2"])
+        // The first exchange is a trial.
+        .args([
+            "-e",
+            "inject=renameat2:error=ENOSPC:when=2+2",
+            "-p",
+            &cluster.node(1).pid().to_string(),
+        ])
+        .stderr(std::fs::File::create(&trace).unwrap())
+        .spawn()
+        .expect("strace");
+    let has_line = |parts: &[&str]| {
+        let text = std::fs::read_to_string(&trace).unwrap();
+        text.lines().any(|line| parts.iter().all(|part| line.contains(part)))
+    };
+    eventually("strace", SOON, async || has_line(&["attached"]).then_some(())).await;
+    cluster.links.heal();
+    cluster.same_content(&[1, 2, 3]).await;
+    assert!(has_line(&["incoming"]) && has_line(&["INJECTED"]));
+    eventually("the exchange of a journal half", 3 * SOON, async || {
+        assert_eq!(put_large(&cluster, "k/0", &noise(1 << 20)).await, 204);
+        has_line(&["renameat2", "INJECTED"]).then_some(())
+    })
+    .await;
+    cluster.same_content(&[1, 2, 3]).await;
+    stop(&mut cluster, 1).await;
+    strace.wait().unwrap();
+    cluster.node(1).start();
+    cluster.ready(1).await;
+    cluster.same_content(&[1, 2, 3]).await;
+}
+
+/// Only the store is on the full disk, so that the snapshot still arrives.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn snapshot_installation_outlasts_a_completely_full_disk() {
+    for store in built(&STORES[1..]) {
+        let mut cluster = start_with_short_logs(store).await;
+        let data_dir = cluster.node(1).data_dir.clone();
+        stop(&mut cluster, 1).await;
+        let saved = cluster.dir().join("saved");
+        copy_dir(&data_dir.join("store"), &saved);
+        let Some(disk) = SmallDisk::mount_at(data_dir.join("store"), 128) else {
+            return;
+        };
+        copy_dir(&saved, &data_dir.join("store"));
+        cluster.node(1).start();
+        cluster.ready(1).await;
+        let next_index = isolate_beyond_the_log(&cluster).await;
+
+        disk.fill(0);
+        cluster.links.heal();
+        let snapshot = eventually("the wait for space", SOON, async || {
+            assert!(cluster.node(1).is_running(), "{store}");
+            let (index, path) = metcd::snapshot::files::newest(&data_dir.join("snapshots")).unwrap()?;
+            (index >= next_index && cluster.node(1).log_text().contains("a write waits for space")).then_some(path)
+        })
+        .await;
+        assert_eq!(cluster.get(1, "metrics").await.0, 200, "{store}");
+        // Each link lets a later write of the installation fail once.
+        let mut links = vec![data_dir.join("store/STORE.tmp")];
+        if store == "rocksdb" {
+            links.push(snapshot.with_extension("installed.tmp"));
+        }
+        links.iter().for_each(|link| std::os::unix::fs::symlink("/dev/full", link).unwrap());
+        disk.make_room();
+        cluster.same_content(&[1, 2, 3]).await;
+        assert!(links.iter().all(|link| !link.is_symlink()), "{store}");
+        keeps_its_keys_after_a_crash(cluster).await;
+    }
+}
+
+/// The first entries above 1 KiB need a new file.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn log_creates_a_segment_on_a_completely_full_xfs() {
+    let mut cluster = Cluster::prepare(Setup::of(1)).await;
+    let Some(disk) = SmallDisk::mount_as("xfs", &mut cluster, 320) else {
+        return;
+    };
+    cluster.node(1).start();
+    cluster.ready(1).await;
+    let segments = cluster.node(1).data_dir.join("wal/segments");
+    assert_eq!(segments.read_dir().unwrap().count(), 0);
+    disk.fill(0);
+    let long_key = format!("/{}?timeout=60s", noise(2000));
+    eventually("the segment", SOON, async || {
+        for _ in 0..20 {
+            assert_eq!(cluster.call(Method::DELETE, 1, &long_key, None).await.0, 404);
+        }
+        segments.read_dir().unwrap().next()
+    })
+    .await
+    .unwrap();
+    assert!(cluster.node(1).log_text().contains("a write waits for space"));
+    disk.make_room();
+    keeps_its_keys_after_a_crash(cluster).await;
 }
 
 /// The log holds only current values, so only a snapshot of the remaining values can free it.

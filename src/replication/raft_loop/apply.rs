@@ -18,6 +18,7 @@ use crate::replication::replica::{self, ApplyJob, Fatal};
 use crate::snapshot::{self, files as snapshot_files};
 use crate::state::auth::AccountChange;
 use crate::state::{SnapshotView, StateError, run_length};
+use crate::storage::disk::SpaceWait;
 
 /// Time between two checks whether a pin still delays garbage collection.
 const PIN_INTERVAL: Duration = Duration::from_millis(100);
@@ -190,10 +191,11 @@ impl ApplyThread {
                 let begun = Instant::now();
                 self.shared.metrics.apply_turns.end();
                 self.shared.set_installing(true);
-                let file = snapshot_files::adopt(&file, &self.snapshot_dir, start.index)?;
+                let space = SpaceWait::enabled();
+                let file = space.retry_io(|| snapshot_files::adopt(&file, &self.snapshot_dir, start.index))?;
                 self.applier.state.begin_replacement();
                 // The file was verified on receipt.
-                snapshot::consume(&file, self.shared.store.as_ref())?;
+                snapshot::consume_with(&file, self.shared.store.as_ref(), &space)?;
                 self.applier.state.reload()?;
                 self.shared.set_installing(false);
                 self.shared.metrics.snapshots_installed.observe(begun.elapsed());

@@ -39,7 +39,7 @@ pub fn create_dir_durably(path: &Path) -> io::Result<()> {
 
 /// Syncs a directory, which makes its entries durable.
 pub fn sync_dir(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
+    File::open(path)?.sync_all().map_err(shortage::without_retry)
 }
 
 /// The directory that holds `path`.

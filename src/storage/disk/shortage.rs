@@ -1,6 +1,7 @@
 //! Lets the log and the store outlast a disk that is completely full for a while, for example because of another program.
 //!
-//! A failed write of these two stops the member (rule 5). A write that lacks only space therefore waits. No sync is ever repeated.
+//! A failed write of these two stops the member (rule 5). A write that lacks only space therefore waits. No sync is ever repeated:
+//! an attempt that syncs a file creates that file anew.
 
 use std::fs::File;
 use std::io;
@@ -30,6 +31,13 @@ pub(crate) struct SpaceWait {
 }
 
 impl SpaceWait {
+    /// Returns a wait for work that only a serving member does.
+    pub(crate) fn enabled() -> SpaceWait {
+        SpaceWait {
+            is_enabled: Arc::new(AtomicBool::new(true)),
+        }
+    }
+
     /// `false` also ends a wait in progress.
     pub(crate) fn set_enabled(&self, is_enabled: bool) {
         self.is_enabled.store(is_enabled, Ordering::Relaxed);
@@ -41,7 +49,7 @@ impl SpaceWait {
 
     /// Repeats `attempt` while its error is `is_full`. Returns the last result.
     #[expect(clippy::disallowed_methods, reason = "a bounded wait on the dedicated thread of an engine")]
-    pub(crate) fn retry<E>(&self, mut attempt: impl FnMut() -> Result<(), E>, is_full: impl Fn(&E) -> bool) -> Result<(), E> {
+    pub(crate) fn retry<T, E>(&self, mut attempt: impl FnMut() -> Result<T, E>, is_full: impl Fn(&E) -> bool) -> Result<T, E> {
         let mut result = attempt();
         if result.as_ref().is_err_and(&is_full) && self.is_enabled() {
             tracing::warn!("the disk is completely full, a write waits for space: free disk space");
@@ -56,13 +64,22 @@ impl SpaceWait {
         result
     }
 
+    pub(crate) fn retry_io<T>(&self, attempt: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        self.retry(attempt, is_full)
+    }
+
     pub(crate) fn write_all_at(&self, file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.retry(|| file.write_all_at(bytes, offset), is_full)
+        self.retry_io(|| file.write_all_at(bytes, offset))
     }
 }
 
 fn is_full(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::StorageFull
+}
+
+/// Hides a lack of space from each [`SpaceWait`]. A second sync of a directory could succeed although the first has lost its entries.
+pub(super) fn without_retry(error: io::Error) -> io::Error {
+    if is_full(&error) { io::Error::other(error) } else { error }
 }
 
 /// Disk space after the end of a file of sled, which cannot repeat a failed write.
@@ -104,11 +121,7 @@ impl Reservation {
             }
             linux::allocate_without_growth(file, length, bytes)
         };
-        let result = if self.has_failed {
-            allocate()
-        } else {
-            wait.retry(allocate, is_full)
-        };
+        let result = if self.has_failed { allocate() } else { wait.retry_io(allocate) };
         // A file system that cannot allocate gets the next check after the same growth.
         self.has_failed = result.is_err_and(|error| is_full(&error));
         if !self.has_failed {
@@ -138,6 +151,13 @@ mod tests {
         wait.set_enabled(true);
         assert_eq!(write(&wait, 2, io::ErrorKind::StorageFull), (true, 3));
         assert_eq!(write(&wait, 2, io::ErrorKind::Other), (false, 1));
+    }
+
+    #[test]
+    fn rule_5_failed_sync_of_a_directory_is_not_retried() {
+        let error = without_retry(rustix::io::Errno::NOSPC.into());
+        assert!(error.to_string().contains("No space left"), "{error}");
+        assert_eq!(write(&SpaceWait::enabled(), 2, error.kind()), (false, 1));
     }
 
     #[test]

@@ -132,8 +132,9 @@ impl RocksDbStore {
 
     fn replace_database(&self) -> Result<(), StoreError> {
         let mut batches = self.batches.lock();
-        let next = open_db(&self.files.prepare_next()?, &options(self.sizes)?)?;
-        self.files.switch_to_next()?;
+        let open_next = || open_db(&self.files.prepare_next()?, &options(self.sizes)?);
+        let next = self.space.retry(open_next, StoreError::is_disk_full)?;
+        self.space.retry(|| self.files.switch_to_next(), StoreError::is_disk_full)?;
         // A manual compaction would keep the lock until its end.
         self.db.read().cancel_all_background_work(false);
         let mut db = self.db.write();

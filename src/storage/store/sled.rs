@@ -33,7 +33,7 @@ use std::{
     },
 };
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 
 use self::entry::{CHUNK_BYTES, seal, unseal};
 use self::escape::{escape, unescape};
@@ -130,14 +130,19 @@ impl SledStore {
         }
     }
 
-    /// Makes the complete next generation the current one.
-    fn switch_to(&self, mut next: Engine, engine: &mut Engine) -> Result<(), StoreError> {
-        self.files.switch_to_next()?;
-        next.space = engine.space.clone();
+    /// Makes the complete next generation the current one. Readers wait until the result is dropped.
+    fn switch_to(&self, mut next: Engine) -> Result<RwLockWriteGuard<'_, Engine>, StoreError> {
+        next.space = self.engine.read().space.clone();
+        // The task that deletes the reserve file also measures the store, so a wait for space must not keep the lock.
+        let switch = || {
+            let engine = self.engine.write();
+            self.files.switch_to_next().map(|()| engine)
+        };
+        let mut engine = next.space.retry(switch, StoreError::is_disk_full)?;
         *engine = next;
         self.has_failed_read.store(false, Ordering::Relaxed);
         self.failed_percent.store(u64::MAX, Ordering::Relaxed);
-        Ok(())
+        Ok(engine)
     }
 
     fn measure_blobs(&self) {
@@ -419,15 +424,21 @@ impl KvStore for SledStore {
     fn clear(&self) -> Result<(), StoreError> {
         let mut writer = self.writer.lock();
         writer.check_open()?;
-        let mut engine = self.engine.write();
-        let dir = self.files.prepare_next()?;
-        let next = Engine::open(&dir, self.cache_bytes)?;
-        next.sync(&dir)?;
-        self.switch_to(next, &mut engine)?;
+        let space = self.engine.read().space.clone();
+        let open_next = || {
+            let dir = self.files.prepare_next()?;
+            let next = Engine::open(&dir, self.cache_bytes)?;
+            next.sync(&dir).map(|()| next)
+        };
+        let engine = self.switch_to(space.retry(open_next, StoreError::is_disk_full)?)?;
         self.buffer.write().clear();
+        drop(engine);
         *writer = Writer::new(0);
         self.files.remove_other_generations()?;
         self.measure_blobs();
+        if space.is_enabled() {
+            writer.reserve(&self.engine.read());
+        }
         Ok(())
     }
 

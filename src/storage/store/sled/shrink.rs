@@ -53,7 +53,7 @@ impl SledStore {
         let next = self.files.prepare_next();
         match next.and_then(|dir| self.engine.read().copy_to(&dir, self.cache_bytes, &check)) {
             Ok(copy) => {
-                let switched = self.switch_to(copy, &mut self.engine.write());
+                let switched = self.switch_to(copy).map(drop);
                 // It is unknown which generation the next start finds, so both must stay.
                 switched.map_err(|error| StoreError::Engine(error.to_string()))?;
                 self.files.remove_other_generations()?;

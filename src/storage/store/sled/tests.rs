@@ -346,3 +346,13 @@ fn failed_copy_is_repeated_only_with_a_better_chance() {
     assert!(!is_copied(&[100]));
     assert!(is_copied(&[200, 200]));
 }
+
+#[test]
+#[ignore = "extended: needs a file system with fallocate"]
+fn new_generation_of_a_serving_store_reserves_disk_space() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    store.begin_service();
+    store.clear().unwrap();
+    assert!(store.bytes() >= 8 << 20, "{} bytes", store.bytes());
+}

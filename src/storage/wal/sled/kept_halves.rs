@@ -25,7 +25,7 @@ use super::{
     options::{Options, SMALL_BYTES},
     segments::{RecordLocation, SPARE_EXTENSION, Segments},
 };
-use crate::storage::disk::{self, Exchanger};
+use crate::storage::disk::{self, Exchanger, SpaceWait};
 
 /// Smallest average of large records per unit. Each sync of a new file also writes metadata, which costs more than the copy of a small unit.
 const MIN_UNIT_BYTES: u64 = 32 * 1024;
@@ -164,11 +164,14 @@ impl KeptHalves {
         let Some(newest) = half.newest else { return Ok(()) };
         let path = self.segments.path(half.segment);
         journal.check_older().map_err(io_error("keep", journal.older_path()))?;
-        fs::rename(&half.spare.name.0, &path).map_err(io_error("rename a spare file to", &path))?;
+        let space = self.segments.space();
+        let renamed = space.retry_io(|| fs::rename(&half.spare.name.0, &path));
+        renamed.map_err(io_error("rename a spare file to", &path))?;
         let is_exchanged = match self.exchange {
             // An exchange would move a link instead of its target.
             Exchange::Works(exchanger) if !journal.older_path().is_symlink() => {
-                exchange(exchanger, journal.older_path(), &half.spare.file, &path).map_err(io_error("move a journal half to", &path))?
+                let exchanged = exchange(exchanger, journal.older_path(), &half.spare.file, &path, space);
+                exchanged.map_err(io_error("move a journal half to", &path))?
             }
             Exchange::Works(_) | Exchange::Untried | Exchange::Unavailable => false,
         };
@@ -184,10 +187,11 @@ impl KeptHalves {
 }
 
 /// The spare file and its name become durable first, so that no power failure leaves the journal without a half.
-fn exchange(exchanger: Exchanger, half: &Path, spare: &File, segment: &Path) -> io::Result<bool> {
+fn exchange(exchanger: Exchanger, half: &Path, spare: &File, segment: &Path, space: &SpaceWait) -> io::Result<bool> {
     spare.sync_all()?;
     disk::sync_dir(disk::parent_of(segment))?;
-    exchanger.exchange(half, segment)
+    // Only the exchange itself reports a lack of space, so no retry undoes it.
+    space.retry_io(|| exchanger.exchange(half, segment))
 }
 
 /// Avoids `io::copy`, which makes both files share their blocks on XFS. Each write to the half would then need a new block.

@@ -202,12 +202,15 @@ impl Segments {
     /// Creates the next segment.
     fn begin(&self) -> Result<Current, WalError> {
         let number = self.take_number()?;
-        let mut state = self.0.state.lock();
         let path = self.path(number);
-        let opened = OpenOptions::new().read(true).write(true).create_new(true).open(&path);
-        let file = Arc::new(opened.map_err(io_error("create", &path))?);
-        state.newest.insert(number, 0);
-        drop(state);
+        // XFS needs free space even for an empty file.
+        let created = self.0.space.retry_io(|| {
+            let mut state = self.0.state.lock();
+            let file = OpenOptions::new().read(true).write(true).create_new(true).open(&path)?;
+            state.newest.insert(number, 0);
+            Ok(file)
+        });
+        let file = Arc::new(created.map_err(io_error("create", &path))?);
         if self.0.sync {
             sync_dir(&self.0.dir)?;
         }

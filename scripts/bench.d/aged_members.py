@@ -9,6 +9,7 @@ import argparse
 import os
 import random
 import shutil
+import signal
 import subprocess
 import tempfile
 import time
@@ -111,6 +112,14 @@ class Run:
         self.end_service()
         self.keys.age(1, 48)
         self.start("the catch-up from the log")
+        # A member that was only paused has clients, and collects its garbage by other rules.
+        self.cluster.processes[0].send_signal(signal.SIGSTOP)
+        try:
+            self.keys.age(1, 48)
+        finally:
+            self.cluster.processes[0].send_signal(signal.SIGCONT)
+        self.keys.verify()
+        self.check_start("the catch-up after a pause", self.cluster.peak.mib)
 
     def catch_up_from_snapshot(self) -> None:
         cluster = self.cluster

@@ -39,8 +39,8 @@ pub(super) async fn reserve(node: &Node, scans: &Scans, context: &Context<'_>, b
     let shared = node.shared();
     let selected = reserve_for_gets(node.reader(), scans, context, body).await?;
     let memory = shared.quota.memory();
-    let Some(free) = memory.for_commands else { return Ok(None) };
-    let bytes = selected + measure_deletions(node, body).await?;
+    let Some(mut free) = memory.for_commands else { return Ok(None) };
+    let mut bytes = selected + measure_deletions(node, body).await?;
     if memory.is_critical && bytes > free {
         return Err(no_memory(shared, selected));
     }
@@ -50,19 +50,30 @@ pub(super) async fn reserve(node: &Node, scans: &Scans, context: &Context<'_>, b
     if let Some(permit) = shared.quota.turns.try_small_command(bytes, free) {
         return Ok(Some(hold_until_settled(node.clone(), permit)));
     }
-    let turn = Box::pin(context.in_queue(wait_for_turn(shared, context, selected > 0))).await?;
-    // The earlier commands may have deleted the keys, or used the memory.
-    if selected + measure_deletions(node, body).await? > shared.quota.memory().for_commands.unwrap_or(u64::MAX) {
-        return Err(no_memory(shared, selected));
+    loop {
+        let wait = shared.quota.turns.wait_as_command(bytes, free, selected > 0);
+        let permit = Box::pin(context.in_queue(wait_while_available(shared, context, wait))).await?;
+        // The earlier commands may have deleted the keys, or used the memory.
+        bytes = selected + measure_deletions(node, body).await?;
+        free = shared.quota.memory().for_commands.unwrap_or(u64::MAX);
+        if bytes > free {
+            return Err(no_memory(shared, selected));
+        }
+        if shared.quota.turns.covers(&permit, bytes, free) {
+            return Ok(Some(hold_until_settled(node.clone(), permit)));
+        }
     }
-    Ok(Some(hold_until_settled(node.clone(), turn)))
 }
 
-async fn wait_for_turn(shared: &NodeShared, context: &Context<'_>, is_read: bool) -> Result<OwnedSemaphorePermit, FailedRequest> {
+async fn wait_while_available<T>(
+    shared: &NodeShared,
+    context: &Context<'_>,
+    wait: impl Future<Output = Option<T>>,
+) -> Result<T, FailedRequest> {
     // The default timeout ends the wait only if the cluster is unavailable.
     let unavailable = sleep_until(context.extended_deadline()).then(|()| shared.cut_off());
     tokio::select! {
-        turn = wait_until(context.queue_deadline(), shared.quota.turns.wait(is_read)) => Ok(turn?.ok_or(RequestError::Internal)?),
+        permit = wait_until(context.queue_deadline(), wait) => Ok(permit?.ok_or(RequestError::Internal)?),
         cause = unavailable => Err(cause.into()),
     }
 }

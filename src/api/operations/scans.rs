@@ -25,6 +25,7 @@ const MAX_BUDGET_BYTES: u64 = 256 << 20;
 const FEW_KEYS: u64 = 256;
 /// A scan of this many keys costs about as much as a chunk.
 const SOME_KEYS: u64 = 10_000;
+const SHORT_THREADS_PER_CORE: usize = 4;
 
 /// Runs a potentially large read on the blocking thread pool.
 pub(super) async fn blocking<T: Send + 'static>(
@@ -102,7 +103,8 @@ pub(super) struct Scans {
     chunk_threads: Arc<Semaphore>,
     /// For scans that visit any number of keys for a small result. They can take minutes.
     survey_threads: Arc<Semaphore>,
-    cores: usize,
+    /// The threads of the three pools on which a read can select keys.
+    reading_threads: usize,
     large: Arc<Turns>,
     pub(super) budget: Arc<ResponseBudget>,
 }
@@ -110,17 +112,21 @@ pub(super) struct Scans {
 impl Scans {
     pub(super) fn new(max_store_bytes: u64, large: Arc<Turns>) -> Scans {
         let cores = std::thread::available_parallelism().map_or(1, usize::from).max(2);
+        Scans::with_cores(cores, max_store_bytes, large)
+    }
+
+    fn with_cores(cores: usize, max_store_bytes: u64, large: Arc<Turns>) -> Scans {
         let max_bytes = match max_store_bytes {
             0 => MAX_BUDGET_BYTES,
             bytes => (bytes / STORE_FRACTION).clamp(MIN_BUDGET_BYTES, MAX_BUDGET_BYTES),
         };
         Scans {
             threads: Arc::new(Semaphore::new(cores)),
-            short_threads: Arc::new(Semaphore::new(4 * cores)),
+            short_threads: Arc::new(Semaphore::new(SHORT_THREADS_PER_CORE * cores)),
             chunk_threads: Arc::new(Semaphore::new(cores)),
             survey_threads: Arc::new(Semaphore::new(cores)),
             budget: ResponseBudget::new(max_bytes, large.free_bytes.clone()),
-            cores,
+            reading_threads: (SHORT_THREADS_PER_CORE + 2) * cores,
             large,
         }
     }
@@ -216,7 +222,7 @@ impl Scans {
                 true => Turn(wait_until(deadline, self.large.wait(true)).await?.ok_or(RequestError::Internal)?),
                 false => self.turn(&reader, threads, deadline).await?,
             };
-            reader.max_selected_bytes = self.large.read_bytes(is_large, self.cores);
+            reader.max_selected_bytes = self.large.read_bytes(is_large, self.reading_threads);
             let attempt = turn.run(move || {
                 let _admission = admission;
                 let mut lacking = None;
@@ -242,7 +248,8 @@ impl Scans {
                 Attempt::NeedsBudget(bytes, closures) => {
                     admission = Some(self.wait_for_room(bytes, deadline).await?);
                     is_admitted = true;
-                    // Later responses wait behind an admission, and must not wait for the turn. The charge keeps the memory instead.
+                    // Later responses wait behind an admission, and must not wait for the turn. The charge keeps the memory instead,
+                    // so it delays only the responses that do not fit beside it.
                     if is_large {
                         charge.resize(bytes);
                         admission = None;
@@ -313,6 +320,21 @@ mod tests {
         scans.threads.forget_permits(usize::MAX);
         let deadline = Some(Instant::now() + Duration::from_secs(30));
         assert!(scans.turn(&reader, Threads::OfRange(&Arc::new(all())), deadline).await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn reads_without_the_turn_fit_into_the_free_memory_together() {
+        const FREE_BYTES: u64 = 1 << 30;
+        let reader = state_with(1).reader();
+        for cores in [2, 8, 64] {
+            let scans = Scans::with_cores(cores, 0, Turns::new());
+            scans.large.free_bytes.store(FREE_BYTES, std::sync::atomic::Ordering::Relaxed);
+            let limit = |reader: &StateReader, _: Admit<'_>| Ok(reader.max_selected_bytes);
+            let bytes = scans.page(&reader, Threads::Short, None, limit, |bytes| bytes).await.ok().unwrap();
+            let pools = [&scans.threads, &scans.short_threads, &scans.chunk_threads];
+            let threads: usize = pools.iter().map(|pool| pool.available_permits()).sum();
+            assert!(threads as u64 * bytes <= FREE_BYTES, "{threads} reads of {bytes} bytes");
+        }
     }
 
     #[tokio::test]

@@ -35,17 +35,30 @@ impl Turns {
 
     /// Returns the memory of a read with the turn, or of each of `threads` reads without it.
     pub(crate) fn read_bytes(&self, has_turn: bool, threads: usize) -> u64 {
-        let fraction = if has_turn { 1 } else { SMALL_FRACTION.max(2 * threads as u64) };
+        let fraction = if has_turn { 1 } else { SMALL_FRACTION.max(threads as u64) };
         (self.free_bytes.load(Ordering::Relaxed) / fraction).max(SMALL_READ_BYTES)
     }
 
-    /// Returns `None` if a command needs the turn.
+    /// Returns `None` if a command needs the turn, or must wait for other small commands.
     pub(crate) fn try_small_command(&self, bytes: u64, free_bytes: u64) -> Option<OwnedSemaphorePermit> {
-        if bytes >= free_bytes / SMALL_FRACTION {
-            return None;
+        self.small_commands
+            .clone()
+            .try_acquire_many_owned(parts_if_small(bytes, free_bytes)?)
+            .ok()
+    }
+
+    /// A small command waits only for other small commands.
+    pub(crate) async fn wait_as_command(&self, bytes: u64, free_bytes: u64, is_read: bool) -> Option<OwnedSemaphorePermit> {
+        match parts_if_small(bytes, free_bytes) {
+            Some(parts) => self.small_commands.clone().acquire_many_owned(parts).await.ok(),
+            None => self.wait(is_read).await,
         }
-        let parts = (bytes * PARTS).div_ceil(free_bytes);
-        self.small_commands.clone().try_acquire_many_owned(parts as u32).ok()
+    }
+
+    /// Returns whether a permit of [`wait_as_command`](Self::wait_as_command) still suffices. Small changes cause no second wait.
+    pub(crate) fn covers(&self, permit: &OwnedSemaphorePermit, bytes: u64, free_bytes: u64) -> bool {
+        let is_turn = Arc::ptr_eq(permit.semaphore(), &self.turn);
+        is_turn || parts_if_small(bytes, free_bytes).is_some_and(|parts| parts as usize <= 2 * permit.num_permits())
     }
 
     pub(crate) async fn wait(&self, is_read: bool) -> Option<OwnedSemaphorePermit> {
@@ -56,6 +69,13 @@ impl Turns {
     pub(crate) fn is_taken(&self) -> bool {
         self.turn.available_permits() == 0
     }
+}
+
+fn parts_if_small(bytes: u64, free_bytes: u64) -> Option<u32> {
+    if bytes >= free_bytes / SMALL_FRACTION {
+        return None;
+    }
+    Some((bytes * PARTS).div_ceil(free_bytes) as u32)
 }
 
 #[cfg(test)]
@@ -101,5 +121,20 @@ mod tests {
         assert!(turns.try_small_command(1, 0).is_none());
         let admitted = Vec::from_iter(std::iter::from_fn(|| turns.try_small_command(1 << 20, free_bytes)));
         assert_eq!(admitted.len(), 256);
+        let mut next = Box::pin(turns.wait_as_command(1 << 20, free_bytes, false));
+        assert!((&mut next).now_or_never().is_none());
+        drop(admitted);
+        assert!(next.now_or_never().flatten().is_some(), "it needs no turn");
+        assert!(turns.wait_as_command(free_bytes / 16, free_bytes, false).now_or_never().is_none());
+    }
+
+    #[test]
+    fn share_of_a_small_command_does_not_cover_its_growth() {
+        let (turns, free_bytes) = (Turns::new(), 1 << 30);
+        let share = turns.try_small_command(1 << 20, free_bytes).unwrap();
+        assert!(turns.covers(&share, 1 << 20, free_bytes / 4 * 3));
+        assert!(!turns.covers(&share, 1 << 20, free_bytes / 3) && !turns.covers(&share, 3 << 20, free_bytes));
+        let turn = turns.wait(false).now_or_never().flatten().unwrap();
+        assert!(turns.covers(&turn, free_bytes, free_bytes));
     }
 }

@@ -457,6 +457,25 @@ async fn renames_of_the_log_and_of_a_received_snapshot_wait_for_space() {
     cluster.same_content(&[1, 2, 3]).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "extended: needs strace and root"]
+async fn rule_5_installation_does_not_wait_for_space_after_a_failed_sync_of_its_directory() {
+    let mut cluster = start_with_short_logs("memory").await;
+    isolate_beyond_the_log(&cluster).await;
+    let trace = cluster.dir().join("trace");
+    let mut strace = cluster.node(1).trace_thread("apply", "fsync", "error=ENOSPC:when=1", &trace).await;
+    cluster.links.heal();
+    assert!(!cluster.node(1).ended(SOON).await.success());
+    strace.wait().unwrap();
+    let log = cluster.node(1).log_text();
+    assert!(log.contains("No space left") && !log.contains("waits for space"), "{log}");
+    let calls = std::fs::read_to_string(&trace).unwrap();
+    assert_eq!(calls.matches("fsync(").count(), 1, "{calls}");
+    cluster.node(1).start();
+    cluster.ready(1).await;
+    cluster.same_content(&[1, 2, 3]).await;
+}
+
 /// Only the store is on the full disk, so that the snapshot still arrives.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_installation_outlasts_a_completely_full_disk() {

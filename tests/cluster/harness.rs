@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{File, OpenOptions};
 use std::path::{Path, PathBuf};
-use std::process::{ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
@@ -181,6 +181,23 @@ impl Node {
 
     pub fn pid(&self) -> u32 {
         self.child.as_ref().map(|child| child.0.id()).expect("the member was started")
+    }
+
+    /// Injects a fault of strace into some system calls of one thread, and writes these calls to `trace`.
+    pub async fn trace_thread(&self, name: &str, calls: &str, fault: &str, trace: &Path) -> Child {
+        let mut threads = std::fs::read_dir(format!("/proc/{}/task", self.pid())).unwrap().flatten();
+        let thread = threads.find(|thread| std::fs::read_to_string(thread.path().join("comm")).is_ok_and(|found| found.trim() == name));
+        let strace = Command::new("strace")
+            .args(["-e", &format!("trace={calls}"), "-e", &format!("inject={calls}:{fault}"), "-p"])
+            .arg(thread.expect(name).file_name())
+            .stderr(std::fs::File::create(trace).unwrap())
+            .spawn()
+            .expect("strace");
+        eventually("strace", SOON, async || {
+            std::fs::read_to_string(trace).unwrap().contains("attached").then_some(())
+        })
+        .await;
+        strace
     }
 
     pub fn log_text(&self) -> String {

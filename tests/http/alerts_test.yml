@@ -84,3 +84,17 @@ tests:
               summary: "the store of a has exceeded 80 % of limits.max_store_bytes in the last 15 minutes"
               description: "At the limit, writes fail with 507. Reduce history.retain, delete keys or increase the limit on every member."
       - { eval_time: 31m, alertname: MetcdStoreNearLimit, exp_alerts: [] }
+  - name: a disk is too small for a snapshot, first briefly and then for minutes
+    interval: 1m
+    input_series:
+      - { series: 'metcd_disk_too_small{job="metcd",instance="a"}', values: "1 0 1x6 0" }
+    alert_rule_test:
+      - { eval_time: 30s, alertname: MetcdDiskTooSmall, exp_alerts: [] }
+      - eval_time: 8m
+        alertname: MetcdDiskTooSmall
+        exp_alerts:
+          - exp_labels: { job: metcd, instance: a, severity: warning }
+            exp_annotations:
+              summary: "the disk of a is too small for a snapshot of the keys"
+              description: "The log will fill the disk. Enlarge the disk, or delete keys and compact the history."
+      - { eval_time: 9m30s, alertname: MetcdDiskTooSmall, exp_alerts: [] }

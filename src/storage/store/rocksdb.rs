@@ -456,7 +456,8 @@ impl MemberStore for RocksDbStore {
 fn failed(error: rocksdb::Error) -> StoreError {
     if error.kind() == rocksdb::ErrorKind::Corruption {
         StoreError::Corrupt(format!("rocksdb: {error}"))
-    // The bindings have no code for this cause. The text is a constant of RocksDB.
+    // The bindings have no code for this cause. The text is a constant of RocksDB. It can also come from the sync of a directory, but
+    // each further attempt creates its files anew, and so relies on no entry of the failed sync (rule 5).
     } else if error.as_ref().contains("No space left on device") {
         StoreError::Io {
             what: "rocksdb".into(),

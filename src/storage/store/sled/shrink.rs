@@ -68,7 +68,7 @@ impl SledStore {
                 if error.is_disk_full() {
                     return Err(error);
                 }
-                tracing::warn!(%error, "cannot shrink the file of the sled store, which keeps the space of deleted keys");
+                tracing::warn!(%error, "cannot shrink the file of the sled store, which keeps the space of deleted keys: if the copy has timed out, delete more keys or enlarge the disk");
                 Ok(())
             }
         }

@@ -34,6 +34,8 @@ TOLERANCE_MIB = 32
 SLOW_SYNC_S = 0.01
 # Long enough for a snapshot to arrive during a checkpoint.
 STALL_S = 8
+# Long enough for a snapshot file to take as long as a catch-up.
+SNAPSHOT_SYNC_S = 0.05
 
 
 @dataclass
@@ -111,6 +113,9 @@ class Run:
     def catch_up_from_log(self) -> None:
         self.end_service()
         self.keys.age(1, 48)
+        # The member begins a snapshot early, which retains all history that is compacted meanwhile.
+        self.cluster.own_settings = ["raft.snapshot_entries=50"]
+        self.cluster.disk.impair(SNAPSHOT_SYNC_S, f"{self.cluster.data_dir}/snapshots/*")
         self.start("the catch-up from the log")
         # A member that was only paused has clients, and collects its garbage by other rules.
         self.cluster.processes[0].send_signal(signal.SIGSTOP)
@@ -120,6 +125,8 @@ class Run:
             self.cluster.processes[0].send_signal(signal.SIGCONT)
         self.keys.verify()
         self.check_start("the catch-up after a pause", self.cluster.peak.mib)
+        self.cluster.disk.cure()
+        self.cluster.own_settings = []
 
     def catch_up_from_snapshot(self) -> None:
         cluster = self.cluster

@@ -563,6 +563,47 @@ async fn history_of_a_slow_list_stops_no_write() {
     }
 }
 
+/// strace keeps the snapshot in its first sync. The seeds of `heavy-writes` check the memory.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "extended: needs strace and root"]
+async fn catch_up_waits_for_a_snapshot_but_outlasts_one_that_hangs() {
+    const WAIT: &str = "the catch-up is slower";
+    let setup = Setup::of(3).proxied().set("raft.snapshot_entries=100");
+    let Some(mut limited) = start_as(setup, 256).await else { return };
+    let cluster = &mut limited.cluster;
+    cluster.have_lead(1, 2).await;
+    let trace = cluster.dir().join("trace");
+    let mut strace = cluster
+        .node(1)
+        .trace_thread("checkpoints", "fsync,fdatasync", "delay_enter=900s", &trace)
+        .await;
+    eventually("the snapshot", 3 * SOON, async || {
+        cluster.put(2, "small", "v").await.ok()?;
+        fs::read_to_string(&trace).unwrap().contains("sync(").then_some(())
+    })
+    .await;
+    let value = noise(1 << 20);
+    let overwrite = async |cluster: &Cluster, mebibytes| {
+        for _ in 0..mebibytes {
+            assert!(cluster.put(2, "k?timeout=60s", &value).await.unwrap().is_success());
+            let compact = json!({"revision": cluster.status(2).await["revision"]});
+            assert_eq!(cluster.call(Method::POST, 2, "/v1/compact?timeout=60s", Some(compact)).await.0, 200);
+        }
+    };
+    cluster.links.isolate(1, &[2, 3]);
+    overwrite(cluster, 44).await;
+    cluster.links.heal();
+    let revision = cluster.status(2).await["revision"].clone();
+    eventually("the catch-up", 4 * SOON, async || {
+        (cluster.status(1).await["revision"] == revision).then_some(())
+    })
+    .await;
+    assert_eq!(cluster.node(1).log_text().matches(WAIT).count(), 1);
+    strace.kill().unwrap();
+    strace.wait().unwrap();
+    cluster.same_content(&[1, 2, 3]).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn change_to_a_memory_store_that_does_not_fit_keeps_the_old_store() {
     let store = built(&STORES).last().unwrap();

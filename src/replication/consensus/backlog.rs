@@ -1,17 +1,20 @@
 //! The limits of the entries that wait in memory for the log and the state machine.
 //!
 //! A catch-up delivers entries faster than a member stores them, so it has a lower limit. A commit waits for those entries only if the
-//! quorum needs this member. A follower that is up to date keeps the higher limit, because each dropped append would delay writes.
+//! quorum needs this member. A follower that gets an entry before its commit keeps the higher limit, because each dropped append would
+//! delay writes.
 
 use raft::eraftpb::{Entry, Message, MessageType};
 
-use super::{Consensus, MAX_CACHED_BYTES};
+use super::{Consensus, LogIndex, MAX_CACHED_BYTES, Stall};
 
 #[derive(Debug)]
 pub(super) struct CatchUp {
     max_bytes: usize,
     /// Whether the last append began with an entry that was committed without this member.
     is_active: bool,
+    /// The commit index of the leader at that append.
+    commit_index: LogIndex,
 }
 
 impl CatchUp {
@@ -19,6 +22,7 @@ impl CatchUp {
         CatchUp {
             max_bytes,
             is_active: false,
+            commit_index: 0,
         }
     }
 }
@@ -35,7 +39,9 @@ impl Consensus {
         let Some(first) = message.entries.first().filter(|_| is_append) else {
             return;
         };
-        self.catch_up.is_active = first.index <= message.commit;
+        // After a short pause, the appends from the leader's queue have old commit indexes. Its heartbeats overtake them.
+        self.catch_up.commit_index = message.commit.max(self.health.commit_index_of(message.from));
+        self.catch_up.is_active = first.index <= self.catch_up.commit_index;
         self.trim_during_catch_up();
         if !self.is_catching_up() {
             return;
@@ -69,6 +75,15 @@ impl Consensus {
             || (self.is_catching_up() && can_shrink && self.backlog_bytes() > self.catch_up.max_bytes)
     }
 
+    /// Whether this member still lacks committed entries, and can take its time with them.
+    pub(crate) fn can_delay_catch_up(&self) -> bool {
+        // The cluster may need this member for its quorum.
+        if !self.is_led() || self.health().stall == Some(Stall::Commit) {
+            return false;
+        }
+        self.is_catching_up() && self.node.raft.raft_log.last_index() < self.catch_up.commit_index
+    }
+
     fn is_catching_up(&self) -> bool {
         self.catch_up.is_active && !self.is_leader()
     }
@@ -83,7 +98,7 @@ impl Consensus {
 mod tests {
     use raft::eraftpb::{ConfState, HardState, Snapshot};
 
-    use super::super::{Input, LogImage, Options};
+    use super::super::{Input, LogImage, Options, Vitals};
     use super::*;
     use crate::state::LogPosition;
     use crate::storage::wal::{LogStart, Recovered};
@@ -192,6 +207,46 @@ mod tests {
         let mut core = follower();
         assert_eq!(send_log(&mut core, |previous| previous), LAST_INDEX);
         assert!(!core.is_apply_behind());
+    }
+
+    /// Sends a heartbeat of a leader that has committed all entries.
+    fn send_heartbeat(core: &mut Consensus, is_blocked: bool) {
+        let mut heartbeat = append(0, 1);
+        heartbeat.msg_type = MessageType::MsgHeartbeat;
+        heartbeat.entries.clear();
+        heartbeat.index = LAST_INDEX;
+        heartbeat.reject = is_blocked;
+        core.step(Input::Message(heartbeat));
+        core.check_health(50, &Vitals::default(), &[]);
+    }
+
+    #[test]
+    fn heartbeat_reveals_that_queued_appends_belong_to_a_catch_up() {
+        let mut core = follower();
+        send_heartbeat(&mut core, false);
+        let mut last_index = 1;
+        while last_index < LAST_INDEX {
+            let received = send_log(&mut core, |previous| previous);
+            assert!(
+                received > last_index && core.cached_bytes() < 11 * MIB,
+                "{last_index} to {received}"
+            );
+            assert_eq!(core.can_delay_catch_up(), received < LAST_INDEX);
+            last_index = received;
+            apply_up_to(&mut core, last_index - 1);
+        }
+    }
+
+    #[test]
+    fn catch_up_is_not_delayed_if_the_cluster_can_need_this_member() {
+        let mut core = follower();
+        send_log(&mut core, |_| LAST_INDEX);
+        for is_blocked in [false, true, false] {
+            send_heartbeat(&mut core, is_blocked);
+            assert_eq!(core.can_delay_catch_up(), !is_blocked);
+        }
+        (0..40).for_each(|_| core.step(Input::Tick));
+        assert!(!core.can_delay_catch_up(), "the leader is silent");
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -22,6 +23,11 @@ use crate::storage::disk::SpaceWait;
 
 /// Time between two checks whether a pin still delays garbage collection.
 const PIN_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Time between two checks whether a snapshot still delays a catch-up.
+const SNAPSHOT_INTERVAL: Duration = Duration::from_millis(10);
+/// The longest delay of one batch. A snapshot that hangs must neither stop the catch-up nor make the member count as stalled.
+const MAX_SNAPSHOT_WAIT: Duration = Duration::from_secs(1);
 
 /// Work items, executed in order.
 pub(super) enum ApplyWork {
@@ -63,6 +69,7 @@ pub(super) fn spawn(
         garbage: true,
         pacer: GarbagePacer::new(Instant::now()),
         saved_time: SavedTime::default(),
+        has_logged_wait: false,
     };
     std::thread::Builder::new().name("apply".into()).spawn(move || thread.run(&work))
 }
@@ -75,6 +82,8 @@ struct ApplyThread {
     garbage: bool,
     pacer: GarbagePacer,
     saved_time: SavedTime,
+    /// Whether the log has reported that the snapshot in progress delays a catch-up.
+    has_logged_wait: bool,
 }
 
 impl ApplyThread {
@@ -175,8 +184,32 @@ impl ApplyThread {
             return false;
         }
         let has_time = self.saved_time.is_available(state.reader().cluster_time_ms(), Instant::now());
-        // A restarted member has no clients yet, and saves no time if the cluster has written at full speed.
-        state.has_outgrown_its_compaction() && (has_time || self.shared.is_catching_up_after_restart())
+        // A member saves no time if the cluster has written at full speed. It still collects if it has no clients yet, or if that is
+        // fast, as in the memory store.
+        let is_fast = self.shared.can_delay_catch_up.load(Ordering::Relaxed) && !self.shared.store.keeps_records();
+        state.has_outgrown_its_compaction() && (has_time || is_fast || self.shared.is_catching_up_after_restart())
+    }
+
+    /// Delays a batch of a catch-up, which could otherwise apply the writes of hours during one snapshot, and keep all their history in
+    /// memory. A member that has all committed entries never waits, because that would stall its clients.
+    fn wait_for_snapshot_in_catch_up(&mut self) {
+        let shared = &self.shared;
+        if !shared.snapshot_retains_too_much() {
+            self.has_logged_wait = false;
+            return;
+        }
+        let deadline = Instant::now() + MAX_SNAPSHOT_WAIT;
+        while shared.can_delay_catch_up.load(Ordering::Relaxed) && shared.snapshot_retains_too_much() {
+            if Instant::now() >= deadline || !shared.life.is_running() {
+                return;
+            }
+            if !std::mem::replace(&mut self.has_logged_wait, true) {
+                tracing::info!("a snapshot retains much history, the catch-up is slower until its end");
+            }
+            shared.metrics.apply_turns.end();
+            #[expect(clippy::disallowed_methods, reason = "the apply thread runs no asynchronous tasks")]
+            std::thread::sleep(SNAPSHOT_INTERVAL);
+        }
     }
 
     /// Executes one work item without batching. Returns `true` if the thread must stop.
@@ -223,6 +256,7 @@ impl ApplyThread {
         if entries.is_empty() {
             return Ok(());
         }
+        self.wait_for_snapshot_in_catch_up();
         let begun = Instant::now();
         let committed = committed.unwrap_or(begun);
         let mut rest = &entries[..];

@@ -12,6 +12,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use super::auth_gate::AuthGate;
+use super::checkpoints::SnapshotInProgress;
 use super::clock::Clock;
 use super::cluster_check::ClusterCheck;
 use super::data_age::DataAge;
@@ -70,6 +71,9 @@ pub struct NodeShared {
     pub(crate) reads: ReadGate,
     pub(super) auth_gate: AuthGate,
     pub(super) data_age: DataAge,
+    /// Whether this member lacks committed entries, and the cluster can do without it.
+    pub(super) can_delay_catch_up: AtomicBool,
+    pub(super) snapshot_in_progress: SnapshotInProgress,
     /// Updated on each tick and on a change of leader or configuration.
     published: RwLock<Arc<Published>>,
     /// (term, leader ID), with ID 0 if no leader is known.
@@ -128,6 +132,8 @@ pub(crate) struct MemoryUse {
     pub(crate) for_commands: Option<u64>,
     /// The compacted history that a list can retain.
     pub(crate) for_history: Option<u64>,
+    /// The same for the snapshot of a checkpoint.
+    pub(crate) for_snapshot: Option<u64>,
     /// The growth of the store after which writes are rejected at the latest.
     pub(crate) for_store: Option<u64>,
 }
@@ -223,6 +229,8 @@ impl NodeShared {
             reads: ReadGate::default(),
             auth_gate: AuthGate::default(),
             data_age: DataAge::default(),
+            can_delay_catch_up: AtomicBool::new(false),
+            snapshot_in_progress: Mutex::default(),
             published: RwLock::new(Arc::new(published)),
             leadership: watch::Sender::new(leadership),
             is_cut_off: watch::Sender::new(false),

@@ -76,6 +76,11 @@ impl Usage {
         (self.free() / 4).max(MIN_RETAINED_BYTES)
     }
 
+    /// Returns the compacted history that a snapshot can retain. Beyond it, nothing fails, so it is lower than that of a list.
+    pub(super) fn for_snapshot(self) -> u64 {
+        self.for_history() / 2
+    }
+
     /// Returns the free memory, of which all limits of requests are a part. Half of the reserve stays unused: the allocator keeps freed
     /// memory for a while, and the peers that apply the same deletion can have less.
     pub(super) fn free(self) -> u64 {

@@ -177,6 +177,7 @@ pub(super) async fn watch(config: Arc<Config>, store: Arc<dyn MemberStore>, shar
             for_reads: can_reject.then(|| of_member.free()),
             for_commands: can_reject.then(|| of_member.for_commands(growth)),
             for_history: is_in_memory.then(|| of_member.for_history()),
+            for_snapshot: is_in_memory.then(|| of_member.for_snapshot()),
             for_store: (can_reject && is_in_memory).then(|| headroom.max_growth(usage)),
             percent,
             limit_bytes: limit.with_swap,

@@ -380,9 +380,12 @@ impl StateReader {
         let Ok(Some(older_bytes)) = dead_bytes_at(self, pin.revision) else {
             return 0;
         };
-        self.shared
-            .with(|published| published.meta.forgotten_bytes)
-            .saturating_sub(older_bytes)
+        self.compacted_bytes().saturating_sub(older_bytes)
+    }
+
+    /// Returns the logical size of all history that was ever compacted.
+    pub(crate) fn compacted_bytes(&self) -> u64 {
+        self.shared.with(|published| published.meta.forgotten_bytes)
     }
 
     /// Whether the engine has reported corruption or an I/O error to a reader.

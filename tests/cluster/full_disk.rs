@@ -466,7 +466,7 @@ async fn rule_5_installation_does_not_wait_for_space_after_a_failed_sync_of_its_
     let mut strace = cluster.node(1).trace_thread("apply", "fsync", "error=ENOSPC:when=1", &trace).await;
     cluster.links.heal();
     assert!(!cluster.node(1).ended(SOON).await.success());
-    strace.wait().unwrap();
+    strace.0.wait().unwrap();
     let log = cluster.node(1).log_text();
     assert!(log.contains("No space left") && !log.contains("waits for space"), "{log}");
     let calls = std::fs::read_to_string(&trace).unwrap();

@@ -573,7 +573,7 @@ async fn catch_up_waits_for_a_snapshot_but_outlasts_one_that_hangs() {
     let cluster = &mut limited.cluster;
     cluster.have_lead(1, 2).await;
     let trace = cluster.dir().join("trace");
-    let mut strace = cluster
+    let strace = cluster
         .node(1)
         .trace_thread("checkpoints", "fsync,fdatasync", "delay_enter=900s", &trace)
         .await;
@@ -592,15 +592,19 @@ async fn catch_up_waits_for_a_snapshot_but_outlasts_one_that_hangs() {
     };
     cluster.links.isolate(1, &[2, 3]);
     overwrite(cluster, 44).await;
-    cluster.links.heal();
+    let is_old = async || cluster.status(1).await["data_age_seconds"].as_f64().unwrap() > 4.0;
+    eventually("old data", SOON, async || is_old().await.then_some(())).await;
     let revision = cluster.status(2).await["revision"].clone();
-    eventually("the catch-up", 4 * SOON, async || {
+    cluster.links.heal();
+    let mut was_unready = false;
+    eventually("the catch-up", SOON, async || {
+        was_unready |= cluster.get(1, "readyz").await.1.contains("the catch-up waits for a snapshot");
         (cluster.status(1).await["revision"] == revision).then_some(())
     })
     .await;
+    assert!(was_unready);
     assert_eq!(cluster.node(1).log_text().matches(WAIT).count(), 1);
-    strace.kill().unwrap();
-    strace.wait().unwrap();
+    drop(strace);
     cluster.same_content(&[1, 2, 3]).await;
 }
 

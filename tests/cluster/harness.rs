@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{File, OpenOptions};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
@@ -183,16 +183,17 @@ impl Node {
         self.child.as_ref().map(|child| child.0.id()).expect("the member was started")
     }
 
-    /// Injects a fault of strace into some system calls of one thread, and writes these calls to `trace`.
-    pub async fn trace_thread(&self, name: &str, calls: &str, fault: &str, trace: &Path) -> Child {
+    /// Injects a fault of strace into some system calls of one thread, and writes these calls to `trace`. Drop the result before the
+    /// cluster, because a delayed thread cannot exit.
+    pub async fn trace_thread(&self, name: &str, calls: &str, fault: &str, trace: &Path) -> Running {
         let mut threads = std::fs::read_dir(format!("/proc/{}/task", self.pid())).unwrap().flatten();
         let thread = threads.find(|thread| std::fs::read_to_string(thread.path().join("comm")).is_ok_and(|found| found.trim() == name));
         let strace = Command::new("strace")
             .args(["-e", &format!("trace={calls}"), "-e", &format!("inject={calls}:{fault}"), "-p"])
             .arg(thread.expect(name).file_name())
             .stderr(std::fs::File::create(trace).unwrap())
-            .spawn()
-            .expect("strace");
+            .spawn();
+        let strace = Running(strace.expect("strace"));
         eventually("strace", SOON, async || {
             std::fs::read_to_string(trace).unwrap().contains("attached").then_some(())
         })

@@ -432,6 +432,10 @@ impl Node {
         if is_catching_up(view.commit_index.saturating_sub(applied_index), self.shared.data_age()) {
             return Some(format!("applied {applied_index} of {} committed entries", view.commit_index));
         }
+        // The backlog of such a member is short, whatever it lacks.
+        if self.shared.is_catch_up_delayed() && is_old(self.shared.data_age()) {
+            return Some("the catch-up waits for a snapshot of this member: if that lasts, check its disk".into());
+        }
         match self.shared.reader.member(self.shared.id) {
             Some(own) if own.client_url.is_empty() => Some(UNPUBLISHED.into()),
             Some(_) => None,
@@ -459,8 +463,12 @@ fn alarms_in(mut table: serde_json::Value) -> Option<Alarms> {
 /// Whether a member lags too far to be ready. At a high rate, a short pause of apply leaves many entries on all members at once, so the
 /// data must also be old.
 fn is_catching_up(unapplied_entries: u64, data_age: Option<Duration>) -> bool {
+    unapplied_entries > CAUGHT_UP_ENTRIES && is_old(data_age)
+}
+
+fn is_old(data_age: Option<Duration>) -> bool {
     const MAX_AGE: Duration = Duration::from_secs(4);
-    unapplied_entries > CAUGHT_UP_ENTRIES && data_age.is_none_or(|age| age > MAX_AGE)
+    data_age.is_none_or(|age| age > MAX_AGE)
 }
 
 #[cfg(test)]

@@ -77,7 +77,7 @@ impl Consensus {
 
     /// Whether this member still lacks committed entries, and can take its time with them.
     pub(crate) fn can_delay_catch_up(&self) -> bool {
-        // The cluster may need this member for its quorum.
+        // The cluster may need this member for its quorum. The leader reports that only after four election timeouts.
         if !self.is_led() || self.health().stall == Some(Stall::Commit) {
             return false;
         }

@@ -26,7 +26,7 @@ const PIN_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Time between two checks whether a snapshot still delays a catch-up.
 const SNAPSHOT_INTERVAL: Duration = Duration::from_millis(10);
-/// The longest delay of one batch. A snapshot that hangs must neither stop the catch-up nor make the member count as stalled.
+/// The longest delay of one batch. If the snapshot hangs, the catch-up thus still applies its backlog every one or two seconds.
 const MAX_SNAPSHOT_WAIT: Duration = Duration::from_secs(1);
 
 /// Work items, executed in order.
@@ -199,7 +199,7 @@ impl ApplyThread {
             return;
         }
         let deadline = Instant::now() + MAX_SNAPSHOT_WAIT;
-        while shared.can_delay_catch_up.load(Ordering::Relaxed) && shared.snapshot_retains_too_much() {
+        while shared.is_catch_up_delayed() {
             if Instant::now() >= deadline || !shared.life.is_running() {
                 return;
             }

@@ -34,11 +34,16 @@ pub(super) struct Sizes {
 }
 
 impl NodeShared {
-    pub(super) fn sizes(&self) -> Sizes {
+    fn sizes(&self) -> Sizes {
         Sizes {
             store_bytes: self.store.bytes(),
             compacted_bytes: self.reader.compacted_bytes(),
         }
+    }
+
+    /// Returns whether the snapshot in progress delays the catch-up of this member.
+    pub(crate) fn is_catch_up_delayed(&self) -> bool {
+        self.can_delay_catch_up.load(Ordering::Relaxed) && self.snapshot_retains_too_much()
     }
 
     /// Returns whether the snapshot in progress has enlarged the memory store by more than its part of the free memory.

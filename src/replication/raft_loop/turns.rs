@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 
-/// A request up to this fraction of the free memory needs no turn.
+/// A request up to this fraction of the free memory needs no turn. With more threads than this number, a read gets less.
 const SMALL_FRACTION: u64 = 16;
 /// Locks and elections need reads up to this size, which never wait or fail. A list with the limit 1 keeps up to 3,000 keys.
 pub(crate) const SMALL_READ_BYTES: u64 = 2 << 20;
@@ -33,7 +33,8 @@ impl Turns {
         })
     }
 
-    /// Returns the memory of a read with the turn, or of each of `threads` reads without it.
+    /// Returns the memory of a read with the turn, or of each of `threads` reads without it. Their sum fits into the free memory,
+    /// unless that has less than [`SMALL_READ_BYTES`] for each thread.
     pub(crate) fn read_bytes(&self, has_turn: bool, threads: usize) -> u64 {
         let fraction = if has_turn { 1 } else { SMALL_FRACTION.max(threads as u64) };
         (self.free_bytes.load(Ordering::Relaxed) / fraction).max(SMALL_READ_BYTES)

@@ -22,6 +22,11 @@ pub fn stores_or(sample: &'static str) -> Vec<&'static str> {
     if is_sampled() && all.contains(&sample) { vec![sample] } else { all }
 }
 
+/// Returns sled and RocksDB. A sampled run has only RocksDB, if the build includes it.
+pub fn stores_on_disk() -> impl Iterator<Item = &'static str> {
+    stores_or("rocksdb").into_iter().filter(|&store| store != "memory")
+}
+
 /// Returns each log with each store. A sampled run has the default log with each store, and each other log once.
 pub fn logs_with_stores() -> Vec<(&'static str, &'static str)> {
     let all = built(&WALS).flat_map(|wal| built(&STORES).map(move |store| (wal, store)));

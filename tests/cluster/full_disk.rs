@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use reqwest::Method;
 use serde_json::json;
 
-use crate::engines::{STORES, built, is_sampled};
+use crate::engines::{STORES, built, is_sampled, stores_on_disk};
 use crate::harness::{Cluster, SOON, Setup, copy_dir, eventually};
 use crate::noise::noise;
 use crate::small_disk::SmallDisk;
@@ -322,7 +322,8 @@ async fn keeps_its_keys_after_a_crash(mut cluster: Cluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_store_on_disk_frees_a_disk_that_its_keys_have_filled() {
-    for (store, value_bytes) in built(&STORES[1..]).zip([100_000, 20_000]) {
+    for store in stores_on_disk() {
+        let value_bytes = if store == "sled" { 100_000 } else { 20_000 };
         let Some((cluster, disk)) = start_on_small_disk(store, 256).await else {
             return;
         };
@@ -479,7 +480,7 @@ async fn rule_5_installation_does_not_wait_for_space_after_a_failed_sync_of_its_
 /// Only the store is on the full disk, so that the snapshot still arrives.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_installation_outlasts_a_completely_full_disk() {
-    for store in built(&STORES[1..]) {
+    for store in stores_on_disk() {
         let mut cluster = start_with_short_logs(store).await;
         let data_dir = cluster.node(1).data_dir.clone();
         stop(&mut cluster, 1).await;

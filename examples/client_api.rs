@@ -1,4 +1,5 @@
-//! Uses every released public name of `metcd::client`. A change that breaks existing applications fails to compile here.
+//! Uses each documented method of `metcd::client` with its released types, so that a change of a type fails to compile here.
+//! Integers have a suffix, because the compiler would otherwise adapt them to a changed parameter.
 //!
 //! The functions are never called. `examples/client.rs` is the example to run.
 #![allow(dead_code, reason = "the file is only compiled")]
@@ -90,7 +91,8 @@ fn connection(pem: &[u8], trust: Trust) -> Checked {
         .with_trust(trust)
         .with_token("token")?;
     let client = client.with_timeout(DEFAULT_TIMEOUT).with_serializable_reads(true);
-    let _: Client = client.with_endpoints(client.endpoints())?.only(0)?;
+    let _: Client = client.with_endpoints(client.endpoints())?.only(0usize)?;
+    let _: Vec<&str> = client.endpoints().collect();
     let _: Duration = client.timeout();
     let _: String = percent_encode(b"key");
     Ok(())
@@ -104,6 +106,34 @@ fn credentials(client: Client, pem: &[u8]) -> Result<(), TrustError> {
     let _: fn() -> Trust = Trust::system;
     let _: [fn(&[u8]) -> Result<Trust, TrustError>; 2] = [Trust::only, Trust::exactly];
     let _: Trust = Trust::system().with_identity(pem, pem)?;
+    Ok(())
+}
+
+// The arguments of the next four functions have only their released bounds, so a narrower parameter rejects them.
+
+fn any_endpoints<E: AsRef<str>, I: IntoIterator<Item = E>>(endpoints: fn() -> I) -> Result<Client, ClientError> {
+    Client::new(endpoints())?.with_endpoints(endpoints())
+}
+
+fn any_bytes<A: AsRef<[u8]>, B: AsRef<[u8]>>(client: Client, copy: &LocalCopy, first: fn() -> A, second: fn() -> B) -> Checked {
+    let _: Key<'_> = client.key(&first());
+    let _: (Range, Op) = (Range::prefix(first()), Op::put(first(), second()));
+    let _: Option<Vec<u8>> = copy.value(first());
+    let _: Client = client.with_ca(first())?.with_certificate(first(), second())?;
+    Ok(())
+}
+
+fn any_keys<K: Into<Keys>>(keys: fn() -> K, op: CompareOp, value: impl AsRef<[u8]>) {
+    let _: [Op; 2] = [Op::get(keys()), Op::delete(keys())];
+    let _: Compare = Compare::value(keys(), op, value);
+    let _: [fn(K, CompareOp, u64) -> Compare; 4] = [Compare::version, Compare::create_revision, Compare::mod_revision, Compare::lease];
+}
+
+async fn any_value<V: Into<Bytes>>(client: &Client, name: &[u8], value: fn() -> V, options: &PutOptions) -> Checked {
+    let key = || client.key(name);
+    let _: [Put; 2] = [client.put(name, value()).await?, client.put_with(name, value(), options).await?];
+    let _: [Put; 2] = [key().put(value()).await?, key().put_with(value(), options).await?];
+    let _: [Result<Lock, LockError>; 2] = [client.campaign(name, value(), TTL).await, key().campaign(value(), TTL).await];
     Ok(())
 }
 
@@ -144,8 +174,8 @@ async fn transactions(client: &Client, op: CompareOp) -> Checked {
 
 async fn locks(client: &Client, name: &[u8]) -> Result<(), LockError> {
     let _: fn(Client, &[u8], u64) -> Client = Client::with_fence;
-    let _: Option<Lock> = client.try_lock(name, TTL).await?;
-    let _: Lock = client.campaign(name, "value", TTL).await?;
+    let _: Result<Option<Lock>, LockError> = client.try_lock(name, TTL).await;
+    let _: [Result<Lock, LockError>; 2] = [client.lock(name, TTL).await, client.campaign(name, "value", TTL).await];
     let lock: Lock = client.lock(name, TTL).await?;
     let _: (u64, &[u8], u64, Client) = (lock.fencing_token(), lock.key(), lock.lease(), lock.fenced());
     let _: LockError = lock.lost().await;
@@ -174,7 +204,7 @@ async fn keys(client: &Client) -> Checked {
     let _: Put = client.put_with(b"key", "value", &PutOptions::default()).await?;
     let _: Option<KeyValue> = client.get(b"key").await?;
     let _: Option<KeyValue> = client.get_with(b"key", &GetOptions::default()).await?;
-    let (Waited::Changed(KeyValue { .. }) | Waited::Absent | Waited::TimedOut) = client.wait(b"key", Some(1), TTL).await?;
+    let (Waited::Changed(KeyValue { .. }) | Waited::Absent | Waited::TimedOut) = client.wait(b"key", Some(1u64), TTL).await?;
     let condition @ (Condition::Always | Condition::Revision(0..) | Condition::Exists | Condition::Absent) = Condition::default();
     let _: Option<Deleted> = client.delete(b"key", condition).await?;
     let operations: [Value; 2] = [put_operation(b"a", b"value"), delete_operation(b"b")];
@@ -210,7 +240,7 @@ async fn watches(client: &Client, range: Range, kind: EventKind) -> Checked {
 }
 
 async fn leases(client: &Client) -> Checked {
-    let _: [Lease; 2] = [client.grant_lease(TTL).await?, client.grant_lease_as(1, TTL).await?];
+    let _: [Lease; 2] = [client.grant_lease(TTL).await?, client.grant_lease_as(1u64, TTL).await?];
     let _: [Lease; 2] = [client.keep_lease_alive("1").await?, client.keep_lease_alive_for("1", TTL).await?];
     let _: (Vec<LeaseDetail>, LeaseDetail) = (client.leases().await?, client.lease("1").await?);
     client.revoke_lease("1").await
@@ -224,15 +254,15 @@ async fn members(client: &Client) -> Checked {
     );
     let _: Members = client.members().await?;
     let _: (Member, bool) = client.add_member(&NewMember::default()).await?;
-    let _: (Member, bool) = client.replace_member(1, &NewMember::default()).await?;
-    let _: [Member; 2] = [client.promote_member(1).await?, client.update_member(1, &json!({})).await?];
-    let _: [Leader; 2] = [client.leader().await?, client.transfer_leader(1).await?];
-    client.remove_member(1, false).await
+    let _: (Member, bool) = client.replace_member(1u64, &NewMember::default()).await?;
+    let _: [Member; 2] = [client.promote_member(1u64).await?, client.update_member(1u64, &json!({})).await?];
+    let _: [Leader; 2] = [client.leader().await?, client.transfer_leader(1u64).await?];
+    client.remove_member(1u64, false).await
 }
 
 async fn maintenance(client: &Client) -> Checked {
-    let _: [Value; 3] = [client.status().await?, client.health().await?, client.hash(Some(1)).await?];
-    let _: [Value; 2] = [client.compact(1).await?, client.leap(1).await?];
+    let _: [Value; 3] = [client.status().await?, client.health().await?, client.hash(Some(1u64)).await?];
+    let _: [Value; 2] = [client.compact(1u64).await?, client.leap(1u64).await?];
     let mut stream: ByteStream = client.snapshot().await?;
     let _: [Option<u64>; 3] = [stream.revision(), stream.expected_bytes(), stream.estimated_bytes()];
     let _: Option<Bytes> = stream.next().await?;

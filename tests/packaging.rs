@@ -543,7 +543,7 @@ fn the_crate_has_every_file_that_its_sources_include() {
 #[test]
 fn program_from_the_archive_serves_outside_the_checkout() {
     let directory = tempfile::tempdir().expect("a directory");
-    let script = "archive=$(\"$0\" --archive \"$1\" .) && tar -xzf \"$archive\" --strip-components 1";
+    let script = "archive=$(\"$0\" --archive \"$1\" new/directory) && tar -xzf \"$archive\" --strip-components 1";
     let mut unpack = Command::new("sh");
     // The default compression of a debug build takes longer than all other tests of this file.
     unpack.env("GZIP", "-1");

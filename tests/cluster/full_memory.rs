@@ -604,6 +604,7 @@ async fn catch_up_waits_for_a_snapshot_but_outlasts_one_that_hangs() {
     .await;
     assert!(was_unready);
     assert_eq!(cluster.node(1).log_text().matches(WAIT).count(), 1);
+    cluster.ready(1).await;
     drop(strace);
     cluster.same_content(&[1, 2, 3]).await;
 }

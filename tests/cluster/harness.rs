@@ -161,6 +161,8 @@ pub struct Node {
     child: Option<Running>,
     /// The program of each start, and the length of the log before it.
     starts: Vec<(OsString, usize)>,
+    /// The number of starts before each SIGKILL.
+    kills: Vec<usize>,
     host: Arc<HostMonitor>,
 }
 
@@ -168,6 +170,8 @@ pub struct Node {
 pub struct Run {
     pub program: OsString,
     pub log: String,
+    /// Whether the test has killed the previous process.
+    pub follows_kill: bool,
 }
 
 impl Node {
@@ -208,11 +212,12 @@ impl Node {
     /// Returns each start of this member, newest first.
     pub fn runs(&self) -> Vec<Run> {
         let mut text = self.log_text();
-        let split_off = |(program, offset): &(OsString, usize)| Run {
+        let split_off = |(earlier_starts, (program, offset)): (usize, &(OsString, usize))| Run {
             program: program.clone(),
             log: text.split_off(*offset),
+            follows_kill: self.kills.contains(&earlier_starts),
         };
-        self.starts.iter().rev().map(split_off).collect()
+        self.starts.iter().enumerate().rev().map(split_off).collect()
     }
 
     pub fn start(&mut self) {
@@ -270,7 +275,9 @@ impl Node {
 
     /// Sends SIGKILL and waits for the exit.
     pub fn kill(&mut self) {
-        self.child = None;
+        if self.child.take().is_some() {
+            self.kills.push(self.starts.len());
+        }
     }
 
     /// Waits for the process to exit.
@@ -479,6 +486,7 @@ impl Cluster {
             program: binary(),
             child: None,
             starts: Vec::new(),
+            kills: Vec::new(),
             host: self.host.clone(),
         }
     }

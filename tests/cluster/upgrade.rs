@@ -111,12 +111,13 @@ async fn none_quarantined(cluster: &Cluster) {
     }
 }
 
-/// Permits one further warning, only in the runs of an older release: after a rollback, it cannot read the escaped keys of sled.
+/// Also permits the rebuild of a sled store, but only after a kill or in an older release, which may not read the escaped keys.
 fn assert_no_new_warnings(cluster: &Cluster) {
     let runs = cluster.nodes.iter().flat_map(Node::runs);
-    let old_logs = String::from_iter(runs.filter(|run| run.program != binary()).map(|run| run.log));
+    let can_rebuild = runs.filter(|run| run.follows_kill || run.program != binary());
+    let logs = String::from_iter(can_rebuild.map(|run| run.log));
     let mut unexpected = cluster.unexpected_warnings();
-    unexpected.retain(|line| !(line.contains("the sled store was not closed cleanly") && old_logs.contains(line)));
+    unexpected.retain(|line| !(line.contains("the sled store was not closed cleanly") && logs.contains(line)));
     assert_eq!(unexpected, [""; 0]);
 }
 

@@ -151,7 +151,14 @@ pub fn explore(from: u64, seeds: u64, asked: &RunOptions) -> Stats {
     stats
 }
 
-/// Injects each known bug and counts the seeds until it is detected. Panics if a bug survives.
+/// Returns the seed of a mutant in the table of the README.
+#[cfg(feature = "mutants")]
+fn documented_seed(mutant: metcd::testing::mutants::Mutant) -> Option<u64> {
+    let (_, row) = include_str!("README.md").split_once(&format!("\n| {mutant:?} |"))?;
+    row.split('|').next()?.trim().parse().ok()
+}
+
+/// Injects each known bug and prints a seed that detects it. Panics if a bug survives.
 #[cfg(feature = "mutants")]
 pub fn find_mutants(seeds: u64) {
     use metcd::testing::mutants::{ALL, Mutant};
@@ -159,7 +166,9 @@ pub fn find_mutants(seeds: u64) {
     // These bugs are too rare for the seed budget. Tests in `replica::snapshots` and `clients` cover them.
     let rare = [Mutant::InstallInFront, Mutant::RenewWithoutQuorum, Mutant::CheckRemovalOnce];
     for &mutant in ALL.iter().filter(|mutant| !rare.contains(mutant)) {
-        let found = (0..seeds).find_map(|seed| {
+        // The documented seed can save hundreds of runs.
+        let documented = documented_seed(mutant).filter(|&seed| seed < seeds);
+        let found = documented.into_iter().chain(0..seeds).find_map(|seed| {
             let settings = Settings {
                 mutant: Some(mutant),
                 ..Settings::new(seed)

@@ -133,9 +133,8 @@ fn member_is_added_at_an_address_that_a_follower_has_freed() {
     );
 }
 
-/// Each removal alone would leave a quorum.
-#[test]
-fn concurrent_removals_keep_the_quorum() {
+/// Requests two removals, each of which alone would leave a quorum. Returns the trial and its leader.
+fn remove_concurrently() -> (Trial, usize) {
     let (mut trial, leader, _) = Trial::with_roles(4);
     trial.world.hold((leader + 1) % 4);
     trial.pass(SECOND);
@@ -145,8 +144,23 @@ fn concurrent_removals_keep_the_quorum() {
         trial.administer(leader, LeaderRequest::Remove { id, force: false });
     }
     trial.pass(5 * SECOND);
+    (trial, leader)
+}
+
+#[test]
+fn concurrent_removals_keep_the_quorum() {
+    let (mut trial, leader) = remove_concurrently();
     assert_eq!(trial.reader(leader).removed().len(), 1);
     assert!(trial.world.write_through(&[leader]));
+}
+
+#[cfg(feature = "mutants")]
+#[test]
+#[ignore = "special: scripts/simulate --mutants"]
+fn removal_without_a_second_check_is_found() {
+    metcd::testing::mutants::switch(Some(metcd::testing::mutants::Mutant::CheckRemovalOnce));
+    let (trial, leader) = remove_concurrently();
+    assert_eq!(trial.reader(leader).removed().len(), 2);
 }
 
 /// The one outage that the simulation tolerates. Until its apply of the removal, the leader commits with the removed member and the witness.

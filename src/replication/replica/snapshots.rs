@@ -550,6 +550,15 @@ mod tests {
         assert_eq!(for_the_state(&mut replica), ["snapshot 5"]);
     }
 
+    #[cfg(feature = "mutants")]
+    #[test]
+    #[ignore = "special: scripts/simulate --mutants"]
+    #[should_panic(expected = "for_the_state(&mut replica).is_empty()")]
+    fn snapshot_in_front_of_unapplied_entries_is_found() {
+        crate::testing::mutants::switch(Some(crate::testing::mutants::Mutant::InstallInFront));
+        snapshot_waits_for_unapplied_entries();
+    }
+
     #[test]
     #[cfg(debug_assertions)]
     #[should_panic(expected = "a snapshot waits for an idle state machine")]

@@ -99,9 +99,8 @@ fn connection(pem: &[u8], trust: Trust) -> Checked {
 }
 
 fn credentials(client: Client, pem: &[u8]) -> Result<(), TrustError> {
-    let _: Client = client
-        .clone()
-        .with_token_fn(|| async { Ok::<String, std::io::Error>(String::new()) });
+    // `String` has `Display`, but is no `Error`.
+    let _: Client = client.clone().with_token_fn(|| async { Ok::<String, String>(String::new()) });
     let _: Result<Client, ClientError> = client.with_certificate(pem, "key");
     let _: fn() -> Trust = Trust::system;
     let _: [fn(&[u8]) -> Result<Trust, TrustError>; 2] = [Trust::only, Trust::exactly];
@@ -287,9 +286,14 @@ async fn users_and_roles(client: &Client, roles: &[String], permissions: &[Value
     let _: Option<User> = client.add_user_with_password("user", roles, "password").await?;
     let _: User = client.set_certificate_auth("user", true).await?;
     let _: User = client.set_password("user", Some("old"), "new").await?;
-    let _: User = client.edit_roles_of("user", Vec::<String>::clear).await?;
+    // A closure that captures does not coerce to a function pointer.
+    let _: User = client
+        .edit_roles_of("user", |all| Vec::<String>::extend_from_slice(all, roles))
+        .await?;
     let _: Option<Role> = client.add_role("role", permissions).await?;
-    let _: Role = client.edit_permissions_of("role", Vec::<Value>::clear).await?;
+    let _: Role = client
+        .edit_permissions_of("role", |all| Vec::<Value>::extend_from_slice(all, permissions))
+        .await?;
     client.remove_role("role").await?;
     client.remove_user("user").await
 }

@@ -2,7 +2,8 @@
 
 A seed selects the store, the scarce resource, the size of the values, the sync time and the order of the steps. The member is filled to
 about 70 % of that resource. Each step follows random overwrites with compactions, and ends with a restart and a check of the keys.
-The member fails if it exits, rejects writes for a minute, exceeds its limit, or needs clearly more memory for a start than for its service.
+The member fails if it exits, rejects writes for a minute, exceeds its limit, or needs clearly more memory for a restart than for its service.
+A catch-up must only fit into the limit.
 """
 
 import argparse
@@ -90,17 +91,19 @@ class Run:
         if mib > limit:
             raise SystemExit(f"{what} has needed {mib} of {limit} MiB")
 
-    def check_start(self, what: str, mib: int) -> None:
+    def check_start(self, what: str, mib: int, is_catch_up: bool = False) -> None:
         print(f"  {what}: {mib} MiB of memory (in service: {self.serving_mib}), {self.cluster.used_mib()} MiB on disk", flush=True)
         self.check_limit(what, mib)
-        if self.serving_mib and mib > self.serving_mib + TOLERANCE_MIB:
+        if not is_catch_up and self.serving_mib and mib > self.serving_mib + TOLERANCE_MIB:
             raise SystemExit(f"{what} has needed {mib} MiB, but the running member only {self.serving_mib} MiB")
+        # The peak of a start must not raise the limit of the next one.
+        self.cluster.peak.mib = 0
 
-    def start(self, what: str) -> None:
+    def start(self, what: str, is_catch_up: bool = False) -> None:
         begun = time.monotonic()
         self.cluster.start(0)
         self.keys.verify()
-        self.check_start(f"{what} ({time.monotonic() - begun:.1f} s)", self.cluster.peak.mib)
+        self.check_start(f"{what} ({time.monotonic() - begun:.1f} s)", self.cluster.peak.mib, is_catch_up)
 
     def restart(self) -> None:
         self.end_service()
@@ -116,7 +119,7 @@ class Run:
         # The member begins a snapshot early, which retains all history that is compacted meanwhile.
         self.cluster.own_settings = ["raft.snapshot_entries=50"]
         self.cluster.disk.impair(SNAPSHOT_SYNC_S, f"{self.cluster.data_dir}/snapshots/*")
-        self.start("the catch-up from the log")
+        self.start("the catch-up from the log", is_catch_up=True)
         # A member that was only paused has clients, and collects its garbage by other rules.
         self.cluster.processes[0].send_signal(signal.SIGSTOP)
         try:
@@ -124,7 +127,7 @@ class Run:
         finally:
             self.cluster.processes[0].send_signal(signal.SIGCONT)
         self.keys.verify()
-        self.check_start("the catch-up after a pause", self.cluster.peak.mib)
+        self.check_start("the catch-up after a pause", self.cluster.peak.mib, is_catch_up=True)
         self.cluster.disk.cure()
         self.cluster.own_settings = []
 
@@ -140,7 +143,7 @@ class Run:
         cluster.own_settings = ["raft.snapshot_entries=10"]
         for engine in cluster.data_dir.glob("store/rocksdb-*"):
             cluster.disk.impair(STALL_S, f"{engine}/*.sst")
-        self.start("the catch-up from a snapshot")
+        self.start("the catch-up from a snapshot", is_catch_up=True)
         cluster.disk.cure()
         cluster.own_settings = []
         if cluster.log().count("installed a snapshot") == installations:

@@ -8,6 +8,7 @@ use std::path::Path;
 use rustix::fs::FallocateFlags;
 
 use crate::storage::disk::{free_bytes, sync_dir};
+use crate::storage::linux;
 
 /// The size of the reserve file.
 pub const BYTES: u64 = 16 << 20;
@@ -21,7 +22,7 @@ pub fn keep(data_dir: &Path) -> io::Result<bool> {
     if exists(data_dir) && path.metadata()?.blocks() * 512 >= BYTES {
         return Ok(true);
     }
-    if free_bytes(data_dir)? < 2 * BYTES {
+    if !has_space(data_dir, 2 * BYTES)? {
         return Ok(exists(data_dir));
     }
     let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path)?;
@@ -45,12 +46,24 @@ pub fn release(data_dir: &Path) -> io::Result<bool> {
     }
 }
 
-/// Deletes the file if the disk is full.
+/// Deletes the file if the disk is full, or a quota is exceeded.
 pub(crate) fn release_if_full(data_dir: &Path) -> io::Result<()> {
-    if free_bytes(data_dir)? < BYTES && release(data_dir)? {
+    if data_dir.join(NAME).exists() && !has_space(data_dir, BYTES)? && release(data_dir)? {
         tracing::warn!(data_dir = %data_dir.display(), "the disk is full: the reserve was released so that the member can start, compact and shut down");
     }
     Ok(())
+}
+
+/// Returns whether the disk and its quotas permit `bytes` more.
+fn has_space(data_dir: &Path, bytes: u64) -> io::Result<bool> {
+    let free = free_bytes(data_dir)?;
+    // A trial must not take the last blocks of the disk from a write of the log.
+    if free < bytes + BYTES {
+        return Ok(free >= bytes);
+    }
+    // The free space omits most quotas, so only an allocation reveals them.
+    let trial = tempfile::tempfile_in(data_dir).and_then(|file| linux::allocate_without_growth(&file, 0, bytes));
+    Ok(!trial.is_err_and(|error| error.kind() == io::ErrorKind::QuotaExceeded))
 }
 
 /// Allocates blocks. Writes zeros if the file system does not support `fallocate`.

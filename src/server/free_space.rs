@@ -17,6 +17,8 @@ const INTERVAL: Duration = Duration::from_millis(200);
 const LONG_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval near the limit. The margin of a small volume fills quickly.
 const SHORT_INTERVAL: Duration = Duration::from_millis(25);
+/// The time after a failed attempt to create the reserve file. Each attempt briefly takes the rest of a quota, which can stop RocksDB.
+const RESERVE_INTERVAL: Duration = Duration::from_secs(60);
 /// The log and the store together take disk space no faster.
 const MAX_BYTES_PER_MS: u64 = 1 << 20;
 
@@ -57,6 +59,7 @@ pub(super) async fn watch(config: Arc<Config>, log_and_snapshots: [PathBuf; 2], 
     let mut pause = Duration::ZERO;
     let mut failed = false;
     let mut next_long_check = Instant::now();
+    let mut next_reserve_attempt = Instant::now();
     loop {
         tokio::time::sleep(pause).await;
         let space = match disk::space(path) {
@@ -93,8 +96,14 @@ pub(super) async fn watch(config: Arc<Config>, log_and_snapshots: [PathBuf; 2], 
             tracing::info!("disk space is available again; writes resume");
             shared.quota.set_disk_error(None);
         }
+        if !is_long_check {
+            continue;
+        }
         // Recreate a deleted reserve file, unless that would bring free space below the limit.
-        if is_long_check && space.free >= min_free + 2 * reserve::BYTES && !reserve::exists(path) {
+        if reserve::exists(path) {
+            next_reserve_attempt = Instant::now();
+        } else if space.free >= min_free + 2 * reserve::BYTES && Instant::now() >= next_reserve_attempt {
+            next_reserve_attempt = Instant::now() + RESERVE_INTERVAL;
             let path = path.clone();
             tokio::task::spawn_blocking(move || keep_reserve(&path));
         }

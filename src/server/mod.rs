@@ -66,7 +66,7 @@ use crate::backup;
 use crate::config::Config;
 use crate::datadir::{self, DataDir, origin};
 use crate::recovery;
-use crate::replication::consensus::Consensus;
+use crate::replication::consensus::{Consensus, stall_limit};
 use crate::replication::raft_loop::{self, NodeShared, Phase, SharedParts};
 use crate::replication::replica::admission::Admissions;
 use crate::replication::replica::{Fatal, Replica, Verdict};
@@ -296,7 +296,7 @@ async fn start(
         shared.clone().catch_up_after_restart(election_timeout(&config));
     }
     if !config.node.witness {
-        shared.clone().track_data_age();
+        shared.clone().track_data_age(stall_limit(election_timeout(&config)));
     }
     let node = Node::new(shared.clone(), transport.clone());
     let peer_service = Arc::new(peers::Service::new(
@@ -450,14 +450,13 @@ fn start_protocol(
 ) -> Result<Protocol, ServerError> {
     #[expect(clippy::disallowed_methods, reason = "each sender is bounded: see `runtime`")]
     let (events_tx, events_rx) = unbounded_channel();
-    let mut core = Consensus::start(
+    let core = Consensus::start(
         protocol_options(config, identity),
         found.image,
         found.state.applied(),
         found.state.reader().cluster_time_ms(),
         &slog_bridge(),
     )?;
-    core.limit_catch_up(memory::catch_up_bytes(memory::own_limit()));
     let shared = Arc::new(NodeShared::new(SharedParts {
         id: identity.member,
         boot: identity.boot,

@@ -90,6 +90,19 @@ pub(crate) fn file_system_type(path: &Path) -> Option<u32> {
     })
 }
 
+/// Returns whether `file` is on ext4, and this process can use the blocks that are reserved for root there. Always `false` on macOS.
+pub(crate) fn has_blocks_of_root(file: &File) -> bool {
+    if_linux!({
+        use std::os::unix::fs::MetadataExt as _;
+        const EXT4: u32 = 0xef53;
+        // The root of a user namespace is an ordinary user of the disk. `/proc` belongs to the real root.
+        let is_root = || rustix::process::geteuid().is_root() && std::fs::metadata("/proc").is_ok_and(|proc| proc.uid() == 0);
+        rustix::fs::fstatfs(file).is_ok_and(|stat| stat.f_type as u32 == EXT4) && is_root()
+    } else {
+        false
+    })
+}
+
 /// Returns whether `path` is a mount point. The result is unknown on macOS and before Linux 5.8.
 pub(crate) fn is_mount_root(path: &Path) -> Option<bool> {
     if_linux!({

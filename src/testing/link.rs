@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use raft::eraftpb::Message;
 
-use crate::replication::transport::TransportLimits;
 use crate::replication::transport::sender::{
     Backlog, Batch, BatchResult, Effect, Event, LinkFacts, Moment, Next, Pushed, Route, Sender, StreamKind,
 };
+use crate::replication::transport::{TransportLimits, sizes};
 
 /// The use of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,8 +91,17 @@ impl Link {
         }
     }
 
-    /// Queues a message of size `bytes`.
+    /// Queues a message of size `bytes`. The parts of a long append share that size.
     pub fn send(&mut self, message: Message, bytes: usize, now: Duration) {
+        let data_bytes = |message: &Message| message.entries.iter().map(|entry| entry.data.len()).sum::<usize>();
+        let total = data_bytes(&message);
+        for part in sizes::split(message) {
+            let part_bytes = (bytes * data_bytes(&part)).checked_div(total).unwrap_or(bytes);
+            self.push(part, part_bytes, now);
+        }
+    }
+
+    fn push(&mut self, message: Message, bytes: usize, now: Duration) {
         let is_append = self.streams[1].backlog.stream_for(&message) == StreamKind::Append;
         if self.streams[usize::from(is_append)].backlog.push(message, bytes, false, || now) == Pushed::Lost {
             self.outputs.push_back(Output::Unreachable);

@@ -11,7 +11,7 @@ use crate::noise::noise;
 use crate::small_disk::SmallDisk;
 use crate::stores::stop;
 
-async fn status_of_put(cluster: &Cluster, key: &str) -> Option<u16> {
+pub async fn status_of_put(cluster: &Cluster, key: &str) -> Option<u16> {
     Some(cluster.put(1, key, "v").await.ok()?.as_u16())
 }
 
@@ -311,7 +311,7 @@ async fn serves_reads_and_deletes(cluster: &Cluster) {
     assert_eq!(cluster.get(1, "stays").await, (200, "v".to_owned()));
 }
 
-async fn keeps_its_keys_after_a_crash(mut cluster: Cluster) {
+pub async fn keeps_its_keys_after_a_crash(mut cluster: Cluster) {
     let expected = cluster.get_json(1, "/v1/hash").await.unwrap();
     cluster.node(1).kill();
     cluster.node(1).start();
@@ -394,13 +394,13 @@ async fn each_store_outlasts_another_program_that_fills_the_disk_during_writes()
     }
 }
 
-async fn start_with_short_logs(store: &'static str) -> Cluster {
+pub async fn start_with_short_logs(store: &'static str) -> Cluster {
     let setup = Setup::of(3).engines("sled", store).proxied();
     Cluster::start(setup.set("raft.snapshot_entries=20").set("raft.keep_entries=5")).await
 }
 
 /// Isolates member 1 until it needs a snapshot. Returns the first index that it lacks.
-async fn isolate_beyond_the_log(cluster: &Cluster) -> u64 {
+pub async fn isolate_beyond_the_log(cluster: &Cluster) -> u64 {
     cluster.links.isolate(1, &[2, 3]);
     cluster.leader_of(&[2, 3]).await;
     // RocksDB installs a snapshot of this size in steps.

@@ -566,8 +566,7 @@ async fn history_of_a_slow_list_stops_no_write() {
 /// strace keeps the snapshot in its first sync. The seeds of `heavy-writes` check the memory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "extended: needs strace and root"]
-async fn catch_up_waits_for_a_snapshot_but_outlasts_one_that_hangs() {
-    const WAIT: &str = "the catch-up is slower";
+async fn catch_up_outlasts_a_snapshot_that_hangs() {
     let setup = Setup::of(3).proxied().set("raft.snapshot_entries=100");
     let Some(mut limited) = start_as(setup, 256).await else { return };
     let cluster = &mut limited.cluster;
@@ -582,31 +581,41 @@ async fn catch_up_waits_for_a_snapshot_but_outlasts_one_that_hangs() {
         fs::read_to_string(&trace).unwrap().contains("sync(").then_some(())
     })
     .await;
-    let value = noise(1 << 20);
-    let overwrite = async |cluster: &Cluster, mebibytes| {
-        for _ in 0..mebibytes {
-            assert!(cluster.put(2, "k?timeout=60s", &value).await.unwrap().is_success());
-            let compact = json!({"revision": cluster.status(2).await["revision"]});
-            assert_eq!(cluster.call(Method::POST, 2, "/v1/compact?timeout=60s", Some(compact)).await.0, 200);
-        }
-    };
-    cluster.links.isolate(1, &[2, 3]);
-    overwrite(cluster, 44).await;
-    let is_old = async || cluster.status(1).await["data_age_seconds"].as_f64().unwrap() > 4.0;
-    eventually("old data", SOON, async || is_old().await.then_some(())).await;
-    let revision = cluster.status(2).await["revision"].clone();
-    cluster.links.heal();
-    let mut was_unready = false;
-    eventually("the catch-up", SOON, async || {
-        was_unready |= cluster.get(1, "readyz").await.1.contains("the catch-up waits for a snapshot");
-        (cluster.status(1).await["revision"] == revision).then_some(())
-    })
-    .await;
-    assert!(was_unready);
-    assert_eq!(cluster.node(1).log_text().matches(WAIT).count(), 1);
+    miss_overwrites(cluster).await;
+    cluster.same_content(&[1, 2, 3]).await;
     cluster.ready(1).await;
     drop(strace);
-    cluster.same_content(&[1, 2, 3]).await;
+}
+
+/// Isolates member 1 while the leader, member 2, overwrites and compacts 44 MiB.
+async fn miss_overwrites(cluster: &Cluster) {
+    let value = noise(1 << 20);
+    cluster.links.isolate(1, &[2, 3]);
+    for _ in 0..44 {
+        assert!(cluster.put(2, "k?timeout=60s", &value).await.unwrap().is_success());
+        let compact = json!({"revision": cluster.status(2).await["revision"]});
+        assert_eq!(cluster.call(Method::POST, 2, "/v1/compact?timeout=60s", Some(compact)).await.0, 200);
+    }
+    cluster.links.heal();
+}
+
+/// strace keeps the apply thread in its wait for work.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "extended: needs strace and root"]
+async fn commit_needs_only_the_log_of_a_returning_member() {
+    let Some(mut limited) = start_as(Setup::of(3).proxied(), 256).await else {
+        return;
+    };
+    let cluster = &mut limited.cluster;
+    cluster.have_lead(1, 2).await;
+    let trace = cluster.dir().join("trace");
+    let strace = cluster.node(1).trace_thread("apply", "futex", "delay_enter=900s", &trace).await;
+    miss_overwrites(cluster).await;
+    cluster.node(3).kill();
+    assert_eq!(cluster.put(2, "last?timeout=20s", "v").await.unwrap(), 201);
+    assert!(cluster.status(1).await["revision"].as_u64().unwrap() < 10);
+    drop(strace);
+    cluster.same_content(&[1, 2]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -40,6 +40,7 @@ mod compaction;
 mod compression;
 mod connections;
 mod directories;
+mod disk_waits;
 mod failover;
 mod figures;
 mod first_start;

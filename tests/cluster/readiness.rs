@@ -10,19 +10,20 @@ use serde_json::json;
 use crate::harness::{Cluster, SOON, Setup, copy_dir, eventually};
 use crate::membership::voters_are;
 
-/// Returns the results of `/readyz`, `/health`, `metcd_ready` and gRPC.
-async fn probes(cluster: &mut Cluster, id: u64) -> [bool; 4] {
+/// Returns the results of `/readyz`, `/health`, `metcd_ready`, gRPC and `/status`.
+async fn probes(cluster: &mut Cluster, id: u64) -> [bool; 5] {
     [
         cluster.get(id, "readyz").await.0 == 200,
         cluster.get(id, "health?timeout=500ms").await.0 == 200,
         cluster.get(id, "metrics").await.1.contains("\nmetcd_ready 1\n"),
         crate::grpc::is_ready(cluster.node(id).client_port),
+        cluster.status(id).await["ready"] == true,
     ]
 }
 
 async fn all_probes_report(cluster: &mut Cluster, id: u64, ready: bool) {
     let what = format!("all probes of member {id} to report {ready}");
-    eventually(&what, SOON, async || (probes(cluster, id).await == [ready; 4]).then_some(())).await;
+    eventually(&what, SOON, async || (probes(cluster, id).await == [ready; 5]).then_some(())).await;
 }
 
 async fn reason_becomes(cluster: &Cluster, id: u64, text: &str) {
@@ -65,7 +66,7 @@ async fn permanent_learner_is_ready_while_it_has_a_leader() {
     assert_eq!(cluster.status(2).await["role"], "learner");
     cluster.node(1).pause();
     reason_becomes(&cluster, 2, "leader").await;
-    assert_eq!(probes(&mut cluster, 2).await, [false; 4]);
+    assert_eq!(probes(&mut cluster, 2).await, [false; 5]);
 }
 
 /// Each read barrier takes more than half an election timeout.
@@ -96,6 +97,37 @@ async fn distant_member_is_ready() {
     .await;
 }
 
+/// The member applies each entry that it receives, so only the leader's commit index shows its lag.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_that_lacks_most_of_the_log_is_not_ready() {
+    let mut cluster = Cluster::start(Setup::of(3).proxied()).await;
+    cluster.have_lead(1, 2).await;
+    let value = crate::noise::noise(100_000);
+    for is_restarted in [true, false] {
+        let revision = cluster.status(2).await["revision"].as_u64().unwrap();
+        cluster.links.isolate(1, &[2, 3]);
+        if is_restarted {
+            cluster.node(1).kill();
+        }
+        for _ in 0..300 {
+            assert!(cluster.put(2, "k?timeout=60s", &value).await.unwrap().is_success());
+        }
+        cluster.links.slow_down(1, Duration::from_millis(100));
+        cluster.links.heal();
+        if is_restarted {
+            cluster.node(1).start();
+        }
+        reason_becomes(&cluster, 1, "not caught up").await;
+        let status = cluster.status(1).await;
+        assert!(
+            status["ready"] == false && status["revision"].as_u64().unwrap() < revision + 300,
+            "{status}"
+        );
+        cluster.links.slow_down(1, Duration::ZERO);
+        all_probes_report(&mut cluster, 1, true).await;
+    }
+}
+
 /// Heartbeats and linearizable reads keep working, so only the missing commit shows the outage.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_member_is_ready_while_replication_is_stalled() {
@@ -109,14 +141,14 @@ async fn no_member_is_ready_while_replication_is_stalled() {
     cluster.links.starve(&[2]);
     assert!(cluster.put(1, "k", "2").await.unwrap().is_success());
     reason_becomes(&cluster, 2, "no progress").await;
-    assert_eq!(probes(&mut cluster, 2).await, [false; 4]);
+    assert_eq!(probes(&mut cluster, 2).await, [false; 5]);
     all_probes_report(&mut cluster, 1, true).await;
 
     cluster.links.starve(&[2, 3]);
     assert_eq!(cluster.put(1, "k?timeout=200ms", "3").await.unwrap(), 504);
     for id in 1..=3 {
         reason_becomes(&cluster, id, "cannot commit").await;
-        assert_eq!(probes(&mut cluster, id).await, [false; 4], "member {id}");
+        assert_eq!(probes(&mut cluster, id).await, [false; 5], "member {id}");
     }
     cluster.links.starve(&[]);
     for id in 1..=3 {
@@ -132,7 +164,7 @@ async fn follower_that_cannot_forward_writes_is_not_ready() {
     cluster.links.starve(&[1]);
     assert!(!cluster.put(2, "k?timeout=200ms", "lost").await.unwrap().is_success());
     reason_becomes(&cluster, 2, "cannot forward").await;
-    assert_eq!(probes(&mut cluster, 2).await, [false; 4]);
+    assert_eq!(probes(&mut cluster, 2).await, [false; 5]);
     cluster.links.starve(&[]);
     all_probes_report(&mut cluster, 2, true).await;
 }

@@ -1,5 +1,6 @@
 //! Simulated clients. Each client sends one request at a time to a random member and reports the response to the oracles.
 
+mod catch_up;
 mod chosen_ids;
 mod holders;
 mod judging;

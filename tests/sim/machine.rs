@@ -6,7 +6,7 @@ use std::sync::Arc;
 use metcd::storage::wal::memory::Disk;
 
 use crate::node::Process;
-use crate::plan::Micros;
+use crate::plan::{Micros, SECOND};
 
 /// Maximum clock rate, per mille of real time. Lease guarantees are checked against it.
 pub const FASTEST_CLOCK: u64 = 1200;
@@ -43,6 +43,9 @@ pub struct Machine {
     pub clock: Clock,
     pub is_slow: bool,
     pub impaired: Impaired,
+    pub rates: Rates,
+    /// The size of the entries that peers have transmitted to this machine.
+    pub received_bytes: u64,
     /// Ticks during the current pause.
     pub missed_ticks: u64,
     /// The disk has no space for snapshots.
@@ -66,6 +69,19 @@ pub struct Impaired {
     pub loses_handover: bool,
     /// Bandwidth for the commands to each peer.
     pub bytes_per_second: Option<u64>,
+}
+
+/// The bytes per second at which a machine handles entries. Without a rate, their size costs no time.
+#[derive(Debug, Default, Clone, Copy)]
+pub struct Rates {
+    /// From each peer to this machine.
+    pub link: Option<u64>,
+    pub log: Option<u64>,
+    pub store: Option<u64>,
+}
+
+pub fn time_for(bytes: u64, rate: Option<u64>) -> Micros {
+    rate.map_or(0, |rate| bytes * SECOND / rate)
 }
 
 impl Machine {

@@ -16,6 +16,8 @@ mod impairments;
 mod machine;
 mod network;
 mod node;
+#[path = "../common/noise.rs"]
+mod noise;
 mod oracle;
 mod plan;
 mod report;

@@ -151,6 +151,7 @@ pub struct Plan {
     pub has_busy_periods: bool,
     pub applies_unsynced: bool,
     pub max_message_bytes: u64,
+    pub max_unapplied_bytes: usize,
     pub snapshot_entries: u64,
     pub keep_entries: u64,
     /// Minimum and maximum one-way message delay.
@@ -246,6 +247,7 @@ impl Plan {
             has_busy_periods: true,
             applies_unsynced: settings.seed % 5 != 4,
             max_message_bytes: [0, 200, 1 << 20][rng.range(0, 3) as usize],
+            max_unapplied_bytes: 1 << 20,
             snapshot_entries: [5, 20, 100][rng.range(0, 3) as usize],
             keep_entries: [0, 3, 30][rng.range(0, 3) as usize],
             latency: (base, if slow { 400 * MS } else { 5 * base }),

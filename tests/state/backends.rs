@@ -259,3 +259,23 @@ fn sled_completes_a_batch_that_exceeds_its_cache() {
         .expect("sled has stalled");
     assert!(value.unwrap()[..] == vec![1; 1 << 20]);
 }
+
+/// Each flush records the first and the last key of its file.
+#[cfg(feature = "rocksdb")]
+#[test]
+fn manifest_of_rocksdb_stays_small() {
+    use metcd::storage::store::{MAX_KEY_BYTES, Table, WriteBatch};
+    let directory = tempfile::tempdir().unwrap();
+    let store = open(StoreBackend::RocksDb, directory.path()).unwrap();
+    for _ in 0..300 {
+        let mut batch = WriteBatch::default();
+        batch.put(Table::Index, vec![b'k'; MAX_KEY_BYTES], b"v".to_vec());
+        store.write(batch).and_then(|()| store.sync()).unwrap();
+    }
+    drop(store);
+    let databases = directory.path().read_dir().unwrap().flatten();
+    let files = databases.filter_map(|entry| entry.path().read_dir().ok()).flatten().flatten();
+    let manifests = files.filter(|file| file.file_name().to_string_lossy().starts_with("MANIFEST"));
+    let bytes: u64 = manifests.map(|file| file.metadata().unwrap().len()).sum();
+    assert!((1..5 << 20).contains(&bytes), "{bytes}");
+}

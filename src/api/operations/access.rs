@@ -290,6 +290,11 @@ impl AuthorizedNode {
         Ok(self.node.read_barrier(deadline).await?)
     }
 
+    /// Records the result of the read barrier of a readiness probe, so that the status agrees with it.
+    pub(super) fn note_barrier(&self, is_in_time: bool, limit: Duration) {
+        self.node.shared().note_barrier(is_in_time, limit);
+    }
+
     /// Like [`catch_up`](Self::catch_up), but the periodic barrier of the member suffices, so that idle watches cause no Raft messages.
     pub(super) async fn require_recent_state(&self, deadline: Instant) -> Result<(), FailedRequest> {
         const RECENT: Duration = Duration::from_secs(2);

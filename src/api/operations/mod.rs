@@ -140,8 +140,6 @@ struct Inner {
     /// Waiters and observers of the etcd API that got no watch.
     polling: Permits,
     samples: Samples,
-    /// The result of the last read barrier of a readiness check.
-    was_caught_up: AtomicBool,
     started: Instant,
 }
 
@@ -159,7 +157,6 @@ impl Api {
             backups: Permits::default(),
             polling: Permits::default(),
             samples: Samples::default(),
-            was_caught_up: AtomicBool::new(false),
             started: Instant::now(),
         }))
     }

@@ -26,6 +26,8 @@ use crate::state::{SnapshotView, StateReader, facts, level};
 pub(super) const AWAITS_PROMOTION: &str = "this member is to become a voter, and its promotion is not complete yet";
 /// The reason why a member is not ready before the first write of its first start.
 pub(super) const UNPUBLISHED: &str = "this member's client URL has not been published to the cluster yet";
+/// The reason of a member whose read barrier takes too long.
+pub(super) const NOT_CAUGHT_UP: &str = "not caught up with the commit index of the leader yet";
 
 /// The conditions under which a member rejects requests. Peers exchange them as JSON.
 #[derive(Debug, Clone, Copy, serde::Serialize, serde::Deserialize)]
@@ -61,7 +63,7 @@ pub struct NodeStatus {
     pub ready: bool,
     /// The reason why `ready` is false.
     pub not_ready_reason: Option<String>,
-    /// Like `not_ready_reason`, but ignores a pending promotion.
+    /// Like `not_ready_reason`, but ignores a pending promotion and the latest read barrier.
     #[serde(skip)]
     pub(super) fault: Option<String>,
     /// The member is to become a voter, and its promotion is not complete.
@@ -361,7 +363,13 @@ impl Node {
         let awaits_promotion = self.shared.reader.member(self.shared.id).is_some_and(|own| {
             own.wanted_role == MemberRole::Voter as i32 && (!view.voters.contains(&own.id) || (view.joint && own.replaces != 0))
         });
-        let not_ready_reason = fault.clone().or_else(|| awaits_promotion.then(|| AWAITS_PROMOTION.into()));
+        let not_ready_reason = match &fault {
+            Some(fault) => Some(fault.clone()),
+            None if awaits_promotion => Some(AWAITS_PROMOTION.into()),
+            // A probe waits for a read barrier. The status must not wait, so it takes the result of the latest one.
+            None if !self.shared.is_witness && !self.shared.is_caught_up() => Some(NOT_CAUGHT_UP.into()),
+            None => None,
+        };
         NodeStatus {
             id: self.shared.id,
             role: view.role,
@@ -432,10 +440,6 @@ impl Node {
         if is_catching_up(view.commit_index.saturating_sub(applied_index), self.shared.data_age()) {
             return Some(format!("applied {applied_index} of {} committed entries", view.commit_index));
         }
-        // The backlog of such a member is short, whatever it lacks.
-        if self.shared.is_catch_up_delayed() && is_old(self.shared.data_age()) {
-            return Some("the catch-up waits for a snapshot of this member: if that lasts, check its disk".into());
-        }
         match self.shared.reader.member(self.shared.id) {
             Some(own) if own.client_url.is_empty() => Some(UNPUBLISHED.into()),
             Some(_) => None,
@@ -463,12 +467,8 @@ fn alarms_in(mut table: serde_json::Value) -> Option<Alarms> {
 /// Whether a member lags too far to be ready. At a high rate, a short pause of apply leaves many entries on all members at once, so the
 /// data must also be old.
 fn is_catching_up(unapplied_entries: u64, data_age: Option<Duration>) -> bool {
-    unapplied_entries > CAUGHT_UP_ENTRIES && is_old(data_age)
-}
-
-fn is_old(data_age: Option<Duration>) -> bool {
     const MAX_AGE: Duration = Duration::from_secs(4);
-    data_age.is_none_or(|age| age > MAX_AGE)
+    unapplied_entries > CAUGHT_UP_ENTRIES && data_age.is_none_or(|age| age > MAX_AGE)
 }
 
 #[cfg(test)]

@@ -3,14 +3,13 @@
 //! Readiness has one definition, which all probes and metrics use.
 
 use std::pin::pin;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::context::{Caller, Context, IdempotencyKey, Written};
 use super::error::{FailedRequest, RequestError};
-use super::node::{AWAITS_PROMOTION, NodeStatus, UNPUBLISHED};
+use super::node::{AWAITS_PROMOTION, NOT_CAUGHT_UP, NodeStatus, UNPUBLISHED};
 use super::request::Request;
 use super::{Api, BackupStatus, TimeoutCause, Unavailable, blocking};
 use crate::replication::consensus::stall_limit;
@@ -123,8 +122,7 @@ impl Api {
         if let Ok(Ok(is_ready)) = timeout(SCRAPE_WAIT, check).await {
             return is_ready;
         }
-        let Ok(status) = self.status(&Caller::Local) else { return false };
-        self.0.was_caught_up.load(Relaxed) && status.node.check_faults().is_ok() && status.node.check_promotion().is_ok()
+        self.status(&Caller::Local).is_ok_and(|status| status.node.ready)
     }
 
     /// Checks that this member completes reads and writes. `status` cannot show that the leader is unreachable or ahead, so the check
@@ -136,8 +134,8 @@ impl Api {
         }
         // A long or full link makes the barrier slow although all requests succeed, so it gets as much time as the health verdict allows.
         let raft = &self.0.config.raft;
-        let deadline = Instant::now() + stall_limit(raft.tick * raft.election_ticks as u32);
-        let mut barrier = pin!(self.0.access.catch_up(deadline));
+        let limit = stall_limit(raft.tick * raft.election_ticks as u32);
+        let mut barrier = pin!(self.0.access.catch_up(Instant::now() + limit));
         loop {
             let waited = timeout(FAULT_CHECK_INTERVAL, &mut barrier).await;
             // The entries before the barrier can contain a fault too, such as the removal of this member.
@@ -146,8 +144,8 @@ impl Api {
                 .node
                 .check_faults()?;
             if let Ok(caught_up) = waited {
-                self.0.was_caught_up.store(caught_up.is_ok(), Relaxed);
-                return caught_up.map_err(|_| RequestError::not_ready("not caught up with the commit index of the leader yet"));
+                self.0.access.note_barrier(caught_up.is_ok(), limit);
+                return caught_up.map_err(|_| RequestError::not_ready(NOT_CAUGHT_UP));
             }
         }
     }

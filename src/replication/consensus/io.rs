@@ -28,7 +28,7 @@ pub struct Options {
     /// Ticks for which the leader keeps replicating to a removed member that has not acknowledged its removal.
     pub linger_ticks: u64,
     /// Maximum size of unapplied entries in memory. Above the limit, a follower drops appends and a leader stops proposing until the state
-    /// machine catches up. It is also the highest limit of the entries that a catch-up keeps in memory.
+    /// machine catches up.
     pub max_unapplied_bytes: usize,
     /// Maximum time for which a request waits for a larger batch.
     pub batch_delay_ms: u64,

@@ -14,7 +14,6 @@
 //! Debug builds check the bookkeeping after each step ([`invariants`]).
 
 mod announce;
-mod backlog;
 mod batching;
 mod cluster_clock;
 mod contacts;
@@ -128,7 +127,6 @@ pub struct Consensus {
     /// See [`has_lost_log`](Self::has_lost_log).
     has_lost_log: bool,
     log_size: LogSize,
-    catch_up: backlog::CatchUp,
     effects: Effects,
 }
 
@@ -180,7 +178,6 @@ impl Consensus {
             proposals: Proposals::new(options.id, options.boot),
             reads: Reads::new(options.id, options.boot),
             health: health::Health::new(options.id),
-            catch_up: backlog::CatchUp::new(options.max_unapplied_bytes),
             options,
             node,
             tick: Tick(0),
@@ -415,6 +412,10 @@ impl Consensus {
         self.note_growth();
         self.tick_witnesses();
         self.tick_candidacy();
+        self.trim_cache();
+    }
+
+    fn trim_cache(&mut self) {
         let settled = self.delivery.settled_index();
         let max_bytes = if self.options.witness {
             MAX_WITNESS_CACHED_BYTES
@@ -469,7 +470,7 @@ impl Consensus {
         }
     }
 
-    fn handle_message(&mut self, mut message: Message) {
+    fn handle_message(&mut self, message: Message) {
         if self.has_lost_log {
             return;
         }
@@ -508,7 +509,6 @@ impl Consensus {
         }
         let brings_entries =
             matches!(message.get_msg_type(), MessageType::MsgAppend | MessageType::MsgPropose) && !message.entries.is_empty();
-        self.fit_into_catch_up(&mut message);
         if brings_entries && self.is_apply_behind() {
             return;
         }
@@ -569,7 +569,10 @@ impl Consensus {
     fn handle_applied(&mut self, index: LogIndex, cluster_time_ms: u64, settled: &[u64]) {
         self.delivery.note_applied(index);
         self.advance_apply();
-        self.trim_during_catch_up();
+        // A catch-up applies many megabytes between two ticks. Only a leader needs applied entries, for its followers.
+        if !self.is_leader() {
+            self.trim_cache();
+        }
         self.clock.note_applied(cluster_time_ms);
         for &seq in settled {
             self.proposals.settle(seq);
@@ -608,6 +611,12 @@ impl Consensus {
         for entry in message.mut_entries() {
             entry.context = stamp.clone();
         }
+    }
+
+    /// Whether unapplied entries exceed their memory limit. Applied entries are evicted down to [`MAX_CACHED_BYTES`], so any excess is
+    /// unapplied. Below this limit, a commit needs only the logs of a quorum, however slow their stores are.
+    fn is_apply_behind(&self) -> bool {
+        self.node.store().cached_bytes() > MAX_CACHED_BYTES + self.options.max_unapplied_bytes
     }
 
     /// Whether a ReadIndex round can start immediately. If so, the caller submits all waiting reads as one batch.

@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -11,7 +10,7 @@ use std::time::{Duration, Instant};
 use raft::eraftpb::Entry;
 use tokio::sync::oneshot;
 
-use super::garbage::{GarbagePacer, SavedTime};
+use super::garbage::GarbagePacer;
 use super::stages::{ApplyTimes, ProposalResult};
 use super::{AppliedBatch, Event, NodeShared, Predecessor};
 use crate::replication::replica::applier::{Applier, ApplyResults};
@@ -23,11 +22,6 @@ use crate::storage::disk::SpaceWait;
 
 /// Time between two checks whether a pin still delays garbage collection.
 const PIN_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Time between two checks whether a snapshot still delays a catch-up.
-const SNAPSHOT_INTERVAL: Duration = Duration::from_millis(10);
-/// The longest delay of one batch. If the snapshot hangs, the catch-up thus still applies its backlog every one or two seconds.
-const MAX_SNAPSHOT_WAIT: Duration = Duration::from_secs(1);
 
 /// Work items, executed in order.
 pub(super) enum ApplyWork {
@@ -68,8 +62,6 @@ pub(super) fn spawn(
         snapshot_dir,
         garbage: true,
         pacer: GarbagePacer::new(Instant::now()),
-        saved_time: SavedTime::default(),
-        has_logged_wait: false,
     };
     std::thread::Builder::new().name("apply".into()).spawn(move || thread.run(&work))
 }
@@ -81,9 +73,6 @@ struct ApplyThread {
     /// Whether to run garbage collection when idle.
     garbage: bool,
     pacer: GarbagePacer,
-    saved_time: SavedTime,
-    /// Whether the log has reported that the snapshot in progress delays a catch-up.
-    has_logged_wait: bool,
 }
 
 impl ApplyThread {
@@ -166,9 +155,6 @@ impl ApplyThread {
         self.shared.metrics.apply_turns.begin();
         let begun = Instant::now();
         self.garbage = self.applier.state.collect_garbage(self.pacer.step())?;
-        if !self.garbage {
-            self.saved_time = SavedTime::default();
-        }
         if !self.garbage && self.applier.state.is_garbage_pinned() {
             self.pacer.note_pinned(Instant::now());
         } else {
@@ -177,39 +163,14 @@ impl ApplyThread {
         Ok(())
     }
 
-    /// Returns whether a member that catches up must collect garbage before its next batch.
+    /// Returns whether a member that catches up must collect garbage before its next batch. Unlike a running member, it has no pauses
+    /// between its commands.
     fn catch_up_needs_collection(&mut self) -> bool {
-        let state = &mut self.applier.state;
-        if !state.has_garbage() {
+        if !self.applier.state.has_outgrown_its_compaction() {
             return false;
         }
-        let has_time = self.saved_time.is_available(state.reader().cluster_time_ms(), Instant::now());
-        // A member saves no time if the cluster has written at full speed. It still collects if it has no clients yet, or if that is
-        // fast, as in the memory store.
-        let is_fast = self.shared.can_delay_catch_up.load(Ordering::Relaxed) && !self.shared.store.keeps_records();
-        state.has_outgrown_its_compaction() && (has_time || is_fast || self.shared.is_catching_up_after_restart())
-    }
-
-    /// Delays a batch of a catch-up, which could otherwise apply the writes of hours during one snapshot, and keep all their history in
-    /// memory. A member that has all committed entries never waits, because that would stall its clients.
-    fn wait_for_snapshot_in_catch_up(&mut self) {
-        let shared = &self.shared;
-        if !shared.snapshot_retains_too_much() {
-            self.has_logged_wait = false;
-            return;
-        }
-        let deadline = Instant::now() + MAX_SNAPSHOT_WAIT;
-        while shared.is_catch_up_delayed() {
-            if Instant::now() >= deadline || !shared.life.is_running() {
-                return;
-            }
-            if !std::mem::replace(&mut self.has_logged_wait, true) {
-                tracing::info!("a snapshot retains much history, the catch-up is slower until its end");
-            }
-            shared.metrics.apply_turns.end();
-            #[expect(clippy::disallowed_methods, reason = "the apply thread runs no asynchronous tasks")]
-            std::thread::sleep(SNAPSHOT_INTERVAL);
-        }
+        // A restarted member has no clients yet. After a pause or a partition it has, and only the memory store collects fast enough.
+        self.shared.is_catching_up_after_restart() || (!self.shared.store.keeps_records() && !self.shared.is_caught_up())
     }
 
     /// Executes one work item without batching. Returns `true` if the thread must stop.
@@ -256,7 +217,6 @@ impl ApplyThread {
         if entries.is_empty() {
             return Ok(());
         }
-        self.wait_for_snapshot_in_catch_up();
         let begun = Instant::now();
         let committed = committed.unwrap_or(begun);
         let mut rest = &entries[..];

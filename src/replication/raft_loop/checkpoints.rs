@@ -41,15 +41,10 @@ impl NodeShared {
         }
     }
 
-    /// Returns whether the snapshot in progress delays the catch-up of this member.
-    pub(crate) fn is_catch_up_delayed(&self) -> bool {
-        self.can_delay_catch_up.load(Ordering::Relaxed) && self.snapshot_retains_too_much()
-    }
-
     /// Returns whether the snapshot in progress has enlarged the memory store by more than its part of the free memory.
     ///
     /// A snapshot keeps all history that is compacted after its start. That history takes further memory only if new values arrive.
-    pub(super) fn snapshot_retains_too_much(&self) -> bool {
+    fn snapshot_retains_too_much(&self) -> bool {
         let Some(start) = *self.snapshot_in_progress.lock() else {
             return false;
         };

@@ -44,7 +44,6 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Sender, channel};
 use std::time::{Duration, Instant};
 
@@ -458,8 +457,6 @@ impl RaftLoop {
         }
         let mut jobs = std::mem::take(&mut self.jobs);
         self.replica.drain(&mut jobs);
-        let can_delay = self.replica.consensus().can_delay_catch_up();
-        self.shared.can_delay_catch_up.store(can_delay, Ordering::Relaxed);
         for job in jobs.drain(..) {
             self.execute(job);
         }

@@ -71,8 +71,6 @@ pub struct NodeShared {
     pub(crate) reads: ReadGate,
     pub(super) auth_gate: AuthGate,
     pub(super) data_age: DataAge,
-    /// Whether this member lacks committed entries, and the cluster can do without it.
-    pub(super) can_delay_catch_up: AtomicBool,
     pub(super) snapshot_in_progress: SnapshotInProgress,
     /// Updated on each tick and on a change of leader or configuration.
     published: RwLock<Arc<Published>>,
@@ -229,7 +227,6 @@ impl NodeShared {
             reads: ReadGate::default(),
             auth_gate: AuthGate::default(),
             data_age: DataAge::default(),
-            can_delay_catch_up: AtomicBool::new(false),
             snapshot_in_progress: Mutex::default(),
             published: RwLock::new(Arc::new(published)),
             leadership: watch::Sender::new(leadership),

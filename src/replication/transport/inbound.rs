@@ -166,7 +166,7 @@ impl From<ReceiveError> for Problem {
             ReceiveError::Malformed(_) | ReceiveError::Invalid(_) | ReceiveError::Broken(_) => (StatusCode::BAD_REQUEST, "invalid_request"),
             ReceiveError::Corrupt(_) => (StatusCode::UNPROCESSABLE_ENTITY, "corrupt_snapshot"),
             ReceiveError::Stalled(_) => (StatusCode::REQUEST_TIMEOUT, "request_timeout"),
-            ReceiveError::Io(err) if err.kind() == std::io::ErrorKind::StorageFull => (StatusCode::INSUFFICIENT_STORAGE, "disk_full"),
+            ReceiveError::Io(err) if crate::storage::disk::is_full(err) => (StatusCode::INSUFFICIENT_STORAGE, "disk_full"),
             ReceiveError::Io(_) => (StatusCode::INTERNAL_SERVER_ERROR, "internal"),
         };
         Problem::new(status, code, err)

@@ -35,7 +35,7 @@ pub fn level_for_forwarded(message: &Message) -> u32 {
 }
 
 /// Splits an oversized append into consecutive appends. Returns any other message unchanged.
-pub(super) fn split(mut message: Message) -> impl Iterator<Item = Message> {
+pub(crate) fn split(mut message: Message) -> impl Iterator<Item = Message> {
     let mut rest: Vec<Message> = Vec::new();
     let bytes: usize = message.entries.iter().map(|entry| entry.data.len()).sum();
     if bytes > MAX_APPEND_BYTES && message.get_msg_type() == MessageType::MsgAppend {

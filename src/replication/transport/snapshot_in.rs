@@ -97,7 +97,7 @@ impl Receiver {
         let estimated_bytes = wire::number(headers, wire::SNAPSHOT_BYTES).unwrap_or(0);
         let written = write_durably(incoming.path(), estimated_bytes, rest, &mut chunks).await;
         if let Err(ReceiveError::Io(error)) = &written
-            && matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
+            && crate::storage::disk::is_full(error)
         {
             *self.full.lock() = Some(Instant::now());
             tracing::warn!(%error, "no disk space for the snapshot of the leader: free disk space");

@@ -25,17 +25,12 @@ const READ_LIMIT_AFTER: Duration = Duration::from_secs(1);
 const RELEASED_AFTER: Duration = Duration::from_secs(3);
 
 /// Returns the memory of this member.
-pub(super) fn own_limit() -> u64 {
+fn own_limit() -> u64 {
     system::limit(Path::new("/")).map_or(u64::MAX, |limit| limit.memory)
 }
 
 fn index_cache_bytes(memory: u64) -> u64 {
     (memory / 16).clamp(8 << 20, 512 << 20)
-}
-
-/// Returns the limit of the entries that a catch-up keeps in memory. The transport and the log need several copies of them.
-pub(super) fn catch_up_bytes(memory: u64) -> usize {
-    (memory / 64).clamp(4 << 20, 128 << 20) as usize
 }
 
 fn has_keys_in_memory(config: &Config) -> bool {
@@ -211,10 +206,9 @@ mod tests {
     }
 
     #[test]
-    fn index_and_catch_up_follow_the_memory() {
-        for (memory, index, catch_up) in [(64, 8, 4), (256, 16, 4), (1024, 64, 16), (4096, 256, 64), (65_536, 512, 128)] {
+    fn index_follows_the_memory() {
+        for (memory, index) in [(64, 8), (256, 16), (1024, 64), (4096, 256), (65_536, 512)] {
             assert_eq!(index_cache_bytes(memory << 20), index << 20);
-            assert_eq!(catch_up_bytes(memory << 20), catch_up << 20);
         }
     }
 

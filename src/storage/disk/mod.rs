@@ -11,9 +11,10 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
+use super::linux;
 pub(crate) use exchange::Exchanger;
 pub use gradual::{GradualWriter, Unflushed, remove_gradually};
-pub(crate) use shortage::{Reservation, SpaceWait, is_space_awaited};
+pub(crate) use shortage::{Reservation, SpaceWait, is_full, is_space_awaited};
 
 /// Disk space that snapshots leave free for the log.
 const HEADROOM_BYTES: u64 = 8 << 20;
@@ -173,6 +174,20 @@ pub fn space(path: &Path) -> io::Result<Space> {
 /// Returns the bytes available to this user on the disk that holds `path`.
 pub fn free_bytes(path: &Path) -> io::Result<u64> {
     space(path).map(|space| space.free)
+}
+
+/// Returns the bytes that a write to the disk of `file` can still take. Unlike [`free_bytes`], they include the blocks of root.
+///
+/// Use it only where a member would otherwise wait. Writes of clients must leave these blocks to the system.
+pub(crate) fn writable_bytes(file: &File) -> io::Result<u64> {
+    let stat = rustix::fs::fstatvfs(file)?;
+    let mut blocks = stat.f_bavail;
+    if linux::has_blocks_of_root(file) {
+        // ext4 reports the blocks for its own metadata as free, but not even root gets them.
+        let own_blocks = (stat.f_blocks / 50).min(4096);
+        blocks = blocks.max(stat.f_bfree.saturating_sub(own_blocks));
+    }
+    Ok(blocks.saturating_mul(stat.f_frsize))
 }
 
 /// Returns the bytes of all files below a directory, as the file system counts them.

@@ -1,7 +1,7 @@
 //! Lets the log and the store outlast a disk that is completely full for a while, for example because of another program.
 //!
-//! A failed write of these two stops the member (rule 5). A write that lacks only space therefore waits. No sync is ever repeated:
-//! an attempt that syncs a file creates that file anew.
+//! A failed write of these two stops the member (rule 5). A write that lacks only space therefore waits. No sync of a file is ever
+//! repeated: an attempt that syncs a file creates that file anew. Only RocksDB syncs a directory again, for such new files.
 
 use std::fs::File;
 use std::io;
@@ -73,8 +73,9 @@ impl SpaceWait {
     }
 }
 
-fn is_full(error: &io::Error) -> bool {
-    error.kind() == io::ErrorKind::StorageFull
+/// Returns whether a write has lacked disk space. An exceeded quota is a full disk too.
+pub(crate) fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 /// Hides a lack of space from each [`SpaceWait`]. A second sync of a directory could succeed although the first has lost its entries.
@@ -115,8 +116,7 @@ impl Reservation {
         let bytes = 2 * self.step_bytes;
         let allocate = || {
             // A partial allocation would take the last blocks from the small files of the member.
-            let disk = rustix::fs::fstatvfs(file)?;
-            if disk.f_bavail.saturating_mul(disk.f_frsize) < bytes + self.step_bytes {
+            if super::writable_bytes(file)? < bytes + self.step_bytes {
                 return Err(io::ErrorKind::StorageFull.into());
             }
             linux::allocate_without_growth(file, length, bytes)
@@ -150,14 +150,17 @@ mod tests {
         assert_eq!(write(&wait, 2, io::ErrorKind::StorageFull), (false, 1));
         wait.set_enabled(true);
         assert_eq!(write(&wait, 2, io::ErrorKind::StorageFull), (true, 3));
+        assert_eq!(write(&wait, 2, io::ErrorKind::QuotaExceeded), (true, 3));
         assert_eq!(write(&wait, 2, io::ErrorKind::Other), (false, 1));
     }
 
     #[test]
     fn rule_5_failed_sync_of_a_directory_is_not_retried() {
-        let error = without_retry(rustix::io::Errno::NOSPC.into());
-        assert!(error.to_string().contains("No space left"), "{error}");
-        assert_eq!(write(&SpaceWait::enabled(), 2, error.kind()), (false, 1));
+        for errno in [rustix::io::Errno::NOSPC, rustix::io::Errno::DQUOT] {
+            let error = without_retry(errno.into());
+            assert_eq!(error.to_string(), io::Error::from(errno).to_string());
+            assert_eq!(write(&SpaceWait::enabled(), 2, error.kind()), (false, 1));
+        }
     }
 
     #[test]

@@ -7,6 +7,10 @@ use std::fs::{self, OpenOptions};
 use std::io;
 use std::path::Path;
 
+/// The size at which RocksDB rewrites its manifest with only the current files. Its default of 1 GiB can fill a small disk in a year.
+/// RocksDB raises this limit to a multiple of the rewritten size, so that a large database does not rewrite it continuously.
+pub(crate) const MAX_MANIFEST_BYTES: usize = 4 << 20;
+
 const BLOCK_BYTES: usize = 32 << 10;
 /// Unit of atomic disk writes.
 const SECTOR_BYTES: usize = 512;

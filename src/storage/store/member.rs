@@ -50,6 +50,6 @@ impl MemberStore for MemoryStore {}
 
 impl StoreError {
     pub(crate) fn is_disk_full(&self) -> bool {
-        matches!(self, StoreError::Io { source, .. } if source.kind() == std::io::ErrorKind::StorageFull)
+        matches!(self, StoreError::Io { source, .. } if crate::storage::disk::is_full(source))
     }
 }

@@ -28,9 +28,9 @@ use rocksdb::{
 };
 
 use self::range_cache::RangeCache;
-use self::space::{Compactions, Sizes};
+use self::space::{Compactions, Sizes, require_writable};
 use self::sweeper::{FEW_TOMBSTONES, Sweeper, passed_tombstones};
-use super::files::{StoreDir, io_error, require_space};
+use super::files::{StoreDir, io_error};
 use super::tagged::{lower_bound, set_tagged, tagged, upper_bound};
 use super::{KeyRange, KvStore, MemberStore, Op, Order, RowKeys, Shortage, StoreError, Table, Visitor, WriteBatch, check_keys};
 use crate::storage::disk::SpaceWait;
@@ -145,7 +145,7 @@ impl RocksDbStore {
 
     /// A flush without space would also block the deletions.
     fn flush_if_it_fits(&self) -> Result<(), StoreError> {
-        require_space("flushing", self.files.root(), self.property("rocksdb.cur-size-all-mem-tables"))?;
+        require_writable("flushing", self.files.root(), self.property("rocksdb.cur-size-all-mem-tables"))?;
         self.flush_numbered()
     }
 
@@ -181,7 +181,23 @@ fn encoded_bytes(op: &Op) -> usize {
     }
 }
 
+/// Fails while RocksDB rejects writes because of an earlier error.
+///
+/// After a lack of space, RocksDB looks for space every 5 s, and then recovers as soon as no background job is scheduled. Until then, each
+/// requested flush fails and keeps its thread for a second. Repeated requests would thus prevent the recovery. An empty write costs no job.
+fn check_writable(db: &DB) -> Result<(), StoreError> {
+    let mut options = WriteOptions::default();
+    options.disable_wal(true);
+    options.set_no_slowdown(true);
+    match db.write_opt(rocksdb::WriteBatch::default(), &options) {
+        // RocksDB only delays writes.
+        Err(error) if error.kind() == rocksdb::ErrorKind::Incomplete => Ok(()),
+        result => result.map_err(failed),
+    }
+}
+
 fn flush_memtables(db: &DB) -> Result<(), StoreError> {
+    check_writable(db)?;
     let mut wait = FlushOptions::default();
     wait.set_wait(true);
     db.flush_opt(&wait).map_err(failed)
@@ -190,7 +206,19 @@ fn flush_memtables(db: &DB) -> Result<(), StoreError> {
 fn open_db(dir: &Path, options: &Options) -> Result<DB, StoreError> {
     crate::storage::engines::rocksdb::cut_torn_manifest(dir).map_err(|error| io_error("repairing", dir, error))?;
     // A lookup of several keys needs the handle of the column family.
-    DB::open_cf_with_opts(options, dir, [(DEFAULT_COLUMN_FAMILY_NAME, options.clone())]).map_err(failed)
+    DB::open_cf_with_opts(options, dir, [(DEFAULT_COLUMN_FAMILY_NAME, options.clone())]).map_err(failed_to_open)
+}
+
+/// An open database never recovers from an exceeded quota, so only its opening can wait for that space.
+fn failed_to_open(error: rocksdb::Error) -> StoreError {
+    // The C libraries begin this text differently.
+    if error.as_ref().to_lowercase().contains("quota exceeded") {
+        return StoreError::Io {
+            what: "rocksdb".into(),
+            source: std::io::Error::new(std::io::ErrorKind::QuotaExceeded, error),
+        };
+    }
+    failed(error)
 }
 
 /// Options for a bounded memory (cache, memtables, open files) and a disk close to the live bytes.
@@ -241,6 +269,7 @@ fn options(sizes: Sizes) -> Result<Options, StoreError> {
     // One large flush at the end of a table file would delay appends to the log.
     options.set_bytes_per_sync(2 << 20);
     options.set_max_open_files(256);
+    options.set_max_manifest_file_size(crate::storage::engines::rocksdb::MAX_MANIFEST_BYTES);
     options.set_keep_log_file_num(2);
     options.set_max_log_file_size(1 << 20);
     options.set_paranoid_checks(true);

@@ -74,6 +74,7 @@ fn options(recovery: DBRecoveryMode) -> Options {
     options.set_max_background_jobs(2);
     // One large flush at the end of a table file would delay appends to the log.
     options.set_bytes_per_sync(2 << 20);
+    options.set_max_manifest_file_size(crate::storage::engines::rocksdb::MAX_MANIFEST_BYTES);
     options.set_keep_log_file_num(2);
     options.set_max_open_files(64);
     options

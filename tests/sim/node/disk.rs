@@ -10,12 +10,17 @@ use raft::eraftpb::{ConfChangeV2, ConfState, Entry};
 
 use super::start::{install, write_snapshot};
 use super::{Applying, Failure, File, Input, Process};
+use crate::machine::time_for;
 use crate::oracle::raft::Written;
 use crate::plan::MS;
 use crate::world::{Event, World};
 
 /// Number of records in one garbage collection step.
 const GARBAGE_STEP: usize = 64;
+
+fn bytes_of(entries: &[Entry]) -> u64 {
+    entries.iter().map(|entry| entry.data.len() as u64).sum()
+}
 
 // ---- the log
 
@@ -45,10 +50,12 @@ impl Process {
 
     fn write_group(&mut self, world: &mut World) -> Result<(), WalError> {
         let mut number = None;
+        let mut bytes = 0;
         while let Some(job) = self.log_jobs.pop_front() {
             match job {
                 LogJob::Persist(unit) if unit.snapshot.is_none() => {
                     number = Some(unit.number);
+                    bytes += bytes_of(&unit.entries);
                     self.unsynced.extend(unit.entries.iter().map(Written::from));
                     world.enter_trap(self.slot, &unit.entries);
                     self.wal.append_unsynced(&WalBatch {
@@ -80,7 +87,7 @@ impl Process {
         if let Some(number) = number {
             self.syncing = Some(number);
             world.pass_crash_point(self.slot);
-            let at = world.now + world.sync_duration(self.slot);
+            let at = world.now + time_for(bytes, world.machines[self.slot].rates.log) + world.sync_duration(self.slot);
             world.schedule(at, self.event(|slot, boot| Event::Synced { slot, boot }));
         }
         Ok(())
@@ -137,7 +144,11 @@ impl Process {
                 _ if world.machines[self.slot].is_slow => 200 * MS,
                 _ => 4 * MS,
             };
-            let at = world.now + world.rng.skewed(10, longest);
+            let next_bytes = match self.apply_jobs.front() {
+                Some(ApplyJob::Entries(entries)) => entries.first().map_or(0, |entry| entry.data.len() as u64),
+                _ => 0,
+            };
+            let at = world.now + time_for(next_bytes, world.machines[self.slot].rates.store) + world.rng.skewed(10, longest);
             world.schedule(at, self.event(|slot, boot| Event::Apply { slot, boot }));
         }
     }
@@ -177,17 +188,20 @@ impl Process {
             }
             None => {}
         }
+        // The wait for this step has covered only its first entry.
+        let has_rate = world.machines[self.slot].rates.store.is_some();
+        let max_length = if has_rate { 1 } else { usize::MAX };
         let mut run: Vec<Entry> = Vec::new();
         while let Some(job) = self.apply_jobs.pop_front() {
             match job {
                 ApplyJob::Entries(mut entries) => {
-                    let mut rest = entries.split_off(run_length(&entries));
+                    let mut rest = entries.split_off(run_length(&entries).min(max_length));
                     run.extend(entries);
-                    if rest.is_empty() {
+                    if rest.is_empty() && !has_rate {
                         continue;
                     }
                     self.apply_run(world, &run)?;
-                    let is_conf = run_length(&rest) == 0;
+                    let is_conf = !rest.is_empty() && run_length(&rest) == 0;
                     let conf = is_conf.then(|| rest.remove(0));
                     if !rest.is_empty() {
                         self.apply_jobs.push_front(ApplyJob::Entries(rest));

@@ -10,6 +10,7 @@ use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
 
 use super::{Input, Process};
+use crate::machine::time_for;
 use crate::network::{Fate, Packet, PacketBody};
 use crate::plan::{MS, Micros, Proxies, SECOND};
 use crate::world::{Event, World};
@@ -261,21 +262,21 @@ impl Outbound {
             fate,
             messages,
         };
-        let rate = world.machines[origin.slot].impaired.bytes_per_second;
+        world.machines[origin.peer_slot()].received_bytes += append_bytes;
+        let rate = world.link_rate(origin);
         if !id.is_append || id.carrier == Carrier::Handshake || (rate.is_none() && self.transfers.is_empty()) {
             return self.launch(world, flight);
         }
         // The sender has closed each earlier connection with appends.
         self.transfers.retain(|(earlier, _)| earlier.id.connection == id.connection);
-        self.transfers
-            .push_back((flight, rate.map_or(0, |rate| append_bytes * SECOND / rate)));
+        self.transfers.push_back((flight, time_for(append_bytes, rate)));
         if !std::mem::replace(&mut self.is_transfer_due, true) {
             world.schedule(world.now, Event::Link(origin, LinkEvent::Transfer));
         }
     }
 
     fn continue_transfer(&mut self, world: &mut World) {
-        let is_narrow = world.machines[self.origin.slot].impaired.bytes_per_second.is_some();
+        let is_narrow = world.link_rate(self.origin).is_some();
         while let Some((flight, remaining)) = self.transfers.pop_front() {
             if remaining == 0 || !is_narrow {
                 self.launch(world, flight);
@@ -304,6 +305,11 @@ impl Outbound {
 }
 
 impl World {
+    fn link_rate(&self, origin: Origin) -> Option<u64> {
+        let of_sender = self.machines[origin.slot].impaired.bytes_per_second;
+        of_sender.into_iter().chain(self.machines[origin.peer_slot()].rates.link).min()
+    }
+
     /// Injects the faults of a single message. They exceed those of a real connection, but Raft must tolerate them.
     fn stays_in_batch(&mut self, origin: Origin, message: &Message) -> bool {
         let Origin { slot, boot, peer, .. } = origin;

@@ -113,7 +113,7 @@ impl Process {
             max_inflight: plan.max_inflight,
             max_message_bytes: plan.max_message_bytes,
             linger_ticks: LINGER_TICKS,
-            max_unapplied_bytes: 1 << 20,
+            max_unapplied_bytes: plan.max_unapplied_bytes,
             batch_delay_ms: plan.batch_delay_ms,
             seed: seed ^ machine.incarnation ^ machine.boot,
             witness: machine.is_witness,

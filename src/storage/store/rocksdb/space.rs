@@ -7,13 +7,14 @@
 //! 2. Automatic compactions pause while the next one could fill the disk. RocksDB then also stops delaying writes for them.
 //! 3. After deletions, a manual compaction is tried even if its input does not fit. Its output is small if enough keys were deleted.
 
+use std::fs::File;
 use std::path::Path;
 
-use rocksdb::{DB, Options};
+use rocksdb::{DB, DEFAULT_COLUMN_FAMILY_NAME, Options};
 
 use super::{RocksDbStore, failed, flush_memtables, open_db, options};
 use crate::storage::disk::{self, Space};
-use crate::storage::store::files::{io_error, require_space};
+use crate::storage::store::files::io_error;
 use crate::storage::store::{Shortage, StoreError};
 
 const MIN_FILE_BYTES: u64 = 1 << 20;
@@ -48,6 +49,15 @@ impl Sizes {
         options.set_max_bytes_for_level_base(FILES_IN_FIRST_LEVEL * self.file_bytes);
         options.set_max_compaction_bytes(FILES_PER_COMPACTION * self.file_bytes);
     }
+}
+
+/// Fails as a write on a full disk would, unless `bytes` can be written.
+pub(super) fn require_writable(what: &str, dir: &Path, bytes: u64) -> Result<(), StoreError> {
+    let writable = File::open(dir).and_then(|dir| disk::writable_bytes(&dir));
+    if writable.map_err(|error| io_error("measuring the free space of", dir, error))? < bytes {
+        return Err(io_error(what, dir, rustix::io::Errno::NOSPC.into()));
+    }
+    Ok(())
 }
 
 /// The state of the automatic compactions.
@@ -105,7 +115,7 @@ impl RocksDbStore {
         self.flush_if_it_fits()?;
         if !shortage.can_log_wait {
             let output_bytes = self.next_compaction_bytes().min(2 * shortage.live_bytes + self.sizes.file_bytes);
-            require_space("compacting", self.files.root(), output_bytes + BYTES_FOR_LOG)?;
+            require_writable("compacting", self.files.root(), output_bytes + BYTES_FOR_LOG)?;
         }
         if self.has_failed_in_background() {
             self.reopen()?;
@@ -118,23 +128,31 @@ impl RocksDbStore {
         Ok(())
     }
 
-    /// Makes RocksDB forget that the disk was full. Reads and writes wait for it.
+    /// Makes RocksDB forget that the disk was full. Writes wait for it.
     pub(super) fn reopen(&self) -> Result<(), StoreError> {
         let mut compactions = self.maintenance.lock();
         let _writers = self.batches.lock();
         // This also fails after each error that RocksDB regards as permanent.
         flush_memtables(&self.db.read())?;
         let dir = self.files.current();
-        require_space("reopening", &dir, BYTES_TO_REOPEN)?;
+        require_writable("reopening", &dir, BYTES_TO_REOPEN)?;
         let mut options = options(self.sizes)?;
         self.db.read().cancel_all_background_work(true);
         options.set_disable_auto_compactions(true);
         *compactions = Compactions::Paused;
-        let mut db = self.db.write();
-        let mut replace = || {
-            // The old handle must release its file lock first.
-            *db = DB::open_for_read_only(&options, &dir, false).map_err(failed)?;
-            *db = open_db(&dir, &options)?;
+        let open_for_reads = || {
+            let families = [(DEFAULT_COLUMN_FAMILY_NAME, options.clone())];
+            DB::open_cf_with_opts_for_read_only(&options, &dir, families, false).map_err(failed)
+        };
+        let open_for_writes = || {
+            // Each failed attempt leaves some files.
+            require_writable("reopening", &dir, BYTES_TO_REOPEN)?;
+            open_db(&dir, &options)
+        };
+        let replace = || {
+            // The old handle must release its file lock first. Reads continue while another program takes the space after the check.
+            *self.db.write() = self.space.retry(open_for_reads, StoreError::is_disk_full)?;
+            *self.db.write() = self.space.retry(open_for_writes, StoreError::is_disk_full)?;
             Ok::<(), StoreError>(())
         };
         // The store cannot write anymore, whatever the cause is.

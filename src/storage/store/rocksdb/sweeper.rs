@@ -239,7 +239,8 @@ impl Work {
 
     fn compact(&self, span: Span) {
         let begun = Instant::now();
-        if self.has_space() {
+        // A compaction begins with a flush.
+        if self.has_space() && super::check_writable(&self.db.read()).is_ok() {
             let mut options = CompactOptions::default();
             options.set_exclusive_manual_compaction(false);
             // A file that is only moved to the last level keeps its tombstones.

@@ -1,0 +1,189 @@
+//! A member waits for disk space only while it lacks that space, and then resumes.
+
+use std::process::Command;
+
+use reqwest::Method;
+
+use crate::full_disk::{keeps_its_keys_after_a_crash, status_of_put};
+use crate::harness::{Cluster, SOON, Setup, eventually};
+use crate::small_disk::SmallDisk;
+
+const WAIT: &str = "a write waits for space";
+
+async fn start_on(file_system: &str, megabytes: u64, setup: Setup) -> Option<(Cluster, SmallDisk)> {
+    let mut cluster = Cluster::prepare(setup).await;
+    let disk = SmallDisk::mount_as(file_system, &mut cluster, megabytes)?;
+    cluster.node(1).start();
+    cluster.ready(1).await;
+    assert_eq!(status_of_put(&cluster, "stays").await, Some(201));
+    Some((cluster, disk))
+}
+
+async fn put_returns(cluster: &Cluster, status: u16) {
+    eventually(&format!("a put to return {status}"), SOON, async || {
+        (status_of_put(cluster, "stays").await? == status).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn root_deletes_with_the_blocks_that_ext4_reserves_for_it() {
+    let Some((mut cluster, disk)) = start_on("ext4", 3072, Setup::of(1)).await else {
+        return;
+    };
+    disk.fill(0);
+    // The file of the log's index grows by several steps.
+    let delete = async |n| {
+        let path = format!("/{n:08}{}?timeout=20s", "k".repeat(850));
+        assert_eq!(cluster.call(Method::DELETE, 1, &path, None).await.0, 404);
+    };
+    for round in 0..100 {
+        futures_util::future::join_all((0..30).map(|n| delete(30 * round + n))).await;
+    }
+    put_returns(&cluster, 507).await;
+    assert!(!cluster.node(1).log_text().contains(WAIT));
+    cluster.node(1).kill();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "extended: needs strace and root"]
+async fn log_outlasts_a_briefly_exceeded_quota() {
+    let mut cluster = Cluster::start(Setup::of(1)).await;
+    let trace = cluster.dir().join("trace");
+    let strace = cluster
+        .node(1)
+        .trace_thread("log", "pwrite64", "error=EDQUOT:when=1..5", &trace)
+        .await;
+    assert_eq!(cluster.put(1, "k?timeout=60s", "v").await.unwrap(), 201);
+    assert!(cluster.node(1).log_text().contains(WAIT));
+    drop(strace);
+    keeps_its_keys_after_a_crash(cluster).await;
+}
+
+/// btrfs omits its quotas from the free space.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "release: a further file system"]
+async fn start_releases_the_reserve_if_a_quota_is_exceeded() {
+    let Some((mut cluster, _disk)) = start_on("btrfs", 2048, Setup::of(1)).await else {
+        return;
+    };
+    cluster.node(1).kill();
+    let data_dir = cluster.node(1).data_dir.clone();
+    let btrfs = |args: &[&str]| {
+        let output = Command::new("btrfs").args(args).arg(&data_dir).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    btrfs(&["filesystem", "sync"]);
+    btrfs(&["quota", "enable"]);
+    btrfs(&["quota", "rescan", "-w"]);
+    let groups = btrfs(&["qgroup", "show", "--sync", "--raw"]);
+    let used_bytes = groups.split_whitespace().skip_while(|word| *word != "0/5").nth(1).unwrap();
+    btrfs(&["qgroup", "limit", used_bytes]);
+
+    cluster.node(1).start();
+    cluster.ready(1).await;
+    assert_eq!(cluster.call(Method::DELETE, 1, "/stays", None).await.0, 204);
+    let reserve = data_dir.join("reserve");
+    assert!(!reserve.exists());
+    btrfs(&["qgroup", "limit", "none"]);
+    eventually("the new reserve", SOON, async || reserve.exists().then_some(())).await;
+    cluster.node(1).kill();
+}
+
+#[cfg(feature = "rocksdb")]
+mod rocksdb {
+    use std::path::PathBuf;
+
+    use super::*;
+    use crate::full_disk::{isolate_beyond_the_log, start_with_short_logs};
+
+    fn database(cluster: &mut Cluster) -> PathBuf {
+        let entries = cluster.node(1).data_dir.join("store").read_dir().unwrap();
+        entries.map(|entry| entry.unwrap().path()).find(|path| path.is_dir()).unwrap()
+    }
+
+    /// Lets the next flush of member 1 fail for lack of space, and repeats `work` until that has happened.
+    async fn fail_one_flush(cluster: &mut Cluster, work: impl AsyncFn(&Cluster)) {
+        let trace = cluster.dir().join("trace");
+        let node = cluster.node(1);
+        let _strace = node.trace_thread("rocksdb:high", "fdatasync", "error=ENOSPC:when=1", &trace).await;
+        eventually("the failed flush", SOON, async || {
+            work(cluster).await;
+            std::fs::read_to_string(&trace).unwrap().contains("INJECTED").then_some(())
+        })
+        .await;
+    }
+
+    /// Each failed flush postpones RocksDB's recovery by a second, so the member must request no further one.
+    async fn resumes_without_further_failures(cluster: &mut Cluster) {
+        let log = eventually("the recovery of RocksDB", SOON, async || {
+            let log = std::fs::read_to_string(database(cluster).join("LOG")).ok()?;
+            log.contains("Successfully resumed DB").then_some(log)
+        })
+        .await;
+        assert_eq!(log.matches("Waiting after background flush error").count(), 1);
+    }
+
+    /// Does not wait for the store of member 1.
+    async fn put_through(cluster: &Cluster, id: u64) {
+        cluster.put(id, "k?timeout=500ms", "v").await.unwrap();
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "extended: needs strace and root"]
+    async fn follower_resumes_after_a_flush_without_space() {
+        let mut cluster = start_with_short_logs("rocksdb").await;
+        cluster.have_lead(1, 2).await;
+        fail_one_flush(&mut cluster, async |cluster| put_through(cluster, 2).await).await;
+        put_through(&cluster, 2).await;
+        resumes_without_further_failures(&mut cluster).await;
+        cluster.same_content(&[1, 2, 3]).await;
+        keeps_its_keys_after_a_crash(cluster).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "extended: needs strace and root"]
+    async fn installation_resumes_after_a_flush_without_space() {
+        let mut cluster = start_with_short_logs("rocksdb").await;
+        isolate_beyond_the_log(&cluster).await;
+        // The replaced database would flush its memtable first.
+        crate::stores::stop(&mut cluster, 1).await;
+        cluster.node(1).start();
+        eventually("the start", SOON, async || cluster.status(1).await["applied_index"].as_u64()).await;
+        fail_one_flush(&mut cluster, async |cluster| cluster.links.heal()).await;
+        resumes_without_further_failures(&mut cluster).await;
+        cluster.same_content(&[1, 2, 3]).await;
+        keeps_its_keys_after_a_crash(cluster).await;
+    }
+
+    /// After an earlier error, a member reopens RocksDB when its disk is nearly full.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "extended: needs strace and root"]
+    async fn reopening_waits_for_space_and_serves_reads() {
+        let setup = Setup::of(1).engines("sled", "rocksdb").set("raft.snapshot_entries=20");
+        let Some((mut cluster, disk)) = start_on("tmpfs", 512, setup).await else {
+            return;
+        };
+        fail_one_flush(&mut cluster, async |cluster| put_through(cluster, 1).await).await;
+        resumes_without_further_failures(&mut cluster).await;
+        let waits = cluster.node(1).log_text().matches(WAIT).count();
+        // RocksDB publishes a new manifest through one of these names, and deletes the name after a failure.
+        let links = Vec::from_iter((0..5000).map(|number| database(&mut cluster).join(format!("{number:06}.dbtmp"))));
+        let create_links = || links.iter().for_each(|link| drop(std::os::unix::fs::symlink("/dev/full", link)));
+        create_links();
+        disk.fill(56 << 20);
+        eventually("the wait", SOON, async || {
+            create_links();
+            assert!(cluster.node(1).is_running(), "{}", cluster.node(1).log_text());
+            (cluster.node(1).log_text().matches(WAIT).count() > waits).then_some(())
+        })
+        .await;
+        let (status, list) = cluster.get(1, "v1/kv?prefix=&consistency=serializable").await;
+        assert!(status == 200 && list.contains("stays"), "{status} {list}");
+        links.iter().for_each(|link| drop(std::fs::remove_file(link)));
+        disk.make_room();
+        put_returns(&cluster, 204).await;
+        keeps_its_keys_after_a_crash(cluster).await;
+    }
+}

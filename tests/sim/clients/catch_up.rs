@@ -1,0 +1,201 @@
+//! The speed and the traffic of a catch-up from the log. A member returns while clients write, and has its own [`Rates`].
+
+use std::ops::Range;
+
+use metcd::state::command::{Body, Put};
+
+use super::{Client, Intent, write};
+use crate::machine::{Rates, time_for};
+use crate::noise::noise;
+use crate::plan::{MS, Micros, Plan, Proxies, SECOND, Settings};
+use crate::rng::Rng;
+use crate::world::World;
+
+const KIB: u64 = 1 << 10;
+const MIB: u64 = 1 << 20;
+/// With the cache of 16 MiB, the bound of unapplied entries is 20 MiB. That keeps a run short.
+const MAX_UNAPPLIED_BYTES: usize = 4 << 20;
+const MISSED_BYTES: Range<u64> = 8 * MIB..14 * MIB;
+const QUICK_SEEDS: Range<u64> = 0..2;
+const FURTHER_SEEDS: Range<u64> = 2..20;
+
+struct Absence {
+    world: World,
+    leader: usize,
+    returning: usize,
+    value: String,
+    /// The size of the values that were written since the member stopped.
+    written_bytes: u64,
+}
+
+impl Absence {
+    /// Returns a cluster of three whose stopped member has missed some writes.
+    fn new(seed: u64) -> Absence {
+        let settings = Settings {
+            faults_until: 0,
+            ..Settings::new(seed)
+        };
+        let mut rng = Rng::new(seed);
+        let delay = [200, 2 * MS, 25 * MS][rng.range(0, 3) as usize];
+        let plan = Plan {
+            initial_members: 3,
+            has_witness: false,
+            proxies: if rng.chance(250) { Proxies::All } else { Proxies::None },
+            starts_upgraded: true,
+            clients: 0,
+            heartbeat_ticks: 1,
+            max_inflight: 256,
+            max_message_bytes: MIB,
+            max_unapplied_bytes: MAX_UNAPPLIED_BYTES,
+            snapshot_entries: 100_000,
+            keep_entries: 100_000,
+            latency: (delay, delay),
+            sync: (100, MS),
+            ..Plan::new(&settings, &mut rng)
+        };
+        let mut world = World::with_plan(settings, plan, rng);
+        world.run_until(10 * SECOND);
+        let leader = world.leader().unwrap();
+        let returning = usize::from(leader == 0);
+        world.hold(returning);
+        let mut absence = Absence {
+            value: noise(world.rng.range(64 * KIB, 256 * KIB) as usize),
+            world,
+            leader,
+            returning,
+            written_bytes: 0,
+        };
+        let missed_bytes = absence.world.rng.range(MISSED_BYTES.start, MISSED_BYTES.end);
+        while absence.written_bytes < missed_bytes {
+            absence.time_a_put();
+        }
+        absence
+    }
+
+    fn pass(&mut self, time: Micros) {
+        self.world.run_until(self.world.now + time);
+        assert_eq!(self.world.violation, None);
+    }
+
+    /// Sends a put to the leader, and returns its client.
+    fn put(&mut self) -> usize {
+        let client = self.world.clients.len();
+        self.world.clients.push(Client {
+            is_probe: true,
+            ..Client::default()
+        });
+        let key = "large".to_owned();
+        let text = format!("{client} {}", self.value);
+        let request = write(Body::Put(Put {
+            key: key.clone().into(),
+            value: text.clone().into(),
+            ..Put::default()
+        }));
+        // No read checks this key, as with a leased one.
+        let intent = Intent::PutLeased { key, text };
+        self.world.ask_member(client, self.leader, intent, request, 600 * SECOND);
+        self.written_bytes += self.value.len() as u64;
+        client
+    }
+
+    fn time_a_put(&mut self) -> Micros {
+        let sent_at = self.world.now;
+        let client = self.put();
+        while self.world.clients[client].done == 0 {
+            self.pass(5 * MS);
+        }
+        assert!(self.world.clients[client].has_written);
+        self.world.now - sent_at
+    }
+
+    fn start_member(&mut self, rates: Rates) {
+        let machine = &mut self.world.machines[self.returning];
+        machine.rates = rates;
+        machine.received_bytes = 0;
+        self.world.release(self.returning);
+        self.pass(MS);
+    }
+
+    fn applied_index(&self) -> u64 {
+        self.world.machines[self.returning].process.as_ref().unwrap().reader.applied_index()
+    }
+}
+
+/// Lets a member return under steady writes. Returns whether it has caught up, and the bytes that it got for each byte that it lacked.
+fn catch_up(seed: u64) -> (bool, f64) {
+    let mut absence = Absence::new(seed);
+    let value_bytes = absence.value.len() as u64;
+    let write_rate = absence.world.rng.range(500 * KIB, MIB);
+    // One of the three is only a little faster than the writes.
+    let mut rates = [15..20, 20..160, 20..160].map(|tenths| write_rate * absence.world.rng.range(tenths.start, tenths.end) / 10);
+    let gain = rates[0] - write_rate;
+    rates.rotate_left(seed as usize % 3);
+    let [link, log, store] = rates.map(Some);
+    absence.start_member(Rates { link, log, store });
+
+    // The log and the store finish each batch before the next step sees it, so the steps overlap only partly.
+    let deadline = absence.world.now + 2 * time_for(absence.written_bytes, Some(gain)) + 3 * SECOND;
+    let mut has_caught_up = false;
+    while !has_caught_up && absence.world.now < deadline {
+        absence.put();
+        absence.pass(time_for(value_bytes, Some(write_rate)));
+        // The newest entries are always in flight.
+        let lag_bytes = (absence.world.oracle.raft.committed_index() - absence.applied_index()) * value_bytes;
+        has_caught_up = lag_bytes <= write_rate;
+    }
+    let received_bytes = absence.world.machines[absence.returning].received_bytes;
+    (has_caught_up, received_bytes as f64 / absence.written_bytes as f64)
+}
+
+fn assert_catch_ups(seeds: Range<u64>) {
+    let results = seeds.map(|seed| (seed, catch_up(seed)));
+    let failures = Vec::from_iter(results.filter(|(_, (has_caught_up, copies))| !has_caught_up || !(0.9..=1.5).contains(copies)));
+    assert!(failures.is_empty(), "(seed, (has caught up, copies)): {failures:.2?}");
+}
+
+/// Returns the time of the slowest put, if the returning member replaces the other follower in the quorum.
+fn slowest_put_with(seed: u64, store: Option<u64>) -> Micros {
+    let mut absence = Absence::new(seed);
+    let [link, log] = [(); 2].map(|()| Some(absence.world.rng.range(10 * MIB, 16 * MIB)));
+    absence.start_member(Rates { link, log, store });
+    absence.world.hold(3 - absence.leader - absence.returning);
+    let times = [(); 8].map(|()| absence.time_a_put());
+    let received_bytes = absence.world.machines[absence.returning].received_bytes;
+    assert!(received_bytes >= absence.written_bytes, "seed {seed}: the member got a snapshot");
+    times.into_iter().max().unwrap()
+}
+
+fn assert_commits_ignore_the_store(seeds: Range<u64>) {
+    let mut failures = Vec::new();
+    for seed in seeds {
+        let store = Rng::new(seed).range(200 * KIB, 2 * MIB);
+        let [slow, fast] = [Some(store), None].map(|store| slowest_put_with(seed, store));
+        // The probe of the returning member waits for a heartbeat, and for the end of the sender's backoff.
+        if slow > fast + 300 * MS {
+            failures.push((seed, slow / MS, fast / MS));
+        }
+    }
+    assert!(failures.is_empty(), "(seed, ms with a slow store, with a fast one): {failures:?}");
+}
+
+#[test]
+fn member_that_is_faster_than_the_writes_catches_up_and_gets_each_entry_about_once() {
+    assert_catch_ups(QUICK_SEEDS);
+}
+
+#[test]
+fn slow_store_of_a_follower_delays_no_commit() {
+    assert_commits_ignore_the_store(QUICK_SEEDS);
+}
+
+#[test]
+#[ignore = "extended: many simulated clusters"]
+fn further_members_catch_up() {
+    assert_catch_ups(FURTHER_SEEDS);
+}
+
+#[test]
+#[ignore = "extended: many simulated clusters"]
+fn further_slow_stores_delay_no_commit() {
+    assert_commits_ignore_the_store(FURTHER_SEEDS);
+}

@@ -9,8 +9,8 @@ use super::reload::Schedule;
 use super::{ServerError, backup_destination, certificate, first_admin, join, peer_tls};
 use crate::config::{Config, PeersWithoutCa};
 use crate::tls::{
-    Description, Usage, describe_ca_pem, describe_pem, describe_server_pem, expired_lists, rejection_of_chain, unsupported_in_ca_file,
-    without_usage_in_ca_file,
+    Description, Usage, describe_ca_pem, describe_pem, describe_server_pem, expired_lists, rejection_of_chain, revoked_in_ca_file,
+    unsupported_in_ca_file, without_usage_in_ca_file,
 };
 
 /// Returns an error for each unusable file.
@@ -107,7 +107,18 @@ fn trust_warnings(config: &Config) -> Vec<String> {
     for (section, ca, crl) in [("tls.client", &client.ca, &client.crl), ("tls.peer", &peer.ca, &peer.crl)] {
         warnings.extend(flaws(&format!("{section}.ca"), ca, describe_ca_pem));
         let Some(file) = crl else { continue };
-        let expired = expired_lists(&std::fs::read(file).unwrap_or_default());
+        let lists = std::fs::read(file).unwrap_or_default();
+        if let Some(ca) = ca {
+            let revoked = revoked_in_ca_file(&std::fs::read(ca).unwrap_or_default(), &lists);
+            warnings.extend(revoked.iter().map(|subject| {
+                let (ca, file) = (ca.display(), file.display());
+                format!(
+                    "{section}.ca: the certificate {subject} in {ca}, or its issuer, is revoked in {file}, so it admits no client or peer: \
+                     if the revocation is a mistake, issue the revoked certificate again and add it to {ca}"
+                )
+            }));
+        }
+        let expired = expired_lists(&lists);
         warnings.extend(expired.iter().map(|issuer| {
             let file = file.display();
             format!("{section}.crl: the list of {issuer} in {file} has expired and can lack newer revocations: replace it")

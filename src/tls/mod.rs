@@ -20,7 +20,7 @@ mod tests;
 pub(crate) mod time;
 mod verify;
 
-pub(crate) use metcd_client::tls::anchors::Usage;
+pub(crate) use metcd_client::tls::anchors::{Anchors, Usage};
 pub use metcd_client::tls::provider;
 pub(crate) use metcd_client::tls::unsupported::Unsupported;
 use metcd_client::tls::{anchors, chain, connect, keys, pem, trust, unsupported};
@@ -35,6 +35,7 @@ pub use issue::{Authority, IssueError, Issued, SERVER_DAYS, self_signed};
 pub use peer::{PeerFiles, PeerKeyError, PeerKeys, Verification};
 pub use pem::{KeyError, private_key};
 pub use probe::presented_by;
+pub(crate) use revocation::revoked_in_ca_file;
 pub use revocation::{RevocationError, expired_lists};
 pub use secret::{PeerSecret, SecretError};
 pub use security::{Counted, Gauge, Security};

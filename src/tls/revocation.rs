@@ -52,6 +52,40 @@ impl Revoked {
     pub(super) fn contains(&self, certificate: &X509Certificate<'_>) -> bool {
         !self.0.is_empty() && (self.0).contains(&(certificate.issuer().as_raw().to_vec(), certificate.serial.clone()))
     }
+
+    /// Returns the certificates of a CA file that are revoked, or that only such certificates have issued. A chain can end at any
+    /// certificate of the file, so the other side could otherwise omit the revoked one.
+    pub(super) fn distrusted(&self, authorities: &[CertificateDer<'static>]) -> Vec<CertificateDer<'static>> {
+        if self.0.is_empty() {
+            return Vec::new();
+        }
+        let mut trusted = Vec::from_iter(authorities.iter().filter_map(|der| Some((der, parse(der).ok()?))));
+        let mut distrusted: Vec<(&CertificateDer<'static>, X509Certificate<'_>)> = Vec::new();
+        loop {
+            let is_distrusted = |one: &X509Certificate<'_>| {
+                // A root has no issuer that could revoke it, and can share its serial number with a revoked certificate.
+                if self.contains(one) {
+                    return !has_issued(one, one);
+                }
+                // A CA can have a second certificate for the same key.
+                distrusted.iter().any(|(_, issuer)| has_issued(issuer, one)) && !trusted.iter().any(|(_, issuer)| has_issued(issuer, one))
+            };
+            match trusted.iter().position(|(_, one)| is_distrusted(one)) {
+                Some(position) => distrusted.push(trusted.remove(position)),
+                None => return distrusted.into_iter().map(|(der, _)| der.clone()).collect(),
+            }
+        }
+    }
+}
+
+/// Returns the subjects of the certificates in a CA file that the lists make unusable.
+pub(crate) fn revoked_in_ca_file(ca: &[u8], lists: &[u8]) -> Vec<String> {
+    let authorities = pem::leading_certificates(ca);
+    let distrusted = Revoked::parse(lists, &authorities).unwrap_or_default().distrusted(&authorities);
+    distrusted
+        .iter()
+        .filter_map(|one| Some(parse(one).ok()?.subject().to_string()))
+        .collect()
 }
 
 /// Returns the issuers of the lists whose next update is overdue.
@@ -70,8 +104,18 @@ fn lists(file: &[u8]) -> Option<Vec<CertificateRevocationListDer<'static>>> {
 
 /// The parser adds RSA with SHA-1 to the algorithms of TLS.
 fn has_signed(authority: &X509Certificate<'_>, list: &CertificateRevocationList<'_>) -> bool {
-    let (key, signature) = (&authority.public_key().subject_public_key.data, &list.signature_value.data);
-    let mut algorithms = provider().signature_verification_algorithms.all.iter();
     list.verify_signature(authority.public_key()).is_ok()
-        || algorithms.any(|algorithm| algorithm.verify_signature(key, list.tbs_cert_list.as_ref(), signature).is_ok())
+        || is_signature_of(authority, list.tbs_cert_list.as_ref(), &list.signature_value.data)
+}
+
+fn has_issued(issuer: &X509Certificate<'_>, certificate: &X509Certificate<'_>) -> bool {
+    issuer.subject().as_raw() == certificate.issuer().as_raw()
+        && (certificate.verify_signature(Some(issuer.public_key())).is_ok()
+            || is_signature_of(issuer, certificate.tbs_certificate.as_ref(), &certificate.signature_value.data))
+}
+
+fn is_signature_of(signer: &X509Certificate<'_>, message: &[u8], signature: &[u8]) -> bool {
+    let key = &signer.public_key().subject_public_key.data;
+    let mut algorithms = provider().signature_verification_algorithms.all.iter();
+    algorithms.any(|algorithm| algorithm.verify_signature(key, message, signature).is_ok())
 }

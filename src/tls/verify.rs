@@ -27,6 +27,8 @@ pub struct CaVerifier {
     anchors: Anchors,
     hints: Vec<DistinguishedName>,
     revoked: Revoked,
+    /// The certificates of the CA file that are not among the anchors, because of a revocation.
+    distrusted: Vec<CertificateDer<'static>>,
     /// All names are allowed if the list is empty.
     allowed_names: Vec<String>,
     is_required: bool,
@@ -34,13 +36,16 @@ pub struct CaVerifier {
 
 impl CaVerifier {
     /// Returns `None` if `authorities` contains an unusable certificate.
-    pub(super) fn new(authorities: Vec<CertificateDer<'static>>, revoked: Revoked, policy: &Policy) -> Option<CaVerifier> {
+    pub(super) fn new(mut authorities: Vec<CertificateDer<'static>>, revoked: Revoked, policy: &Policy) -> Option<CaVerifier> {
+        let distrusted = revoked.distrusted(&authorities);
+        authorities.retain(|authority| !distrusted.contains(authority));
         let anchors = Anchors::new(authorities).ok()?;
         Some(CaVerifier {
             // The names of the system's CAs would fill the handshake.
             hints: if policy.uses_system_cas { Vec::new() } else { anchors.hints() },
             anchors,
             revoked,
+            distrusted,
             allowed_names: policy.allowed_names.clone(),
             is_required: policy.require_cert,
         })
@@ -54,8 +59,18 @@ impl CaVerifier {
         name: &ServerName<'_>,
         now: UnixTime,
     ) -> Result<(), Error> {
-        trust::verify_server(&self.anchors, leaf, intermediates, name, now)?;
+        trust::verify_server(&self.anchors, leaf, intermediates, name, now).map_err(|error| self.explain(error, leaf))?;
         self.check_lists(leaf, intermediates)
+    }
+
+    /// Reports a revocation if the issuer is unknown only because of it.
+    fn explain(&self, error: Error, leaf: &CertificateDer<'_>) -> Error {
+        let Ok(leaf) = parse(leaf) else { return error };
+        let mut distrusted = self.distrusted.iter().filter_map(|one| parse(one).ok());
+        if error == CertificateError::UnknownIssuer.into() && distrusted.any(|one| one.subject() == leaf.issuer()) {
+            return CertificateError::Revoked.into();
+        }
+        error
     }
 
     fn check_lists(&self, leaf: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>]) -> Result<(), Error> {
@@ -106,7 +121,8 @@ impl ClientCertVerifier for CaVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.anchors.verify(leaf, intermediates, Usage::Client, now)?;
+        let verified = self.anchors.verify(leaf, intermediates, Usage::Client, now);
+        verified.map_err(|error| self.explain(error, leaf))?;
         self.check_lists(leaf, intermediates).map(|()| ClientCertVerified::assertion())
     }
 

@@ -20,7 +20,8 @@ const NO_CERTIFICATES: &str =
 
 /// Returns the client, or the wrong setting with its remedy.
 pub(super) fn bucket(bucket: &Bucket, variables: &Variables) -> Result<Arc<dyn ObjectStore>, String> {
-    // The HTTP client of object_store uses the default provider of the process. A second installation fails without an effect.
+    // Without verification, object_store creates the HTTP client with the default provider of the process. A second
+    // installation fails without an effect.
     let _ = CryptoProvider::clone(&crate::tls::provider()).install_default();
     let in_url = [
         ("bucket name", "bucket", Some(&bucket.name)),
@@ -69,7 +70,10 @@ fn transport(endpoint: Option<String>) -> Result<Vec<ClientConfigKey>, String> {
 }
 
 fn s3(bucket: &Bucket, variables: &Variables) -> Result<AmazonS3Builder, String> {
+    let wants_checksums = wants_checksums(variables)?;
     let mut builder = AmazonS3Builder::new().with_client_options(client_options());
+    // A request that deletes several objects always has a checksum.
+    builder = builder.with_disable_bulk_delete(!wants_checksums);
     let in_url = [
         (AmazonS3ConfigKey::Region, bucket.region.clone()),
         (AmazonS3ConfigKey::S3Endpoint, bucket.endpoint.clone()),
@@ -83,7 +87,7 @@ fn s3(bucket: &Bucket, variables: &Variables) -> Result<AmazonS3Builder, String>
         builder = builder.with_config(AmazonS3ConfigKey::Client(key), "true");
     }
     // A bucket with object lock rejects uploads without a checksum.
-    if wants_checksums(variables)? && builder.get_config_value(&AmazonS3ConfigKey::Checksum).is_none() {
+    if wants_checksums && builder.get_config_value(&AmazonS3ConfigKey::Checksum).is_none() {
         builder = builder.with_checksum_algorithm(Checksum::SHA256);
     }
     Ok(builder.with_bucket_name(&bucket.name).with_http_connector(Connector))

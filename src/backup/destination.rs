@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 
 use super::envelope::{Compressed, Keys, MAX_OBJECT_BYTES};
 use super::history::Tips;
+use super::listing::while_progressing;
 use super::member::sleep;
 use super::records::decode;
 use super::request::{Cause, Failure, block_on, is_object_lock, within};
@@ -24,6 +25,8 @@ use crate::config::{BackupLocation, BackupUrl};
 
 /// Time limit of a small request with its retries, and of the wait for the next chunk of a response.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time limit of one page of a listing, for which the store can have to skip millions of delete markers.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Time limit of the listing of a directory, which can be on an unresponsive file server.
 const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(300);
 /// The time limit of an upload assumes this rate. Each timeout halves it, at most [`MAX_SLOWNESS`] times.
@@ -167,19 +170,28 @@ impl Destination {
                 return self.in_directory(move |root| directory::list(root, &directory)).await;
             };
             let prefix = ObjectPath::from(directory);
-            let mut objects = match after {
+            let objects = match after {
                 Some(after) => bucket.list_with_offset(Some(&prefix), &ObjectPath::from(after)),
                 None => bucket.list(Some(&prefix)),
             };
-            let mut listed = Vec::new();
-            while let Some(object) = within(IDLE_TIMEOUT, objects.try_next()).await?? {
-                let (name, bytes) = (object.location.to_string(), object.size);
-                listed.push(Listed { name, bytes });
-            }
-            Ok(listed)
+            let listed = objects.map_ok(|object| Listed {
+                name: object.location.to_string(),
+                bytes: object.size,
+            });
+            Ok(while_progressing(self.page_timeout(directory, after), listed.try_collect::<Vec<_>>()).await??)
         })?;
         listed.retain(|object| after.is_none_or(|after| *object.name > *after));
         Ok(listed)
+    }
+
+    fn page_timeout(&self, directory: &str, after: Option<&str>) -> Duration {
+        // These listings of a member precede its uploads and detect an outage. They pass few delete markers.
+        let is_check = directory == names::OWNER || (after.is_some() && self.announce_wait.is_none());
+        // Without any response, the endpoint is probably wrong.
+        if is_check || !self.has_responded.load(Ordering::Relaxed) {
+            return IDLE_TIMEOUT;
+        }
+        PAGE_TIMEOUT
     }
 
     /// Returns whether an object exists. This request costs a fraction of a listing.

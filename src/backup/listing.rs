@@ -1,9 +1,18 @@
 //! Removes names from the listings of a bucket that object_store rejects, such as `a//b`. One such object would fail the whole listing.
+//! Also observes the pages of a listing, which object_store hides.
 
-use std::pin::Pin;
+use std::cell::{Cell, RefCell};
+use std::collections::HashSet;
+use std::pin::{Pin, pin};
+use std::time::Duration;
 
 use object_store::ClientOptions;
-use object_store::client::{HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService, ReqwestConnector};
+use object_store::client::{HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService};
+use tokio::time::{Instant, timeout_at};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::http_client;
+use super::request::{Cause, Failure};
 
 /// The element of an object and that of its name: in S3 and Google Cloud Storage, and in Azure.
 const ELEMENTS: [[&str; 4]; 2] = [
@@ -11,13 +20,50 @@ const ELEMENTS: [[&str; 4]; 2] = [
     ["<Blob>", "</Blob>", "<Name>", "</Name>"],
 ];
 
+/// The pages that one listing has received.
+struct Pages {
+    /// Hashes of their queries. A repeated page is no progress.
+    seen: RefCell<HashSet<u64>>,
+    last_at: Cell<Instant>,
+}
+
+tokio::task_local! {
+    static PAGES: Pages;
+}
+
+/// Runs a listing until it gets no new page for `limit`. In a versioned bucket, delete markers can cause thousands of empty pages.
+pub(super) async fn while_progressing<T>(limit: Duration, listing: impl Future<Output = T>) -> Result<T, Failure> {
+    let pages = Pages {
+        seen: RefCell::default(),
+        last_at: Cell::new(Instant::now()),
+    };
+    let deadline = || PAGES.with(|pages| pages.last_at.get()) + limit;
+    let limited = async {
+        let mut listing = pin!(listing);
+        while Instant::now() < deadline() {
+            if let Ok(listed) = timeout_at(deadline(), &mut listing).await {
+                return Ok(listed);
+            }
+        }
+        Err(Failure {
+            cause: Cause::Timeout,
+            message: format!("no response within {} s", limit.as_secs()),
+        })
+    };
+    PAGES.scope(pages, limited).await
+}
+
 /// Creates the HTTP clients of object_store.
 #[derive(Debug)]
 pub(super) struct Connector;
 
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(Filter(ReqwestConnector::default().connect(options)?)))
+        let client = http_client::new(options).map_err(|source| object_store::Error::Generic {
+            store: "HTTP client",
+            source,
+        })?;
+        Ok(HttpClient::new(Filter(client)))
     }
 }
 
@@ -29,8 +75,9 @@ impl HttpService for Filter {
     where
         'a: 'b,
     {
-        let mut parameters = request.uri().query().unwrap_or_default().split('&');
-        let is_listing = parameters.any(|parameter| matches!(parameter, "list-type=2" | "comp=list"));
+        let query = request.uri().query().unwrap_or_default();
+        let page = xxh3_64(query.as_bytes());
+        let is_listing = query.split('&').any(|parameter| matches!(parameter, "list-type=2" | "comp=list"));
         Box::pin(async move {
             let response = self.0.execute(request).await?;
             if !is_listing || !response.status().is_success() {
@@ -38,6 +85,11 @@ impl HttpService for Filter {
             }
             let (head, body) = response.into_parts();
             let listing = without_invalid_names(&String::from_utf8_lossy(&body.bytes().await?));
+            let _ = PAGES.try_with(|pages| {
+                if pages.seen.borrow_mut().insert(page) {
+                    pages.last_at.set(Instant::now());
+                }
+            });
             Ok(HttpResponse::from_parts(head, listing.into()))
         })
     }

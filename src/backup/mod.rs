@@ -35,6 +35,7 @@ mod environment;
 mod full;
 pub(crate) mod fuzzing;
 mod history;
+mod http_client;
 mod listing;
 mod member;
 mod names;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::runtime::Runtime;
 
 use super::BackupError;
+use crate::tls::{TrustError, verdict_of};
 
 /// Maximum length of an error message of the store, which can contain a whole response body.
 const MAX_ERROR_CHARS: usize = 400;
@@ -70,6 +71,10 @@ pub(super) fn describe(error: &dyn std::error::Error) -> String {
 
 impl From<object_store::Error> for Failure {
     fn from(error: object_store::Error) -> Failure {
+        // The library would print the internal form of the cause.
+        if let Some(rejection @ TrustError::Refused(_)) = verdict_of(Some(&error)) {
+            return Failure::of(Cause::NoResponse, &rejection);
+        }
         // The library exposes most statuses only in its message.
         let text = describe(&error);
         let status = text
@@ -89,9 +94,9 @@ impl From<object_store::Error> for Failure {
 
 /// Returns whether a retention period of the bucket has prevented a deletion. The library has the cause only in its message.
 pub(super) fn is_object_lock(error: &object_store::Error) -> bool {
-    // Google's error code, and Azure's reason phrase, because the library drops Azure's code.
+    // The error codes of Google and Cloudflare R2, and Azure's reason phrase, because the library drops Azure's code.
     // S3 adds a delete marker instead of failing.
-    const CAUSES: [&str; 2] = ["retentionpolicynotmet", "immutable due to a policy"];
+    const CAUSES: [&str; 3] = ["retentionpolicynotmet", "objectlockedbybucketpolicy", "immutable due to a policy"];
     let text = describe(error).to_lowercase();
     CAUSES.iter().any(|cause| text.contains(cause))
 }

@@ -549,3 +549,106 @@ fn config_check_names_a_restriction_without_the_ca_file() {
     let (_, text) = files.check();
     assert!(text.contains("tls.client.cert") && text.contains("pathlen:0"), "{text}");
 }
+
+#[test]
+fn revoked_ca_in_the_ca_file_admits_nobody_below_it() {
+    let Some(files) = Files::new() else { return };
+    let ca = "basicConstraints=critical,CA:TRUE\nkeyUsage=keyCertSign,cRLSign\n";
+    for (name, issuer) in [("root", "root"), ("team", "root"), ("group", "team"), ("other", "root")] {
+        files.create(name, EC, issuer, ca);
+    }
+    let leaves = [
+        ("own", "root"),
+        ("carol", "other"),
+        ("alice", "team"),
+        ("bob", "group"),
+        ("pinned", "team"),
+    ];
+    for (name, issuer) in leaves {
+        files.create(name, EC, issuer, LEAF);
+    }
+    files.write(
+        "ca.cnf",
+        "[ca]\ndefault_ca=own\n[own]\ndatabase=index\ndefault_md=sha256\ndefault_crl_days=9\n",
+    );
+    let by = |name: &str| format!("openssl ca -config ca.cnf -cert {name}.pem -keyfile {name}.key");
+    let (root, team) = (by("root"), by("team"));
+    files.sh(&format!(
+        "cat group.pem pinned.pem team.pem other.pem root.pem >ca.pem; touch index
+         {team} -gencrl >team.crl; {root} -gencrl | cat - team.crl >all.crl"
+    ));
+    files.configure("own", "ca.pem", "crl = \"all.crl\"");
+    assert!(!files.check().1.contains("revoked"));
+    let accepted = |ports| leaves.map(|(name, _)| files.is_accepted(name, ports));
+    let (running, ports) = files.serve(1);
+    assert_eq!(accepted(ports), [[true; 2]; 5]);
+
+    files.sh(&format!(
+        "{root} -revoke team.pem; {root} -gencrl | cat - team.crl >new.crl; mv new.crl all.crl"
+    ));
+    let (code, text) = files.check();
+    let is_named = |name: &str| text.lines().any(|line| line.contains(name) && line.contains("revoked"));
+    assert!(
+        code == 0 && is_named("CN=team") && is_named("CN=group") && !is_named("CN=other"),
+        "{text}"
+    );
+    running[0].signal("HUP");
+    let expected = [[true; 2], [true; 2], [false; 2], [false; 2], [false; 2]];
+    until("the reload", || accepted(ports) == expected);
+    files.expect_log("is revoked");
+    drop(running);
+    let (running, ports) = files.serve(1);
+    assert_eq!(accepted(ports), expected);
+    drop(running);
+
+    // The advised step: a new certificate for the same key.
+    files.sign("team", "root", ca);
+    files.sh("cat team.pem >>ca.pem");
+    let (_running, ports) = files.serve(1);
+    assert_eq!(accepted(ports), [[true; 2]; 5]);
+}
+
+#[test]
+fn backup_enforces_the_restrictions_of_issuers_and_keeps_its_options() {
+    let Some(files) = Files::new() else { return };
+    files.create(
+        "ca",
+        EC,
+        "ca",
+        "basicConstraints=critical,CA:TRUE,pathlen:0\nkeyUsage=keyCertSign\n",
+    );
+    files.create("user", EC, "ca", CA);
+    files.create("valid", EC, "ca", LEAF);
+    files.create("forged", EC, "user", LEAF);
+    files.sh("cat user.pem >>forged.pem");
+    // A member stands in for the store. Any status shows that the request was sent.
+    let [(_valid, [valid, _]), (_forged, [forged, _])] = ["valid", "forged"].map(|name| {
+        files.write("c.toml", &format!("[tls.client]\ncert = \"{name}.pem\"\nkey = \"{name}.key\"\n"));
+        files.serve(1)
+    });
+    let list = |port: u16, variables: &[(&str, &str)]| {
+        let mut command = metcd();
+        command.args(["backup", "list", &format!("s3://bucket?endpoint=https://127.0.0.1:{port}")]);
+        command.env_clear().env("SSL_CERT_FILE", "ca.pem");
+        command.envs([("AWS_ACCESS_KEY_ID", "a"), ("AWS_SECRET_ACCESS_KEY", "b")]);
+        run(command.envs(variables.iter().copied()).current_dir(&files.0), b"").stderr
+    };
+    let is_sent = |error: String| error.contains("status code");
+    assert!(is_sent(list(valid, &[("AWS_CONNECT_TIMEOUT", "1min 30 seconds")])));
+    assert!(is_sent(list(valid, &[("AWS_HTTP1_ONLY", "off")])));
+    let error = list(forged, &[]);
+    assert!(error.contains("pathlen") && !error.contains("status code"), "{error}");
+    assert!(is_sent(list(forged, &[("AWS_ALLOW_INVALID_CERTIFICATES", "true")])));
+
+    // This proxy never responds.
+    let proxy = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", proxy.local_addr().unwrap());
+    let error = list(valid, &[("AWS_PROXY_URL", &url), ("AWS_TIMEOUT", "200ms")]);
+    assert!(error.contains("timed out"), "{error}");
+    let ca = std::fs::read_to_string(files.0.path().join("ca.pem")).unwrap();
+    let mut variables = vec![("AWS_PROXY_URL", &*url), ("AWS_PROXY_EXCLUDES", "127.0.0.1")];
+    variables.push(("SSL_CERT_FILE", "user.pem"));
+    assert!(!is_sent(list(valid, &variables)));
+    variables.push(("AWS_PROXY_CA_CERTIFICATE", &ca));
+    assert!(is_sent(list(valid, &variables)));
+}

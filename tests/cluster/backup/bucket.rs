@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, Query, State};
@@ -18,6 +19,8 @@ pub struct Content {
     pub archived: BTreeSet<String>,
     /// Objects can be created, but not replaced or deleted.
     pub is_locked: bool,
+    /// The lock has the error of Cloudflare R2.
+    pub is_r2: bool,
     /// Deletions lack the permission.
     pub denies_deletes: bool,
     /// The responses to this number of stored objects are lost.
@@ -30,6 +33,10 @@ pub struct Content {
     pub read_only: BTreeSet<String>,
     pub capacity: Option<usize>,
     pub rejects_checksums: bool,
+    /// Delete markers: the number of empty pages that precede the objects of a directory, and the duration of each.
+    pub empty_pages: BTreeMap<&'static str, (u32, Duration)>,
+    /// An empty page refers to itself as the next page.
+    pub repeats_pages: bool,
     /// The number of requests by kind.
     pub requests: BTreeMap<&'static str, u64>,
 }
@@ -72,14 +79,28 @@ impl Content {
         self.requests.get(kind).copied().unwrap_or(0)
     }
 
+    fn lock_error(&self) -> Error {
+        match self.is_r2 {
+            true => (StatusCode::CONFLICT, "ObjectLockedByBucketPolicy"),
+            false => (StatusCode::FORBIDDEN, "RetentionPolicyNotMet"),
+        }
+    }
+
+    /// Returns the empty page that a listing gets, with its duration.
+    fn empty_page(&self, query: &BTreeMap<String, String>) -> Option<(String, Duration)> {
+        let (count, duration) = *self.empty_pages.get(query.get("prefix")?.as_str())?;
+        let number: u32 = query.get("continuation-token").map_or(0, |token| token.parse().unwrap());
+        let next = number + u32::from(!self.repeats_pages);
+        let page = format!("<ListBucketResult><NextContinuationToken>{next}</NextContinuationToken></ListBucketResult>");
+        (number < count).then_some((page, duration))
+    }
+
     fn put(&mut self, name: &str, headers: &HeaderMap, body: Bytes) -> Result<Bytes, Error> {
         let exists = self.objects.contains_key(name);
-        if self.rejects_checksums && headers.keys().any(|header| header.as_str().contains("checksum")) {
-            return Err((StatusCode::BAD_REQUEST, "InvalidArgument"));
-        } else if exists && headers.contains_key("if-none-match") {
+        if exists && headers.contains_key("if-none-match") {
             return Err((StatusCode::PRECONDITION_FAILED, "PreconditionFailed"));
         } else if exists && self.is_locked {
-            return Err(LOCKED);
+            return Err(self.lock_error());
         } else if self
             .capacity
             .is_some_and(|capacity| self.objects.values().map(Bytes::len).sum::<usize>() + body.len() > capacity)
@@ -113,7 +134,7 @@ impl Content {
             return Err((StatusCode::FORBIDDEN, "AccessDenied"));
         }
         if self.is_locked {
-            return Err(LOCKED);
+            return Err(self.lock_error());
         }
         let mut rows = String::new();
         for (name, _) in request.split("<Key>").filter_map(|rest| rest.split_once("</Key>")) {
@@ -125,7 +146,6 @@ impl Content {
 }
 
 type Error = (StatusCode, &'static str);
-const LOCKED: Error = (StatusCode::FORBIDDEN, "RetentionPolicyNotMet");
 
 async fn serve(
     State(content): State<Arc<Mutex<Content>>>,
@@ -143,6 +163,12 @@ async fn serve(
         "PUT" => "put",
         _ => "delete",
     };
+    let empty_page = content.lock().empty_page(&query);
+    if let Some((page, duration)) = empty_page {
+        tokio::time::sleep(duration).await;
+        return page.into_response();
+    }
+    let has_checksum = headers.keys().any(|header| header.as_str().contains("checksum"));
     let content = &mut *content.lock();
     *content.requests.entry(kind).or_default() += 1;
     let is_overloaded = content.overloaded > 0;
@@ -151,8 +177,10 @@ async fn serve(
         _ if is_overloaded => Err((StatusCode::SERVICE_UNAVAILABLE, "SlowDown")),
         _ if has_key(&content.denied) => Err((StatusCode::FORBIDDEN, "InvalidAccessKeyId")),
         "put" | "delete" if has_key(&content.read_only) => Err((StatusCode::FORBIDDEN, "AccessDenied")),
+        _ if has_checksum && content.rejects_checksums => Err((StatusCode::BAD_REQUEST, "InvalidArgument")),
         "list" => Ok(content.list(&query)),
         "put" => content.put(name, &headers, body),
+        "delete" if method == Method::DELETE => content.delete(&format!("<Key>{name}</Key>")),
         "delete" => content.delete(&String::from_utf8_lossy(&body)),
         "get" if content.archived.contains(name) && content.objects.contains_key(name) => {
             Err((StatusCode::FORBIDDEN, "InvalidObjectState"))

@@ -1,5 +1,7 @@
 //! Limited and misconfigured destinations, and the reports about them.
 
+use std::time::Duration;
+
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -266,4 +268,50 @@ async fn a_comparison_without_history_and_a_time_without_timestamps_are_errors()
     let error = store.restore(&["--at", &moment]).await.unwrap_err();
     assert!(error.contains("feature level 1") && error.contains("--revision 1"), "{error}");
     assert_eq!(store.restore(&["--at", &now()]).await.unwrap().0, 3);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_bucket_lock_of_r2_is_no_failure() {
+    for checksums in ["when_supported", "when_required"] {
+        let content = Content {
+            is_locked: true,
+            is_r2: true,
+            denies_deletes: true,
+            ..Content::default()
+        };
+        let store = Store::simulated(content).await;
+        let mut setup = store.configure(Setup::of(1)).set("backup.full_interval=1s");
+        setup.envs.push(("AWS_REQUEST_CHECKSUM_CALCULATION", checksums));
+        let cluster = Cluster::start(setup).await;
+        reports(&cluster, 1, "retention_error", "AccessDenied").await;
+        store.bucket().denies_deletes = false;
+        status_where(&cluster, "the end of the error", |status| status["retention_error"].is_null()).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_listing_continues_while_it_makes_progress() {
+    let store = Store::simulated(Content::default()).await;
+    let mut cluster = Cluster::start(store.configure(Setup::of(1))).await;
+    put(&cluster, "k", "v").await;
+    caught_up(&cluster).await;
+    let expected = live_hash(&cluster, None).await;
+    cluster.node(1).kill();
+    let restore = async |directory, pages, seconds, repeats_pages| {
+        let copy = store.frozen().await;
+        copy.bucket().empty_pages.insert(directory, (pages, Duration::from_secs(seconds)));
+        copy.bucket().repeats_pages = repeats_pages;
+        tokio::time::timeout(SOON, copy.restore(&[])).await.unwrap()
+    };
+    // `owner/` is the first listing of a restore.
+    let (many, slow, silent, endless) = tokio::join!(
+        restore("owner/", 33, 1, false),
+        restore("changes/", 1, 33, false),
+        restore("owner/", 1, 3600, false),
+        restore("owner/", 1, 1, true),
+    );
+    assert_eq!([many, slow], [Ok(expected.clone()), Ok(expected)]);
+    for error in [silent.unwrap_err(), endless.unwrap_err()] {
+        assert!(error.contains("within 30 s"), "{error}");
+    }
 }

@@ -2,10 +2,12 @@
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use serde_json::Value;
 
+use crate::kine::{Behavior, Proxy};
 use crate::program::program;
 use crate::support::{Done, Running, Server, free_port, run, until};
 
@@ -18,9 +20,13 @@ struct Import {
 
 impl Import {
     fn start(source: &Server, target: &Server, args: &[&str]) -> Import {
+        Import::start_at(&source.url, target, args)
+    }
+
+    fn start_at(url: &str, target: &Server, args: &[&str]) -> Import {
         let mut child = target
             .command()
-            .args(["import", "--from-etcd", &source.url])
+            .args(["import", "--from-etcd", url])
             .args(args)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
@@ -67,10 +73,11 @@ impl Import {
 }
 
 fn once(source: &Server, target: &Server, args: &[&str]) -> Done {
-    run(
-        target.command().args(["import", "--from-etcd", &source.url, "--once"]).args(args),
-        b"",
-    )
+    once_at(&source.url, target, args)
+}
+
+fn once_at(url: &str, target: &Server, args: &[&str]) -> Done {
+    run(target.command().args(["import", "--from-etcd", url, "--once"]).args(args), b"")
 }
 
 /// Returns all keys without their revisions and versions.
@@ -337,4 +344,95 @@ fn invalid_source_is_rejected() {
         let line = server.fails(code, &[&["import"], args].concat());
         assert!(line.contains(why), "{args:?}: {line}");
     }
+}
+
+#[test]
+fn source_that_omits_keys_fails_the_import_and_deletes_none_of_them() {
+    let (source, target) = (Server::start(), Server::start());
+    put_all(&source, (0..700).map(|n| format!("a/{n:03}")));
+    // The total of the target must not hide the missing keys.
+    put_all(&target, (0..300).map(|n| format!("own/{n}")));
+    let proxy = Proxy::start(&source.url, Behavior::OnlyFirstPage);
+    let done = once_at(&proxy.url, &target, &[]);
+    assert!(done.code == 1 && done.stderr.contains("counts 700 keys"), "{}", done.stderr);
+    assert_eq!(done.text(), "");
+
+    assert_eq!(once(&source, &target, &[]).code, 0);
+    assert_eq!(once_at(&proxy.url, &target, &["--delete"]).code, 1);
+    assert_eq!(content(&target), content(&source));
+}
+
+#[test]
+fn source_without_open_ranges_is_copied() {
+    let (source, target) = (Server::start(), Server::start());
+    put_all(&source, (0..700).map(|n| format!("a/{n:03}")));
+    let proxy = Proxy::start(&source.url, Behavior::NoOpenRanges);
+    let done = once_at(&proxy.url, &target, &[]);
+    assert_eq!(done.code, 0, "{}", done.stderr);
+    assert_eq!(content(&target), content(&source));
+}
+
+#[test]
+fn kine_is_copied_with_its_leases() {
+    let (source, target) = (Server::start(), Server::start());
+    // The first page ends with kine's own key.
+    put_all(&source, (0..499).map(|n| format!("/registry/{n:03}")));
+    put_all(
+        &source,
+        (0..200).map(|n| format!("\u{e9}/{n}")).chain(["compact_rev_key".to_owned()]),
+    );
+    for (key, lease) in [("event", "3660"), ("other", "900")] {
+        post(&source, "/v1/leases", &format!("{{\"ttl\":{lease},\"id\":\"{lease}\"}}"));
+        source.ok(&["put", key, "x", "--lease", lease]);
+    }
+    target.ok(&["put", "obsolete", "x"]);
+    let proxy = Proxy::start(&source.url, Behavior::Kine);
+    let import = Import::start_at(&proxy.url, &target, &["--delete"]);
+    import.says("all keys are copied");
+    source.ok(&["put", "later", "x", "--lease", "3660"]);
+    source.ok(&["put", "compact_rev_key", "7"]);
+    source.ok(&["del", "other"]);
+    let done = import.switch();
+    assert!(done.code == 0 && done.text().contains("copied 701 keys"), "{}", done.stderr);
+    source.ok(&["del", "compact_rev_key"]);
+    assert_eq!(content(&target), content(&source));
+    assert_eq!(target.json(&["lease", "show", "3660"])["ttl"], 3660);
+}
+
+#[test]
+fn writes_during_the_copy_do_not_fail_the_verification() {
+    let (source, target) = (Server::start(), Server::start());
+    put_all(&source, (0..1500).map(|n| format!("m/{n}")));
+    let is_done = AtomicBool::new(false);
+    let results = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            for n in (1..).take_while(|_| !is_done.load(Ordering::Relaxed)) {
+                let lease = source.ok(&["lease", "grant", "50m"]);
+                source.ok(&["put", &format!("a/{}", n % 3), "x", "--lease", lease.trim()]);
+                source.ok(&["put", &format!("z/{n}"), "x"]);
+                source.ok(&["lease", "revoke", lease.trim()]);
+            }
+        });
+        let results = [&[][..], &[], &["--delete"]].map(|args| once(&source, &target, args));
+        is_done.store(true, Ordering::Relaxed);
+        results
+    });
+    for done in results {
+        assert_eq!(done.code, 0, "{}", done.stderr);
+    }
+}
+
+#[test]
+fn verification_copies_a_lost_key_again_and_keeps_the_keys_of_the_target() {
+    let (source, target) = (Server::start(), Server::start());
+    put_all(&source, ["a", "b"].map(str::to_owned).into_iter());
+    put_all(&target, ["own/1", "own/2"].map(str::to_owned).into_iter());
+    let import = Import::start(&source, &target, &[]);
+    import.says("all keys are copied");
+    target.ok(&["del", "a"]);
+    target.ok(&["del", "own/1"]);
+    target.ok(&["put", "own/3", "1"]);
+    let done = import.switch();
+    assert_eq!(done.code, 0, "{}", done.stderr);
+    assert_eq!(target.ok(&["ls", "--values"]), "a\t1\nb\t1\nown/2\t1\nown/3\t1\n");
 }

@@ -14,6 +14,7 @@ mod foreign_certificates;
 mod from_etcd;
 mod import;
 mod keys;
+mod kine;
 mod launcher;
 mod library;
 mod load;

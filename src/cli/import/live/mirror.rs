@@ -5,7 +5,8 @@
 //! reaches the revision of the last page, the target equals the source at that revision.
 //!
 //! *Invariants*
-//! - At most one page and one batch of changes are in memory.
+//! - At most one page and one batch of changes are in memory, and a hash of each key.
+//! - A key is deleted only after its event, or after a read of that key has confirmed its absence.
 //! - Every step is cancel safe: events stay in `pending` until they are written.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +20,7 @@ use super::leases::{Ensured, Fault, Leases};
 use super::report::Report;
 use super::source::{Page, Source, Span, Watch, WatchMessage};
 use super::target::{Changes, Target, Written};
+use super::verify::KeySet;
 use crate::api::etcd::client::{Code, Trouble};
 use crate::api::etcd::proto::mvccpb::event::EventType;
 use crate::api::etcd::proto::mvccpb::{Event, KeyValue};
@@ -63,6 +65,10 @@ pub(super) struct Mirror {
     goal: i64,
     /// Changes applied since the last full pass.
     changes: u64,
+    /// The keys of the source, according to the pages of the last pass and the later events.
+    pub(super) keys: KeySet,
+    /// Keys that were skipped because their lease has expired, with that lease. Their delete events follow.
+    pub(super) expired: BTreeMap<Bytes, i64>,
     /// Keys that only the target has.
     pub(super) others: u64,
     /// Keys that are too large for the target, and why.
@@ -143,6 +149,8 @@ impl Mirror {
             position: 0,
             goal: 0,
             changes: 0,
+            keys: KeySet::default(),
+            expired: BTreeMap::new(),
             others: 0,
             refused: BTreeMap::new(),
         }
@@ -256,9 +264,19 @@ impl Mirror {
     }
 
     fn compare_again(&mut self, why: &str) {
+        self.start_pass(why, Ours::After(if self.deletes { 0 } else { self.begun }));
+    }
+
+    /// Starts a new pass after a failed verification. The watch has missed no deletion, so new keys of the target's own clients stay.
+    pub(super) fn look_for_missing_keys(&mut self) {
+        self.start_pass("the numbers of keys differ", if self.deletes { Ours::After(0) } else { Ours::None });
+    }
+
+    fn start_pass(&mut self, why: &str, ours: Ours) {
         self.report.say(&format!("{why}: comparing all keys again"));
-        let ours = Ours::After(if self.deletes { 0 } else { self.begun });
         self.pass = Some(Pass::new(&self.span, Some(ours)));
+        self.keys = KeySet::default();
+        self.expired.clear();
         self.others = 0;
     }
 
@@ -281,12 +299,15 @@ impl Mirror {
     fn note(&mut self, event: Event) {
         let is_delete = event.r#type == EventType::Delete as i32;
         let Some(kv) = event.kv else { return };
-        if self
-            .pass
-            .as_ref()
-            .is_some_and(|pass| !pass.lacks(&kv.key, kv.mod_revision, is_delete))
-        {
+        // A page of kine can lack an earlier write. Repeated events are harmless, because they arrive in order.
+        let revision = if self.source.is_kine() { i64::MAX } else { kv.mod_revision };
+        let is_in_a_page = self.pass.as_ref().is_some_and(|pass| !pass.lacks(&kv.key, revision, is_delete));
+        if is_in_a_page || self.source.is_own_key(&kv.key) {
             return;
+        }
+        match is_delete {
+            true => self.keys.remove(&kv.key),
+            false => self.keys.insert(&kv.key),
         }
         self.pending_bytes += kv.key.len() + kv.value.len();
         let key = kv.key.clone();
@@ -323,7 +344,7 @@ impl Mirror {
         };
         let page = self.source.page(&self.span.from(next.clone())).await.map_err(Fault::Source)?;
         let Page { kvs, revision, next: end } = page;
-        let keys = kvs.len() as u64;
+        let keys = Vec::from_iter(kvs.iter().map(|kv| kv.key.clone()));
         let mut others = 0;
         let changes = if let Some(ours) = compares {
             let there = Range::Between {
@@ -335,7 +356,7 @@ impl Mirror {
                 .persist(async || difference(&self.target, &there, &kvs, ours).await)
                 .await?;
             others = found.others;
-            found.changes
+            self.confirm_deletions(found.changes).await?
         } else {
             kvs.into_iter().map(|kv| (kv.key.clone(), put(kv))).collect()
         };
@@ -344,9 +365,19 @@ impl Mirror {
         if let Some(pass) = self.pass.as_mut().filter(|pass| pass.next.as_ref() == Some(&next)) {
             pass.add(end, revision);
             self.others += others;
-            self.report.copied(keys);
+            keys.iter().for_each(|key| self.keys.insert(key));
+            self.report.copied(keys.len() as u64);
         }
         Ok(())
+    }
+
+    /// Replaces the deletion of each key that the source has with a put. A page is no proof, because a server can omit keys.
+    async fn confirm_deletions(&mut self, mut changes: Changes) -> Result<Changes, CliError> {
+        let deletions = changes.iter().filter(|(_, change)| matches!(change, Change::Delete));
+        let keys = Vec::from_iter(deletions.map(|(key, _)| key.clone()));
+        let existing = self.source.get(&keys).await.map_err(Fault::Source)?;
+        changes.extend(existing.into_iter().map(|kv| (kv.key.clone(), put(kv))));
+        Ok(changes)
     }
 
     /// Applies changes to the target, after granting their leases.
@@ -363,7 +394,14 @@ impl Mirror {
                 self.compare_again(LOST);
             }
             // Skip the keys of expired leases. Their delete events follow.
-            changes.retain(|_, change| lease(change).is_none_or(|lease| !ended.contains(&lease)));
+            changes.retain(|key, change| {
+                let ended = lease(change).filter(|lease| ended.contains(lease));
+                match ended {
+                    Some(lease) => self.expired.insert(Bytes::copy_from_slice(key), lease),
+                    None => self.expired.remove(key),
+                };
+                ended.is_none()
+            });
             let Written { refused, lacks_lease } = self.target.write(&changes).await?;
             if !self.refused.is_empty() {
                 self.refused.retain(|key, _| !changes.contains_key(key));

@@ -5,11 +5,13 @@
 //!               ↘ leases (concurrent renewal)  ↗
 //! ```
 
+mod kine;
 mod leases;
 mod mirror;
 mod report;
 mod source;
 mod target;
+mod verify;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -25,6 +27,7 @@ use self::mirror::Mirror;
 use self::report::Report;
 use self::source::{Login, Source, Span};
 use self::target::Target;
+use self::verify::verify;
 use crate::cli::CliError;
 use crate::cli::admin::password;
 use crate::cli::client::Session;
@@ -53,7 +56,7 @@ const HEADING: &str = "With --from-etcd";
 /// Options of `--from-etcd`.
 #[derive(Debug, Args)]
 pub(super) struct LiveArgs {
-    /// Copy keys and leases from a running etcd, then follow its changes until Ctrl-C. Takes comma-separated client URLs.
+    /// Copy keys and leases from a running etcd or kine, then follow its changes until Ctrl-C. Takes comma-separated client URLs.
     #[arg(long, value_name = "URL", conflicts_with_all = ["file", "format"])]
     pub(super) from_etcd: Option<String>,
     /// Import only keys with this prefix. The formats env and properties put it before each name instead.
@@ -125,7 +128,11 @@ fn so_far(mirror: &Mirror) -> String {
 async fn begin(session: &Session, args: &LiveArgs, mut source: Source, target: Target, report: &Report) -> Result<(Mirror, u64), CliError> {
     let prefix = args.prefix.as_ref().map(bytes).unwrap_or_default();
     let span = Span::prefix(prefix);
-    let (keys, _) = source.count(&span).await.map_err(Fault::Source)?;
+    let (mut keys, _) = source.count(&span).await.map_err(Fault::Source)?;
+    source.detect_kine(&span).await.map_err(Fault::Source)?;
+    if source.is_kine() {
+        (keys, _) = source.count(&span).await.map_err(Fault::Source)?;
+    }
     // No retries here, so that a wrong endpoint fails immediately.
     let cluster = session.client.members().await?.cluster_id;
     if u64::from_str_radix(&cluster, 16) == Ok(source.cluster()) {
@@ -171,7 +178,7 @@ async fn catch_up(
     unless_interrupted(last_changes(mirror, !once)).await
 }
 
-/// The last copied state of the source.
+/// The last copied state of the source, which is verified.
 struct Last {
     keys: i64,
     revision: i64,
@@ -200,6 +207,9 @@ async fn last_changes(mirror: &mut Mirror, is_switch: bool) -> Result<Last, CliE
         (keys, revision) = last;
         mirror.reach(revision).await?;
     }
+    let idle_revision = revision;
+    let (keys, revision) = verify(mirror, (keys, revision)).await?;
+    is_written |= is_switch && revision > idle_revision;
     Ok(Last {
         keys,
         revision,
@@ -217,13 +227,14 @@ struct End {
 }
 
 /// Copies the remaining TTLs and moves the revision of the target past that of the source.
-async fn complete(mirror: &mut Mirror, last: Last) -> Result<End, CliError> {
+async fn complete(mirror: &mut Mirror, mut last: Last) -> Result<End, CliError> {
     loop {
         mirror.leases.clone().copy_remaining_ttls(&mut mirror.source, &mirror.target).await;
         if !mirror.look_for_lost_keys() {
             break;
         }
         mirror.reach(last.revision).await?;
+        (last.keys, last.revision) = verify(mirror, (last.keys, last.revision)).await?;
     }
     let (here, revision) = mirror.target.count(&mirror.range()).await?;
     let leap = match mirror.target.compacted_revision().await.cast_signed() <= last.revision {

@@ -8,6 +8,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::kine;
 use super::report::Report;
 use crate::api::etcd::client::{Code, Connection, ResponseStream, Status, Trouble};
 use crate::api::etcd::proto::etcdserverpb::watch_request::RequestUnion;
@@ -34,10 +35,11 @@ const FIRST_PAGE_KEYS: usize = 500;
 const PAGES_IN_A_PART: usize = 8;
 /// Size limit of other responses, including a watch event with a value of maximum size.
 const MAX_ANSWER_BYTES: usize = 64 << 20;
-/// Maximum number of concurrent TTL queries.
-const LEASES_AT_ONCE: usize = 64;
-/// Number of TTL queries that share one call timeout.
-const LEASES_IN_A_CALL: usize = 1000;
+/// Maximum number of concurrent queries of single leases or keys.
+const QUERIES_AT_ONCE: usize = 64;
+/// Number of such queries that share one call timeout.
+const QUERIES_IN_A_CALL: usize = 1000;
+const RANGE: &str = "etcdserverpb.KV/Range";
 
 /// A key range in the format of etcd.
 #[derive(Debug, Clone)]
@@ -121,6 +123,8 @@ pub(super) struct Source {
     page_keys: usize,
     /// Prefix length of the next subrange. See [`Span::part`].
     shared: usize,
+    /// If the source is kine, the upper bound that replaces an open end.
+    kine_bound: Option<&'static [u8]>,
     /// Suppresses outage messages.
     pub(super) is_quiet: bool,
 }
@@ -152,6 +156,7 @@ impl Source {
             timeout: None,
             page_keys: FIRST_PAGE_KEYS,
             shared: 0,
+            kine_bound: None,
             is_quiet: false,
         }
     }
@@ -161,35 +166,114 @@ impl Source {
         self.cluster.unwrap_or_default()
     }
 
+    pub(super) fn is_kine(&self) -> bool {
+        self.kine_bound.is_some()
+    }
+
+    /// Whether the key is a record of the source itself, which is not copied.
+    pub(super) fn is_own_key(&self, key: &[u8]) -> bool {
+        self.is_kine() && key == kine::OWN_KEY
+    }
+
+    /// Finds out whether the source is kine, which reports a version of etcd.
+    pub(super) async fn detect_kine(&mut self, span: &Span) -> Result<(), Trouble> {
+        match self.lease_times(&[1]).await {
+            Err(trouble) if kine::is_its_rejection(&trouble) => {}
+            Ok(_) | Err(Trouble::Refused(_)) => return Ok(()),
+            Err(trouble) => return Err(trouble),
+        }
+        for bound in kine::BOUNDS {
+            self.kine_bound = Some(bound);
+            let request = RangeRequest {
+                limit: kine::MIN_PAGE_KEYS as i64,
+                ..self.request(span)
+            };
+            match self.call::<RangeResponse>(RANGE, &request, MAX_ANSWER_BYTES).await {
+                Ok(response) if !response.kvs.is_empty() => break,
+                Ok(_) | Err(Trouble::Refused(_)) => {}
+                Err(trouble) => return Err(trouble),
+            }
+        }
+        Ok(())
+    }
+
+    fn request(&self, span: &Span) -> RangeRequest {
+        RangeRequest {
+            key: span.start.clone(),
+            range_end: match (span.bound(), self.kine_bound) {
+                (None, Some(bound)) => Bytes::from_static(bound),
+                (Some(_), _) | (None, None) => span.end.clone(),
+            },
+            ..RangeRequest::default()
+        }
+    }
+
     /// Returns the number of keys and the current revision.
     pub(super) async fn count(&mut self, span: &Span) -> Result<(i64, i64), Trouble> {
+        self.count_at(span, 0).await
+    }
+
+    /// Like [`count`](Self::count), with the number of keys at `revision` unless that is 0.
+    pub(super) async fn count_at(&mut self, span: &Span, revision: i64) -> Result<(i64, i64), Trouble> {
+        // The end stays open, so that keys above kine's bound count as missing.
         let request = RangeRequest {
             key: span.start.clone(),
             range_end: span.end.clone(),
+            revision,
             count_only: true,
             ..RangeRequest::default()
         };
-        let response: RangeResponse = self.call("etcdserverpb.KV/Range", &request, MAX_ANSWER_BYTES).await?;
-        Ok((response.count, self.revision_of(response.header)?))
+        let response: RangeResponse = self.call(RANGE, &request, MAX_ANSWER_BYTES).await?;
+        let (mut count, current) = (response.count, self.revision_of(response.header)?);
+        if self.is_kine()
+            && let Some(rows) = kine::own_rows(span)
+        {
+            let request = RangeRequest {
+                revision: if revision == 0 { current } else { revision },
+                ..self.request(&rows)
+            };
+            let rows: RangeResponse = self.call(RANGE, &request, MAX_ANSWER_BYTES).await?;
+            count -= rows.kvs.iter().filter(|kv| self.is_own_key(&kv.key)).count() as i64;
+        }
+        Ok((count, current))
+    }
+
+    /// Reads each key separately, and returns those that exist.
+    pub(super) async fn get(&mut self, keys: &[Bytes]) -> Result<Vec<KeyValue>, Trouble> {
+        let request = |key: &Bytes| RangeRequest {
+            key: key.clone(),
+            ..RangeRequest::default()
+        };
+        let mut found = Vec::new();
+        for response in self
+            .call_each::<RangeResponse>(RANGE, &Vec::from_iter(keys.iter().map(request)))
+            .await?
+        {
+            self.revision_of(response.header)?;
+            found.extend(response.kvs.into_iter().filter(|kv| !self.is_own_key(&kv.key)));
+        }
+        Ok(found)
     }
 
     /// Reads the first page of a range at the current revision.
     pub(super) async fn page(&mut self, span: &Span) -> Result<Page, Trouble> {
+        let min_keys = if self.is_kine() { kine::MIN_PAGE_KEYS } else { 1 };
         loop {
-            let part = span.part(self.shared);
+            // The bound of a subrange can be invalid in the database of kine.
+            let part = span.part(if self.is_kine() { 0 } else { self.shared });
             let request = RangeRequest {
-                key: part.start.clone(),
-                range_end: part.end.clone(),
-                limit: self.page_keys as i64,
-                ..RangeRequest::default()
+                limit: self.page_keys.max(min_keys) as i64,
+                ..self.request(&part)
             };
-            let response: RangeResponse = match self.call("etcdserverpb.KV/Range", &request, MAX_PAGE_BYTES).await {
+            let mut response = match self.range(request).await {
                 Err(Trouble::TooLarge(_)) if self.page_keys > 1 => {
                     self.page_keys = (self.page_keys / 8).max(1);
                     continue;
                 }
                 response => response?,
             };
+            response.kvs.retain(|kv| !self.is_own_key(&kv.key));
+            sort(&mut response, &part)?;
             let bytes: usize = response.kvs.iter().map(|kv| kv.key.len() + kv.value.len() + 1).sum();
             if let Some(average) = bytes.checked_div(response.kvs.len()) {
                 let fitting = PAGE_BYTES / average.max(1);
@@ -216,22 +300,24 @@ impl Source {
         }
     }
 
+    /// Some servers with etcd's API return nothing for an open range, so a bounded range confirms an empty one.
+    async fn range(&mut self, mut request: RangeRequest) -> Result<RangeResponse, Trouble> {
+        let response: RangeResponse = self.call(RANGE, &request, MAX_PAGE_BYTES).await?;
+        let [highest, ..] = kine::BOUNDS;
+        if !response.kvs.is_empty() || request.range_end[..] != *b"\0" || request.key[..] >= *highest {
+            return Ok(response);
+        }
+        request.range_end = Bytes::from_static(highest);
+        self.call(RANGE, &request, MAX_PAGE_BYTES).await
+    }
+
     /// Returns the TTL of each lease, or `None` if it no longer exists.
     pub(super) async fn lease_times(&mut self, ids: &[i64]) -> Result<Vec<(i64, Option<LeaseTime>)>, Trouble> {
-        let mut times = Vec::with_capacity(ids.len());
-        for ids in ids.chunks(LEASES_IN_A_CALL) {
-            let responses = self.ask(async |connection| {
-                let ask = |&id| async move {
-                    let request = LeaseTimeToLiveRequest { id, keys: false };
-                    let name = "etcdserverpb.Lease/LeaseTimeToLive";
-                    let response: LeaseTimeToLiveResponse = connection.call(name, &request, MAX_ANSWER_BYTES).await?;
-                    Ok::<_, Trouble>(response)
-                };
-                let responses = stream::iter(ids).map(ask).buffered(LEASES_AT_ONCE);
-                responses.try_collect::<Vec<_>>().await
-            });
-            times.extend(responses.await?);
+        if self.is_kine() {
+            return Ok(ids.iter().map(|&id| (id, kine::lease_time(id))).collect());
         }
+        let requests = Vec::from_iter(ids.iter().map(|&id| LeaseTimeToLiveRequest { id, keys: false }));
+        let times: Vec<LeaseTimeToLiveResponse> = self.call_each("etcdserverpb.Lease/LeaseTimeToLive", &requests).await?;
         let mut left = Vec::with_capacity(times.len());
         for response in times {
             self.revision_of(response.header)?;
@@ -300,6 +386,19 @@ impl Source {
         self.ask(async |connection| connection.call(name, request, max).await).await
     }
 
+    /// Makes many small calls concurrently. The responses have the order of the requests.
+    async fn call_each<A: prost::Message + Default>(&mut self, name: &str, requests: &[impl prost::Message]) -> Result<Vec<A>, Trouble> {
+        let mut all = Vec::with_capacity(requests.len());
+        for requests in requests.chunks(QUERIES_IN_A_CALL) {
+            let responses = self.ask(async |connection| {
+                let responses = stream::iter(requests).map(|request| connection.call::<A>(name, request, MAX_ANSWER_BYTES));
+                responses.buffered(QUERIES_AT_ONCE).try_collect::<Vec<_>>().await
+            });
+            all.extend(responses.await?);
+        }
+        Ok(all)
+    }
+
     /// Retries a call until it succeeds, fails permanently or times out.
     async fn ask<T>(&mut self, question: impl AsyncFn(&Connection) -> Result<T, Trouble>) -> Result<T, Trouble> {
         let begun = Instant::now();
@@ -364,6 +463,19 @@ impl Source {
         }
         Ok(self.connection.insert(connection).clone())
     }
+}
+
+/// Sorts a page by its bytes. A database can have another order, for example one that ignores the case. That is harmless within a page.
+/// Across pages, the mirror would assign events to the wrong page and lose them.
+fn sort(page: &mut RangeResponse, span: &Span) -> Result<(), Trouble> {
+    let last = page.kvs.last().map(|kv| kv.key.clone());
+    page.kvs.sort_by(|a, b| a.key.cmp(&b.key));
+    let starts_early = page.kvs.first().is_some_and(|first| first.key < span.start);
+    if starts_early || (page.more && page.kvs.last().map(|kv| &kv.key) != last.as_ref()) {
+        let why = "its keys are not sorted by their bytes: use a binary collation in its database";
+        return Err(Trouble::Refused(Status::new(Code::FailedPrecondition, why)));
+    }
+    Ok(())
 }
 
 /// Returns whether a retry, possibly on another member, can succeed.
@@ -448,6 +560,27 @@ async fn next(responses: &mut ResponseStream) -> Result<WatchResponse, Trouble> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn another_order_is_accepted_only_within_a_page() {
+        let sorted = |start: &'static str, keys: [&'static str; 3], more| {
+            let kvs = keys.map(|key| KeyValue {
+                key: key.into(),
+                ..KeyValue::default()
+            });
+            let mut page = RangeResponse {
+                kvs: kvs.into(),
+                more,
+                ..RangeResponse::default()
+            };
+            sort(&mut page, &Span::prefix(b"").from(start.into())).ok()?;
+            Some(page.kvs.iter().map(|kv| char::from(kv.key[0])).collect::<String>())
+        };
+        assert_eq!(sorted("A", ["a", "B", "c"], true).as_deref(), Some("Bac"));
+        assert_eq!(sorted("A", ["a", "b", "C"], false).as_deref(), Some("Cab"));
+        assert_eq!(sorted("A", ["a", "b", "C"], true), None);
+        assert_eq!(sorted("a", ["a", "B", "c"], false), None);
+    }
 
     #[test]
     fn subrange_covers_the_keys_with_a_common_prefix() {

@@ -1,0 +1,99 @@
+//! Verifies a copy with the number of keys that the source counts. Both numbers refer to one revision, so writes do not affect the result.
+
+use std::collections::HashSet;
+use std::hash::{BuildHasher as _, RandomState};
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::leases::Fault;
+use super::mirror::Mirror;
+use crate::api::etcd::client::{Code, Trouble};
+use crate::cli::CliError;
+
+/// Checks before and after a new comparison of all keys. A check can meet a compaction or the expiry of a lease.
+const CHECKS: u32 = 3;
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// Counts distinct keys with about 16 bytes each. A new set has other hashes, so a collision does not repeat.
+#[derive(Default)]
+pub(super) struct KeySet {
+    hashes: HashSet<u64>,
+    hasher: RandomState,
+}
+
+impl KeySet {
+    pub(super) fn insert(&mut self, key: &[u8]) {
+        self.hashes.insert(self.hasher.hash_one(key));
+    }
+
+    pub(super) fn remove(&mut self, key: &[u8]) {
+        self.hashes.remove(&self.hasher.hash_one(key));
+    }
+
+    pub(super) fn count(&self) -> u64 {
+        self.hashes.len() as u64
+    }
+}
+
+/// Returns the number of keys and the revision at which the copy is complete. `counted` is the source's latest count with its revision.
+pub(super) async fn verify(mirror: &mut Mirror, mut counted: (i64, i64)) -> Result<(i64, i64), CliError> {
+    let span = mirror.span().clone();
+    let mut number = 0;
+    loop {
+        number += 1;
+        let is_compared_again = number > CHECKS;
+        let problem = match check(mirror, counted, is_compared_again).await? {
+            Ok(keys) => return Ok((keys, mirror.position)),
+            Err(problem) => problem,
+        };
+        if number == 2 * CHECKS {
+            return Err(CliError::Failed(problem));
+        }
+        if number == CHECKS {
+            mirror.look_for_missing_keys();
+        }
+        sleep(PAUSE).await;
+        counted = mirror.source.count(&span).await.map_err(Fault::Source)?;
+        mirror.reach(counted.1).await?;
+    }
+}
+
+/// Returns the number of keys at the position of the mirror, or the problem.
+async fn check(mirror: &mut Mirror, (mut keys, revision): (i64, i64), is_compared_again: bool) -> Result<Result<i64, String>, CliError> {
+    let (here, _) = mirror.target.count(&mirror.range()).await?;
+    if mirror.position != revision {
+        let span = mirror.span().clone();
+        keys = match mirror.source.count_at(&span, mirror.position).await {
+            Err(Trouble::Refused(status)) if status.code == Code::OutOfRange => {
+                return Ok(Err(
+                    "etcd compacts its history before the keys can be counted: stop its clients".to_owned()
+                ));
+            }
+            counted => counted.map_err(Fault::Source)?.0,
+        };
+    }
+    let received = mirror.keys.count();
+    if received != keys.cast_unsigned() {
+        return Ok(Err(format!(
+            "etcd counts {keys} keys, but has returned {received}: if it is another server with etcd's API, copy each --prefix separately"
+        )));
+    }
+    let expired = Vec::from_iter(mirror.expired.keys().cloned());
+    let current = mirror.source.get(&expired).await.map_err(Fault::Source)?;
+    if let Some(kv) = current.iter().find(|kv| mirror.expired.get(&kv.key) == Some(&kv.lease)) {
+        let (key, lease) = (crate::cli::keys::kv::shortened(&kv.key), kv.lease);
+        return Ok(Err(format!(
+            "etcd has the key {key} without its lease {lease:x}: write that key again"
+        )));
+    }
+    let written = received.saturating_sub((mirror.refused.len() + expired.len()) as u64);
+    // Keys that only the target has would hide missing keys. Their number can be outdated, so it only causes a comparison.
+    let expected = if is_compared_again { written } else { written + mirror.others };
+    if here < expected {
+        return Ok(Err(format!(
+            "metcd has only {here} of the {written} copied keys: stop the clients that change them in metcd"
+        )));
+    }
+    Ok(Ok(keys))
+}

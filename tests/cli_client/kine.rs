@@ -1,0 +1,90 @@
+//! A proxy that gives the etcd API of a member the behavior of kine, or makes it omit keys.
+
+use axum::body::{Body, Bytes};
+use axum::extract::{Request, State};
+use axum::response::{IntoResponse as _, Response};
+use http_body_util::BodyExt as _;
+use hyper_util::client::legacy::Client;
+use hyper_util::rt::TokioExecutor;
+use prost::Message as _;
+use tokio::runtime::Runtime;
+
+/// With each behavior, a page has at most 500 keys.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Behavior {
+    /// An open range is empty unless it starts at `\0`.
+    NoOpenRanges,
+    /// Like `NoOpenRanges`. Leases cannot be queried, and the bounds of a range must be UTF-8, as with PostgreSQL.
+    Kine,
+    /// Each page but the first is empty. Counts and single keys are correct.
+    OnlyFirstPage,
+}
+
+#[derive(prost::Message)]
+struct RangeRequest {
+    #[prost(bytes = "vec", tag = "1")]
+    key: Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    range_end: Vec<u8>,
+    #[prost(int64, tag = "3")]
+    limit: i64,
+    #[prost(int64, tag = "4")]
+    revision: i64,
+    #[prost(bool, tag = "9")]
+    count_only: bool,
+}
+
+pub struct Proxy {
+    pub url: String,
+    _runtime: Runtime,
+}
+
+impl Proxy {
+    pub fn start(member_url: &str, behavior: Behavior) -> Proxy {
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()
+            .unwrap();
+        let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let app = axum::Router::new().fallback(forward).with_state((member_url.to_owned(), behavior));
+        runtime.spawn(async move { axum::serve(listener, app).await.unwrap() });
+        Proxy { url, _runtime: runtime }
+    }
+}
+
+fn unknown(message: &'static str) -> Response {
+    [
+        ("content-type", "application/grpc"),
+        ("grpc-status", "2"),
+        ("grpc-message", message),
+    ]
+    .into_response()
+}
+
+async fn forward(State((member_url, behavior)): State<(String, Behavior)>, request: Request) -> Response {
+    let (mut head, mut body) = request.into_parts();
+    match head.uri.path() {
+        "/etcdserverpb.Lease/LeaseTimeToLive" if behavior == Behavior::Kine => return unknown("lease time to live is not supported"),
+        "/etcdserverpb.Lease/LeaseLeases" if behavior == Behavior::Kine => return unknown("lease leases is not supported"),
+        "/etcdserverpb.KV/Range" => {
+            let mut range = RangeRequest::decode(body.collect().await.unwrap().to_bytes().slice(5..)).unwrap();
+            if behavior == Behavior::Kine && [&range.key, &range.range_end].iter().any(|bound| str::from_utf8(bound).is_err()) {
+                return unknown("invalid byte sequence for encoding UTF8");
+            }
+            let is_empty = range.range_end == b"\0" || behavior == Behavior::OnlyFirstPage && range.limit > 0;
+            if is_empty && range.key != b"\0" {
+                range.range_end = vec![1];
+            }
+            range.limit = range.limit.min(500);
+            let message = range.encode_to_vec();
+            body = Body::from(Bytes::from([&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat()));
+            head.headers.remove("content-length");
+        }
+        _ => {}
+    }
+    head.uri = format!("{member_url}{}", head.uri.path()).parse().unwrap();
+    let client = Client::builder(TokioExecutor::new()).http2_only(true).build_http();
+    client.request(Request::from_parts(head, body)).await.unwrap().into_response()
+}

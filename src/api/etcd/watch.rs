@@ -7,6 +7,7 @@
 //! - `created` precedes all events of its watch.
 //! - A message contains complete revisions, or is the next fragment of a split message.
 //! - The revision of a progress notification is not above any pending event and not below any sent event.
+//! - A progress request is answered when all watches of the stream have caught up. Requests that wait together get one notification.
 //! - Clients never retry a canceled watch. They resume all watches of a stream that ends with `UNAVAILABLE`, after a new login and on the
 //!   next member. A temporary condition therefore ends the stream or delays the watch.
 //! - A session never waits for one watch. Open watches deliver their events while a new one waits for a quorum or a permit.
@@ -20,8 +21,9 @@ mod message;
 mod waiting;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::task::Poll;
 
-use futures_util::future::{BoxFuture, pending};
+use futures_util::future::{BoxFuture, pending, poll_fn};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use tokio::sync::oneshot;
@@ -74,6 +76,8 @@ struct Session {
     waiting: Option<Waiting>,
     /// Requests that must follow `waiting`, because clients match `created` to their requests by order.
     deferred: VecDeque<RequestUnion>,
+    /// The watch for which a progress request waits.
+    progress_awaits: Option<i64>,
     /// The status that follows the queued messages.
     end: Option<Status>,
     is_over: bool,
@@ -91,10 +95,18 @@ struct Open {
     _feed: oneshot::Sender<()>,
 }
 
+impl Open {
+    fn has_caught_up(&self) -> bool {
+        WatchMark::common_position([&self.mark]).is_some()
+    }
+}
+
 enum Step {
     Request(Option<Result<WatchRequest, Status>>),
     Feed(Option<Feed>),
     Attempt(Attempt),
+    /// The watch in [`Session::progress_awaits`] has caught up or was canceled.
+    CaughtUp,
 }
 
 impl Session {
@@ -111,6 +123,7 @@ impl Session {
             next_id: 0,
             waiting: None,
             deferred: VecDeque::new(),
+            progress_awaits: None,
             end: None,
             is_over: false,
         }
@@ -216,10 +229,21 @@ impl Session {
                 None => pending().await,
             }
         };
+        let (feeds, open, awaited) = (&mut self.feeds, &self.open, self.progress_awaits);
+        let feed = poll_fn(|context| {
+            if let Poll::Ready(Some(feed)) = feeds.poll_next_unpin(context) {
+                return Poll::Ready(Step::Feed(feed));
+            }
+            // A watch advances only while its feed is polled, and can catch up without an update.
+            match awaited {
+                Some(id) if open.get(&id).is_none_or(Open::has_caught_up) => Poll::Ready(Step::CaughtUp),
+                Some(_) | None => Poll::Pending,
+            }
+        });
         let step = tokio::select! {
             request = request, if self.deferred.len() < MAX_DEFERRED => Step::Request(request),
             attempt = attempt => Step::Attempt(attempt),
-            Some(feed) = self.feeds.next() => Step::Feed(feed),
+            step = feed => step,
             status = self.handlers.idle(), if self.open.is_empty() => return Err(status),
         };
         match step {
@@ -237,6 +261,7 @@ impl Session {
             // The watch was canceled.
             Step::Feed(None) => {}
             Step::Feed(Some(feed)) => self.pass(feed),
+            Step::CaughtUp => self.report_progress(),
         }
         Ok(())
     }
@@ -429,10 +454,17 @@ impl Session {
         self.messages.push_back(message.into());
     }
 
-    /// Queues one progress notification for all watches. If a watch has pending events or starts in the future, the client must retry.
+    /// Queues one progress notification for all watches. If a watch has pending events or starts in the future, waits for that watch.
     fn report_progress(&mut self) {
-        if let Some(revision) = WatchMark::common_position(self.open.values().map(|open| &open.mark)) {
-            self.progress(NO_WATCH, revision);
+        // The search ends at the first watch that lags.
+        let mut last = None;
+        let watches = self.open.iter().inspect(|(id, _)| last = Some(**id));
+        match WatchMark::common_position(watches.map(|(_, open)| &open.mark)) {
+            Some(revision) => {
+                self.progress_awaits = None;
+                self.progress(NO_WATCH, revision);
+            }
+            None => self.progress_awaits = last,
         }
     }
 }

@@ -120,3 +120,29 @@ async fn new_watch_on_a_lagging_member_gets_no_event_after_a_revocation() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn progress_request_is_answered_when_the_watches_have_caught_up() {
+    let (_cluster, mut client) = start(Setup::of(1)).await;
+    assert_eq!(client.call(PUT, KEY_A).status, OK);
+    // The member handles the request before or after the event, at random.
+    for _ in 0..50 {
+        let stream = client.open(WATCH);
+        for request in [WATCH_B, WATCH_HISTORY_OF_A, REQUEST_PROGRESS] {
+            client.send(stream, request);
+        }
+        let messages = [(); 4].map(|()| next(&mut client, stream));
+        assert_eq!(messages, ["created", "created", "events", "progress"]);
+    }
+
+    // A watch that starts at revision 99 delays the response until it is canceled.
+    let stream = client.open(WATCH);
+    for request in [&b"\x0a\x05\x0a\x01b\x18\x63"[..], WATCH_A, REQUEST_PROGRESS] {
+        client.send(stream, request);
+    }
+    assert_eq!([(); 2].map(|()| next(&mut client, stream)), ["created"; 2]);
+    assert_eq!(client.call(PUT, KEY_A).status, OK);
+    assert_eq!(next(&mut client, stream), "events");
+    client.send(stream, b"\x12\x00");
+    assert_eq!([(); 2].map(|()| next(&mut client, stream)), ["canceled", "progress"]);
+}

@@ -4,6 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+/// Concurrent requests of one HTTP/2 connection, in addition to its watches.
+pub(super) const MAX_CALLS: u32 = 10_000;
+
 /// Limits of one listener.
 #[derive(Debug, Clone)]
 pub struct ServeLimits {
@@ -40,6 +43,14 @@ pub struct ServeLimits {
     pub member: Arc<AtomicU64>,
 }
 
+impl ServeLimits {
+    /// Lets one connection hold this number of watches and still make calls. Some clients open a stream for each watch.
+    pub(crate) fn allow_watches(&mut self, watches: usize) {
+        let streams = u32::try_from(watches).unwrap_or(u32::MAX).saturating_add(MAX_CALLS);
+        self.max_streams = self.max_streams.max(streams.min(i32::MAX.cast_unsigned()));
+    }
+}
+
 impl Default for ServeLimits {
     fn default() -> Self {
         ServeLimits {
@@ -52,7 +63,7 @@ impl Default for ServeLimits {
             half_closed_timeout: Duration::from_secs(5),
             shutdown_grace: Duration::from_secs(8),
             max_header_bytes: 64 * 1024,
-            max_streams: 10_000,
+            max_streams: MAX_CALLS,
             expose_remote_addr: false,
             detects_tls: false,
             marks_loopback: false,

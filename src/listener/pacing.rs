@@ -11,6 +11,8 @@ use std::{
 
 use tokio::time::Instant;
 
+use super::limits::MAX_CALLS;
+
 const FRAMES_PER_ROUND: u32 = 512;
 /// Frames that are read while the client does not read. Each can queue a reply such as RST_STREAM, so this bounds the send queue.
 const MAX_FRAMES_WHILE_STALLED: u32 = 20_000;
@@ -42,7 +44,8 @@ impl ReadBudget {
     }
 }
 
-/// Rate limit against rapid reset (CVE-2023-44487). On average, a client may cancel all its streams once per second.
+/// Rate limit against rapid reset (CVE-2023-44487). On average, a client may cancel all its calls once per second.
+/// The streams for watches raise the limit only so far that the client can cancel all of them at once.
 pub(super) struct ResetLimit {
     max: u64,
     count: u64,
@@ -52,7 +55,7 @@ pub(super) struct ResetLimit {
 impl ResetLimit {
     pub(super) fn new(max_streams: u32) -> ResetLimit {
         ResetLimit {
-            max: u64::from(max_streams) * RESET_WINDOW.as_secs(),
+            max: (u64::from(max_streams.min(MAX_CALLS)) * RESET_WINDOW.as_secs()).max(max_streams.into()),
             count: 0,
             since: Instant::now(),
         }
@@ -74,6 +77,14 @@ impl ResetLimit {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn streams_for_watches_do_not_multiply_the_resets() {
+        for (streams, resets) in [(100, 500), (10_000, 50_000), (20_000, 50_000), (110_000, 110_000)] {
+            let mut limit = ResetLimit::new(streams);
+            assert!(limit.record(resets).is_ok() && ResetLimit::new(streams).record(resets + 1).is_err());
+        }
+    }
 
     #[test]
     fn reading_stops_until_the_client_reads() {

@@ -118,6 +118,7 @@ impl Clients {
                 shutdown.clone(),
             ));
         }
+        limits.allow_watches(config.limits.max_watchers);
         let server = tokio::spawn(listener::serve_all(listeners, tls, api.clone(), limits, stats.clone(), shutdown));
         Ok(Clients {
             api,

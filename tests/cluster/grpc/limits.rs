@@ -252,3 +252,15 @@ async fn lease_is_not_reported_as_expired_on_a_stream_from_before_authentication
         assert_eq!((response.status, has_ttl), (OK, token.is_some()));
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn connection_with_all_permitted_watches_can_make_calls() {
+    const WATCHES: usize = 10_200;
+    let (_cluster, mut client) = start(Setup::of(1).set(&format!("limits.max_watchers={WATCHES}"))).await;
+    for _ in 0..WATCHES / 200 {
+        let streams = [(); 200].map(|()| client.open(WATCH));
+        streams.iter().for_each(|stream| client.send(*stream, WATCH_A));
+        streams.iter().for_each(|stream| client.expect_messages(*stream, 1));
+    }
+    assert_eq!(client.call(PUT, &field(1, b"b")).status, OK);
+}

@@ -69,9 +69,9 @@ impl Scrape {
         let quota = Some(metrics.max_store_bytes).filter(|quota| *quota != 0).unwrap_or(u64::MAX);
         #[rustfmt::skip]
         let gauges = [
-            ("etcd_server_has_leader", "1 if a leader is known", u64::from(node.leader.is_some())),
-            ("etcd_server_is_leader", "1 if this member is the leader", u64::from(node.role == Role::Leader)),
-            ("etcd_server_is_learner", "1 if this member is a learner", u64::from(node.role == Role::Learner)),
+            ("etcd_server_has_leader", "Whether a leader is known", u64::from(node.leader.is_some())),
+            ("etcd_server_is_leader", "Whether this member is the leader", u64::from(node.role == Role::Leader)),
+            ("etcd_server_is_learner", "Whether this member is a learner", u64::from(node.role == Role::Learner)),
             ("etcd_debugging_mvcc_current_revision", "Current revision", self.status.revision),
             ("etcd_debugging_mvcc_compact_revision", "Revision of the last compaction", self.status.compacted_revision),
             // These four are gauges in etcd, despite their suffix.
@@ -133,7 +133,10 @@ impl Scrape {
                 ConstCounter::new(value(peer)).encode(family.encode_family(&[(label, id)])?)?;
             }
         }
-        let (own, help) = (format!("{:x}", self.status.node.id), "1 unless the last request to a peer failed");
+        let (own, help) = (
+            format!("{:x}", self.status.node.id),
+            "Whether the last request to a peer, if any, has succeeded",
+        );
         let mut family = encoder.encode_descriptor("etcd_network_active_peers", help, None, MetricType::Gauge)?;
         for (id, peer) in peers.clone() {
             ConstGauge::new(i64::from(!peer.control.down)).encode(family.encode_family(&[("Local", own.clone()), ("Remote", id)])?)?;

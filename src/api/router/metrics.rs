@@ -301,7 +301,7 @@ fn encode_peers(status: &Status, encoder: &mut DescriptorEncoder<'_>) -> Result<
         ),
         (
             "peer_active",
-            "1 if a peer responded within the election timeout (leader only)",
+            "Whether a peer responded within the election timeout (leader only)",
             &|peer| u64::from(peer.active),
         ),
     ];
@@ -387,7 +387,7 @@ impl Scrape {
             ("raft_leader", "ID of the current leader, 0 if unknown", status.leader.unwrap_or(0)),
             (
                 "raft_is_leader",
-                "1 if this member is the leader",
+                "Whether this member is the leader",
                 u64::from(status.role == Role::Leader),
             ),
             ("raft_commit_index", "Commit index", status.commit_index),
@@ -398,15 +398,15 @@ impl Scrape {
                 "Number of pending proposals on this member",
                 status.proposals_pending as u64,
             ),
-            ("ready", "1 if /readyz succeeds", u64::from(status.ready)),
+            ("ready", "Whether /readyz succeeds", u64::from(status.ready)),
             (
                 "quarantined",
-                "1 if the member is quarantined and rejects requests",
+                "Whether the member is quarantined and rejects requests",
                 u64::from(status.quarantined.is_some()),
             ),
             (
                 "cluster_conflict",
-                "1 if the member reports a conflict with another cluster or with its configuration",
+                "Whether the member reports a conflict with another cluster or with its configuration",
                 u64::from(status.cluster_conflict.is_some()),
             ),
             ("wal_bytes", "Bytes of the write-ahead log on disk", status.wal_bytes),
@@ -429,17 +429,17 @@ impl Scrape {
             ),
             (
                 "store_read_failed",
-                "1 if the store has reported corruption or an I/O error",
+                "Whether the store has reported corruption or an I/O error",
                 u64::from(self.has_failed_read),
             ),
             (
                 "disk_full",
-                "1 if writes fail with 507 because free disk space is below limits.min_free_disk",
+                "Whether writes fail with 507 because free disk space is below limits.min_free_disk",
                 u64::from(metrics.is_refusing_writes),
             ),
             (
                 "disk_too_small",
-                "1 if the disk is too small for a snapshot of the keys, so that the log will fill it",
+                "Whether the disk is too small for a snapshot of the keys, so that the log will fill it",
                 u64::from(self.layers.api.is_disk_too_small()),
             ),
             ("store_revision", "Current revision", status.revision),
@@ -551,17 +551,17 @@ fn backup_gauges(status: &BackupStatus) -> Vec<Row> {
     let rows = [
         (
             "backup_uploader",
-            "1 if this member uploads the backup",
+            "Whether this member uploads the backup",
             Some(u64::from(status.is_uploader)),
         ),
         (
             "backup_failing",
-            "1 if the last access to the backup failed, or the members have different destinations",
+            "Whether the last access to the backup failed, or the members have different destinations",
             Some(u64::from(status.error().is_some())),
         ),
         (
             "backup_retention_failing",
-            "1 if the last deletion of obsolete objects failed",
+            "Whether the last deletion of obsolete objects failed",
             Some(u64::from(status.retention_error.is_some())),
         ),
         ("backup_revision", "Newest revision that can be restored", status.revision),
@@ -572,7 +572,7 @@ fn backup_gauges(status: &BackupStatus) -> Vec<Row> {
         ),
         (
             "backup_verification_failed",
-            "1 if the last verification found a defect",
+            "Whether the last verification found a defect",
             Some(u64::from(status.verification_error.is_some())),
         ),
         (

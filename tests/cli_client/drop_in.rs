@@ -335,3 +335,43 @@ fn responses_and_connections_have_no_limit_that_etcd_lacks() {
     let write = json!({"success": ops}).to_string();
     assert_eq!(curl(&["-o", "/dev/null", "-d", &write, &format!("{url}/v3/kv/txn")]).0, 429);
 }
+
+#[test]
+fn no_help_of_a_metric_looks_like_a_value() {
+    let member = Member::new();
+    let _running = member.serve(&[]);
+    let metrics = member.get("/metrics").1;
+    let helps = Vec::from_iter(metrics.lines().filter_map(|line| line.strip_prefix("# HELP ")?.split_once(' ')));
+    assert!(helps.len() > 50, "{metrics}");
+    for (name, help) in helps {
+        assert!(!help.starts_with(|first: char| first.is_ascii_digit()), "{name} {help}");
+    }
+}
+
+#[test]
+fn member_list_has_the_client_url_that_other_machines_can_reach() {
+    // Nothing connects to these URLs.
+    for (urls, expected, warns) in [
+        (
+            "http://127.0.0.1:1,http://192.0.2.7:1,http://192.0.2.8:1",
+            "http://192.0.2.7:1",
+            false,
+        ),
+        (
+            "http://LOCALHOST:1,http://[::1]:1,http://0.0.0.0:1,https://a.example:1",
+            "https://a.example:1",
+            true,
+        ),
+        ("http://localhost:1,http://127.0.0.1:2", "http://localhost:1", false),
+    ] {
+        let member = Member::new();
+        let _running = member.serve(&[&format!("--advertise-client-urls={urls}")]);
+        until(expected, || {
+            member.call("cluster/member/list", &json!({})).1["members"][0]["clientURLs"] == json!([expected])
+        });
+        until("the note", || {
+            member.read("stderr").contains(&format!("advertises only {expected}"))
+        });
+        assert_eq!(member.read("stderr").contains("another scheme"), warns, "{urls}");
+    }
+}

@@ -14,7 +14,7 @@ use super::network::Network;
 use crate::config::{self, AsEtcd, Flag, FlagValue, InitialMember, ListenUrl, TokenLifetime, parse_etcd_peer_url as parse_peer_url};
 use crate::datadir::etcd::DEFAULT_QUOTA_BYTES;
 use crate::datadir::initial_cluster_id;
-use crate::member_url::{Flaw, MemberUrl};
+use crate::member_url::{Flaw, MemberUrl, without_password};
 use crate::socket_url::SocketUrl;
 
 const DEFAULT_CLIENT_URL: &str = "http://localhost:2379";
@@ -72,6 +72,16 @@ fn origin(url: &str) -> String {
 
 fn is_wildcard(url: &str) -> bool {
     MemberUrl::parse(url).and_then(MemberUrl::reachable) == Err(Flaw::Wildcard)
+}
+
+/// Whether other machines can use the URL. Names are not resolved, because the result could differ between starts.
+fn is_for_other_machines(url: &str) -> bool {
+    let Ok(url) = MemberUrl::parse(url).and_then(MemberUrl::reachable) else {
+        return false;
+    };
+    let host = url.host().trim_end_matches('.').to_ascii_lowercase();
+    let is_local_name = ["localhost", "localhost.localdomain", "ip6-localhost"].contains(&host.as_str()) || host.ends_with(".localhost");
+    !is_local_name && !url.ip().is_some_and(|ip| ip.to_canonical().is_loopback())
 }
 
 fn is_same(a: &str, b: &str) -> bool {
@@ -277,7 +287,7 @@ impl<'a> Translation<'a> {
         Ok(sockets)
     }
 
-    /// Returns the first URL of an advertised list, because a member has one URL of each kind.
+    /// Returns the first of the advertised peer URLs. A member has only one, and another choice would move it.
     fn advertised(&mut self, flag: &str, default: &'a str) -> &'a str {
         let urls = self.input.list(flag);
         if urls.len() > 1 {
@@ -344,8 +354,20 @@ impl<'a> Translation<'a> {
             let error = "--listen-client-urls requires --advertise-client-urls: set it to a URL that clients can reach";
             self.errors.push(error.to_owned());
         }
-        let advertised = self.advertised(FLAG, DEFAULT_CLIENT_URL);
-        let is_default = advertised == DEFAULT_CLIENT_URL && input.list(FLAG).len() <= 1;
+        let urls = input.list(FLAG);
+        let first = urls.first().copied().unwrap_or(DEFAULT_CLIENT_URL);
+        // Clients such as Patroni connect only to the URLs in the member list.
+        let advertised = urls.iter().copied().find(|url| is_for_other_machines(url)).unwrap_or(first);
+        if urls.len() > 1 {
+            let shown = without_password(advertised);
+            self.note(FLAG, format_args!("has several URLs: a metcd member advertises only {shown}"));
+        }
+        let is_secure = |url: &str| with_lowercase_scheme(url).starts_with("https:");
+        if is_secure(advertised) != is_secure(first) {
+            let text = "has another scheme than the first URL: local clients that discover the members must support it too";
+            self.warn(FLAG, format_args!("selects {advertised}, which {text}"));
+        }
+        let is_default = advertised == DEFAULT_CLIENT_URL && urls.len() <= 1;
         let detected = is_default.then(|| self.detected_url("listen-client-urls")).flatten();
         self.set(FLAG, "advertise.client_url", detected.as_deref().unwrap_or(advertised));
     }

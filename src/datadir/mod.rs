@@ -17,7 +17,7 @@
 //! ├─ outdated            marker: acknowledged data is missing
 //! ├─ restored-open       marker: restored from a backup with authentication disabled
 //! ├─ wal/  store/  snapshots/
-//! ├─ before-recovery-1/  content before `metcd recover` (`replace.rs`)
+//! ├─ before-recovery-1/  content before a recovery or a repair (`replace.rs`, `copies.rs`)
 //! ├─ member/             under the name `etcd`: the marker that stops etcd (`etcd.rs`)
 //! ```
 //!
@@ -32,6 +32,7 @@
 pub(crate) mod address;
 pub mod advertised;
 mod boot;
+pub(crate) mod copies;
 pub mod etcd;
 pub mod file_system;
 mod identity;
@@ -217,7 +218,8 @@ impl DataDir {
         let boot = start(path, &identity)?;
         // The reserve file is only needed on a full disk.
         if !reserve::keep(path).unwrap_or(false) {
-            tracing::warn!(data_dir = %path.display(), "cannot create the reserve file: disk space is low or cannot be allocated");
+            let copies = copies::in_warning(path);
+            tracing::warn!(data_dir = %path.display(), "cannot create the reserve file: disk space is low or cannot be allocated{copies}");
         }
         Ok(Self {
             path: path.clone(),

@@ -6,8 +6,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::identity::{hex, hex_always, read_toml, write_toml};
-use super::replace::last_kept;
-use super::{DataDirError, Identity};
+use super::{DataDirError, Identity, copies};
 use crate::storage::disk;
 
 pub(super) const ORIGIN_NAME: &str = "origin.toml";
@@ -122,7 +121,7 @@ impl Origin {
             Ok(None) => {}
             Err(_) => tracing::warn!(data_dir = %data_dir.display(), "ignoring {ORIGIN_NAME}, which is unreadable or corrupted"),
         }
-        if let Some(kept) = last_kept(data_dir) {
+        if let Some(kept) = copies::last(data_dir) {
             return Origin::after_recovery(&kept);
         }
         let identity = Identity::read(data_dir).ok().flatten();

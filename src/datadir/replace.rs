@@ -18,14 +18,13 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use super::identity::{IDENTITY_NAME, verified, write_verified};
-use super::{DataDir, DataDirError, LOCK_NAME, names, reserve};
+use super::{DataDir, DataDirError, LOCK_NAME, copies, names, reserve};
 use crate::storage::{disk, linux};
 
 pub(super) const NEXT_NAME: &str = "next";
 pub(super) const MARKER_NAME: &str = "replacing";
 /// Exists while a backup is being restored.
 pub(super) const RESTORING_NAME: &str = "restoring";
-const KEPT_PREFIX: &str = "before-recovery-";
 
 impl DataDir {
     /// Returns an unused path for the new content, to be opened as a separate data directory.
@@ -57,8 +56,7 @@ impl DataDir {
     /// replacement is completed when the directory is next opened.
     pub fn finish_next(self) -> Result<PathBuf, DataDirError> {
         let io_error = |source| DataDirError::io(self.path(), source);
-        let kept = super::etcd::unused_name(self.path(), KEPT_PREFIX).map_err(io_error)?;
-        let kept = kept.file_name().unwrap_or_default().display().to_string();
+        let kept = copies::next_name(self.path()).map_err(io_error)?;
         let next = self.path().join(NEXT_NAME);
         disk::sync_dir(&next).map_err(io_error)?;
         let names = names_in(&next).map_err(io_error)?;
@@ -126,13 +124,6 @@ fn swap(path: &Path, next: &Path, kept: &Path, new: &[&str]) -> io::Result<()> {
         }
     }
     disk::sync_dir(path)
-}
-
-/// Returns the content that the latest recovery replaced, unless it was deleted.
-pub(super) fn last_kept(path: &Path) -> Option<PathBuf> {
-    let names = names_in(path).ok()?;
-    let numbers = names.iter().filter_map(|name| name.strip_prefix(KEPT_PREFIX)?.parse::<u32>().ok());
-    Some(path.join(format!("{KEPT_PREFIX}{}", numbers.max()?)))
 }
 
 fn names_in(dir: &Path) -> io::Result<Vec<String>> {

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::RecoveryError;
 use crate::config::{Config, parse_etcd_peer_url};
 use crate::datadir::etcd::{self, Marker, Reverted};
-use crate::datadir::{DataDir, origin};
+use crate::datadir::{DataDir, copies, origin};
 use crate::member_url::MemberUrl;
 use crate::snapshot::etcd::{Directory, EtcdFile, EtcdFileError, EtcdMember, Import, log_directory};
 use crate::snapshot::{self, files};
@@ -86,6 +86,7 @@ pub fn find_data_of_etcd(config: &Config) -> Result<Option<Directory>, RecoveryE
     next.node.data_dir = data_dir.begin_next()?;
     drop(DataDir::open(&next)?);
     let kept = data_dir.finish_next()?;
+    copies::mark_as_repair(&kept);
     tracing::warn!(kept = %kept.display(), "the earlier data of metcd is outdated and was moved; it can be deleted");
     Ok(found)
 }

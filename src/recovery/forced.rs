@@ -7,7 +7,7 @@ use super::new_cluster::{initial_members, new_directory, random_cluster_id, writ
 use super::offline::latest_state;
 use crate::config::{Config, InitialMember};
 use crate::datadir::origin::{self, EtcdPast, Origin};
-use crate::datadir::{DataDir, etcd};
+use crate::datadir::{DataDir, copies, etcd};
 use crate::snapshot::etcd::KeyRecords;
 use crate::state::command::MemberRecord;
 
@@ -24,7 +24,11 @@ pub fn keep_only_member(
     let mut next = config.clone();
     next.node.data_dir = data_dir.begin_next()?;
     match write_next(config, &data_dir, next, check) {
-        Ok(true) => Ok(Some(data_dir.finish_next()?)),
+        Ok(true) => {
+            let kept = data_dir.finish_next()?;
+            copies::mark_as_repair(&kept);
+            Ok(Some(kept))
+        }
         unchanged => {
             data_dir.give_up_next();
             unchanged.map(|_| None)

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::ServerError;
 use crate::config::Config;
-use crate::datadir::reserve;
+use crate::datadir::{copies, reserve};
 use crate::replication::raft_loop::{DISK_TOO_SMALL, NodeShared};
 use crate::storage::disk::{self, Space};
 
@@ -75,14 +75,19 @@ pub(super) async fn watch(config: Arc<Config>, log_and_snapshots: [PathBuf; 2], 
             next_long_check = Instant::now() + LONG_INTERVAL;
         }
         if is_long_check && !shared.store.survives_crashes() {
-            check_space_for_snapshot(space, &log_and_snapshots, &shared);
+            check_space_for_snapshot(path, space, &log_and_snapshots, &shared);
         }
         if disk::is_space_awaited() {
             release_reserve(path).await;
         }
         if let Some(reason) = rejection(space, min_free, shared.store.survives_crashes()) {
             if !failed {
-                tracing::warn!(free = space.free, min_free, "writes fail with 507: {reason}");
+                tracing::warn!(
+                    free = space.free,
+                    min_free,
+                    "writes fail with 507: {reason}{}",
+                    copies::in_warning(path)
+                );
             }
             failed = true;
             shared.quota.set_disk_error(Some(reason));
@@ -102,7 +107,7 @@ pub(super) async fn watch(config: Arc<Config>, log_and_snapshots: [PathBuf; 2], 
 }
 
 /// Warns if the disk cannot hold two snapshots. Only a new snapshot frees the log, and the old files stay until it is complete.
-fn check_space_for_snapshot(space: Space, log_and_snapshots: &[PathBuf], shared: &NodeShared) {
+fn check_space_for_snapshot(data_dir: &Path, space: Space, log_and_snapshots: &[PathBuf], shared: &NodeShared) {
     let live_bytes = live_bytes(shared);
     let is_warning = &shared.quota.is_disk_too_small;
     // The warning ends at a lower size than it begins, because the estimate varies with the history.
@@ -115,7 +120,8 @@ fn check_space_for_snapshot(space: Space, log_and_snapshots: &[PathBuf], shared:
     let usable = || space.free + log_and_snapshots.iter().map(|dir| disk::used_bytes(dir)).sum::<u64>();
     let is_too_small = needed > space.free && needed > usable();
     if is_too_small && !is_warning.load(Ordering::Relaxed) {
-        tracing::warn!(live_bytes, usable_bytes = usable(), total = space.total, "{DISK_TOO_SMALL}");
+        let copies = copies::in_warning(data_dir);
+        tracing::warn!(live_bytes, usable_bytes = usable(), total = space.total, "{DISK_TOO_SMALL}{copies}");
     }
     is_warning.store(is_too_small, Ordering::Relaxed);
 }

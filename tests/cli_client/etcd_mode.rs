@@ -315,7 +315,11 @@ fn token_expires_when_unused_and_history_is_kept_until_the_interval_ends() {
 fn version_and_exit_codes_match_etcd() {
     let dir = prepare();
     let etcd = |flags: &[&str]| run(program(dir.path().join("etcd")).args(flags).env_clear().current_dir(&dir), b"");
-    assert!(etcd(&["--version"]).text().starts_with("etcd Version: 3.7."));
+    let version = etcd(&["--version"]).text();
+    assert!(version.starts_with("etcd Version: 3.7.") && version.contains(env!("CARGO_PKG_VERSION")));
+    assert_eq!(version.to_lowercase().matches("etcd version").count(), 1, "{version}");
+    let as_command = run(crate::support::metcd().args(["etcd", "--version"]), b"").text();
+    assert!(as_command.ends_with(concat!("\nmetcd Version: ", env!("CARGO_PKG_VERSION"), "\n")));
     assert!(etcd(&["--help"]).text().contains("--peer-trusted-ca-file"));
     assert_eq!(etcd(&["--no-such-flag"]).code, 2);
     assert_eq!(etcd(&["--discovery-srv=example.invalid"]).code, 1);

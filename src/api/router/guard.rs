@@ -12,6 +12,7 @@ use crate::api::http::respond;
 use crate::api::http::route::Route;
 use crate::config::Config;
 use crate::listener::{LocalListener, OverTls};
+use crate::telemetry::advice;
 
 static SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 static SEC_FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
@@ -168,7 +169,7 @@ impl Guard {
             "unknown host name `{shown}`: add it to `http.allowed_hosts` (`--set 'http.allowed_hosts=[\"{shown}\"]'`), or use an \
              IP address"
         );
-        Err(Problem::UnknownHost(detail).into())
+        Err(Problem::UnknownHost(advice::adapt(detail)).into())
     }
 
     /// Returns the whitelist if the request follows etcd's rule for host names.
@@ -302,7 +303,7 @@ fn cross_origin(origin: &str) -> ApiError {
         }
         _ => "add the origin to `http.allowed_origins`".to_owned(),
     };
-    Problem::CrossOrigin(format!("cross-origin request ({shown}) rejected: {remedy}")).into()
+    Problem::CrossOrigin(format!("cross-origin request ({shown}) rejected: {}", advice::adapt(remedy))).into()
 }
 
 /// Adds the CORS headers for an allowed origin.

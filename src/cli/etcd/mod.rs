@@ -24,6 +24,7 @@ use std::path::Path;
 
 use super::{CliError, print, serve};
 use crate::config::{self, Loaded};
+use crate::telemetry::advice;
 use input::{Input, Request};
 
 const NAME: &str = "etcd";
@@ -31,10 +32,27 @@ const NAME: &str = "etcd";
 /// Returns the arguments for [`run`] if the program is named `etcd`, or if its first argument is `etcd`.
 pub(super) fn arguments(args: &[OsString]) -> Option<&[OsString]> {
     match args {
-        [program, rest @ ..] if Path::new(program).file_name().is_some_and(|name| name == NAME) => Some(rest),
+        [program, rest @ ..] if is_named_etcd(program) => Some(rest),
         [_, command, rest @ ..] if command == NAME => Some(rest),
         _ => None,
     }
+}
+
+fn is_named_etcd(program: &OsStr) -> bool {
+    Path::new(program).file_name().is_some_and(|name| name == NAME)
+}
+
+/// Tools parse the first line. Installers search all lines of the program `etcd` for `etcd Version`.
+fn version() -> String {
+    let label = match std::env::args_os().next().is_some_and(|program| is_named_etcd(&program)) {
+        true => "metcd",
+        false => "metcd Version",
+    };
+    format!(
+        "etcd Version: {}\n{label}: {}\n",
+        crate::api::etcd::VERSION,
+        env!("CARGO_PKG_VERSION")
+    )
 }
 
 fn is_misspelled_check(word: &OsStr) -> bool {
@@ -44,6 +62,7 @@ fn is_misspelled_check(word: &OsStr) -> bool {
 
 /// Runs a member with etcd's flags.
 pub(super) fn run(args: &[OsString]) -> Result<(), CliError> {
+    advice::use_etcds_command_line();
     let env: Vec<(OsString, OsString)> = std::env::vars_os().collect();
     match args {
         [command, args @ ..] if command == "check" => return check::run(args, env),
@@ -59,16 +78,12 @@ pub(super) fn run(args: &[OsString]) -> Result<(), CliError> {
     }
     match input::read(args, &env)? {
         Request::Help => print(&flags::help()),
-        // Tools parse the first line.
-        Request::Version => print(&format!(
-            "etcd Version: {}\nmetcd Version: {}\n",
-            crate::api::etcd::VERSION,
-            env!("CARGO_PKG_VERSION")
-        )),
+        Request::Version => print(&version()),
         Request::Serve(input) => {
-            let (loaded, notes) = load(&input, env).map_err(CliError::Failed)?;
-            tls::generate(&loaded.config).map_err(CliError::Failed)?;
-            serve::run_with(loaded, &notes).map_err(CliError::failed)
+            let failed = |message| CliError::Failed(advice::adapt(message));
+            let (loaded, notes) = load(&input, env).map_err(failed)?;
+            tls::generate(&loaded.config).map_err(failed)?;
+            serve::run_with(loaded, &notes).map_err(|error| failed(error.to_string()))
         }
     }
 }
@@ -80,6 +95,8 @@ fn load(input: &Input, env: Vec<(OsString, OsString)>) -> Result<(Loaded, Vec<St
         let lines: Vec<String> = error.problems.iter().map(ToString::to_string).collect();
         lines.join("\n")
     })?;
+    // `serve` can print these without the log.
+    loaded.warnings = loaded.warnings.into_iter().map(advice::adapt).collect();
     loaded.warnings.extend(translated.warnings);
     loaded.warnings.extend_from_slice(&input.warnings);
     Ok((loaded, translated.notes))

@@ -987,3 +987,74 @@ fn uncommitted_writes_pass_the_initial_corruption_check_of_etcd() {
         assert_eq!(member.log_in().range()["kvs"], before);
     }
 }
+
+#[test]
+fn a_repair_deletes_only_the_copies_of_earlier_repairs() {
+    let root = tempfile::tempdir().unwrap();
+    let mut a = Member::new(root.path(), "a");
+    let copies = |member: &Member| Vec::from_iter((1..9).filter(|n| member.dir.join(format!("before-recovery-{n}")).exists()));
+    let wipe = |member: &mut Member| {
+        member.put("key");
+        member.kill();
+        std::fs::remove_dir_all(member.dir.join("member")).unwrap();
+    };
+    wipe(a.start(Metcd));
+    a.start(Metcd).put("key");
+    a.kill();
+    let recovered = run(metcd().args(["recover", "--force-new-cluster", "--data-dir"]).arg(&a.dir), b"");
+    assert_eq!(recovered.code, 0, "{}", recovered.stderr);
+    wipe(a.start(Metcd));
+    assert_eq!(copies(&a), [1, 2]);
+
+    // A member that does not become ready deletes nothing.
+    let absent = Member::new(root.path(), "absent");
+    a.flags.push(list([&a, &absent]));
+    a.start(Metcd)
+        .reports("waiting for a majority of the initial members (--initial-cluster)");
+    assert_eq!(copies(&a), [1, 2, 3]);
+    a.flags.pop();
+    a.start(Metcd).reports("deleted the copy of an earlier repair");
+    assert_eq!(copies(&a), [2, 3]);
+
+    // The numbers keep their order, and a copy under another name belongs to the operator.
+    a.kill();
+    copy(&a.dir.join("before-recovery-3"), &a.dir.join("before-recovery-4"));
+    wipe(a.start(Metcd));
+    a.start(Metcd).reports("deleted the copy of an earlier repair");
+    assert_eq!(copies(&a), [2, 4, 5]);
+
+    a.spawn(program("env").args(["METCD__LIMITS__MIN_FREE_DISK=1000TiB", METCD, "etcd"]));
+    a.reports("before-recovery-2, before-recovery-4, before-recovery-5");
+    assert_eq!(copies(&a), [2, 4, 5]);
+}
+
+#[test]
+fn emptied_and_removed_members_follow_advice_with_the_flags_of_etcd() {
+    let root = tempfile::tempdir().unwrap();
+    let [mut a, _b, mut c] = three(root.path(), Metcd);
+    let rejoin = |a: &mut Member, c: &mut Member| {
+        let log = c.log();
+        let advice = log.lines().last().unwrap();
+        assert!(advice.contains("`etcdctl member add`") && advice.contains("--initial-cluster-state=existing"));
+        assert!(!log.contains("--join"), "{log}");
+        std::fs::remove_dir_all(&c.dir).unwrap();
+        a.call("cluster/member/add", json!({"peerURLs": [c.peer_url]}));
+        c.flags.push("--initial-cluster-state=existing".to_owned());
+        c.start(Metcd).put("key");
+    };
+    // The second ID is random, so its hexadecimal form differs.
+    for _ in 0..2 {
+        let id = c.id();
+        c.put("key");
+        c.kill();
+        std::fs::remove_dir_all(&c.dir).unwrap();
+        c.start(Metcd).exits(&format!("`etcdctl member remove {id:x}`"));
+        a.call("cluster/member/remove", json!({"ID": id.to_string()}));
+        rejoin(&mut a, &mut c);
+    }
+    let id = c.id();
+    a.call("cluster/member/remove", json!({"ID": id.to_string()}));
+    c.exits(&format!("member {id:x} was removed"));
+    c.start(Metcd).exits(&format!("member {id:x}, which was removed"));
+    rejoin(&mut a, &mut c);
+}

@@ -131,4 +131,6 @@ jobs:
       - name: Release with its section of the changelog
         run: |
           awk -v version="${GITHUB_REF_NAME#v}" '/^## / { is_own = $2 == version; next } is_own' CHANGELOG.md >notes.md
-          gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file notes.md release/*
+          flags=(--verify-tag --notes-file notes.md)
+          [[ $GITHUB_REF_NAME != *-* ]] || flags+=(--prerelease)
+          gh release create "$GITHUB_REF_NAME" "${flags[@]}" release/*

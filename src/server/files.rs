@@ -10,7 +10,7 @@ use super::{ServerError, backup_destination, certificate, first_admin, join, pee
 use crate::config::{Config, PeersWithoutCa};
 use crate::tls::{
     Description, Usage, describe_ca_pem, describe_pem, describe_server_pem, expired_lists, rejection_of_chain, revoked_in_ca_file,
-    unsupported_in_ca_file, without_usage_in_ca_file,
+    unchecked_issuers, unsupported_in_ca_file, without_usage_in_ca_file,
 };
 
 /// Returns an error for each unusable file.
@@ -109,12 +109,18 @@ fn trust_warnings(config: &Config) -> Vec<String> {
         let Some(file) = crl else { continue };
         let lists = std::fs::read(file).unwrap_or_default();
         if let Some(ca) = ca {
-            let revoked = revoked_in_ca_file(&std::fs::read(ca).unwrap_or_default(), &lists);
-            warnings.extend(revoked.iter().map(|subject| {
-                let (ca, file) = (ca.display(), file.display());
+            let authorities = std::fs::read(ca).unwrap_or_default();
+            let (ca, file) = (ca.display(), file.display());
+            warnings.extend(revoked_in_ca_file(&authorities, &lists).iter().map(|subject| {
                 format!(
                     "{section}.ca: the certificate {subject} in {ca}, or its issuer, is revoked in {file}, so it admits no client or peer: \
                      if the revocation is a mistake, issue the revoked certificate again and add it to {ca}"
+                )
+            }));
+            warnings.extend(unchecked_issuers(&authorities, &lists).iter().map(|issuer| {
+                format!(
+                    "{section}.ca: {ca} has an intermediate without its issuer {issuer}, so a revocation of that issuer has no effect: \
+                     if it is below a root in {ca}, add it to that file"
                 )
             }));
         }

@@ -88,6 +88,19 @@ pub(crate) fn revoked_in_ca_file(ca: &[u8], lists: &[u8]) -> Vec<String> {
         .collect()
 }
 
+/// Returns the issuers that a CA file lacks, if a root in it has revoked a certificate. Each of them can be that certificate.
+pub(crate) fn unchecked_issuers(ca: &[u8], lists: &[u8]) -> Vec<String> {
+    let authorities = pem::leading_certificates(ca);
+    let revoked = Revoked::parse(lists, &authorities).unwrap_or_default();
+    let all = Vec::from_iter(authorities.iter().filter_map(|one| parse(one).ok()));
+    let has_revoked = |ca: &X509Certificate<'_>| revoked.0.iter().any(|(issuer, _)| issuer == ca.subject().as_raw());
+    if !all.iter().any(|ca| ca.subject() == ca.issuer() && has_revoked(ca)) {
+        return Vec::new();
+    }
+    let lacks_issuer = |one: &&X509Certificate<'_>| one.is_ca() && !all.iter().any(|issuer| issuer.subject() == one.issuer());
+    all.iter().filter(lacks_issuer).map(|one| one.issuer().to_string()).collect()
+}
+
 /// Returns the issuers of the lists whose next update is overdue.
 pub fn expired_lists(file: &[u8]) -> Vec<String> {
     let expired = |list: &CertificateRevocationListDer<'_>| {

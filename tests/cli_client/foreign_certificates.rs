@@ -551,7 +551,7 @@ fn config_check_names_a_restriction_without_the_ca_file() {
 }
 
 #[test]
-fn revoked_ca_in_the_ca_file_admits_nobody_below_it() {
+fn revoked_ca_in_the_ca_file_admits_no_certificate_below_it() {
     let Some(files) = Files::new() else { return };
     let ca = "basicConstraints=critical,CA:TRUE\nkeyUsage=keyCertSign,cRLSign\n";
     for (name, issuer) in [("root", "root"), ("team", "root"), ("group", "team"), ("other", "root")] {
@@ -600,6 +600,15 @@ fn revoked_ca_in_the_ca_file_admits_nobody_below_it() {
     let (running, ports) = files.serve(1);
     assert_eq!(accepted(ports), expected);
     drop(running);
+
+    // The revocation cannot be found without the certificate of `team`.
+    files.sh(&format!("cat group.pem root.pem >short.pem; {root} -gencrl >root.crl"));
+    files.configure("own", "short.pem", "crl = \"root.crl\"");
+    assert!(files.check().1.contains("without its issuer O=Org, CN=team"));
+    files.sh("cat team.pem >>short.pem");
+    let text = files.check().1;
+    assert!(text.contains("CN=group in short.pem, or its issuer, is revoked") && !text.contains("without its"));
+    files.configure("own", "ca.pem", "crl = \"all.crl\"");
 
     // The advised step: a new certificate for the same key.
     files.sign("team", "root", ca);

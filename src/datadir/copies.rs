@@ -31,7 +31,7 @@ fn numbers(data_dir: &Path) -> io::Result<Vec<u32>> {
     Ok(numbers)
 }
 
-/// Returns the name for a new copy. Its number is the highest, also if an earlier copy was deleted.
+/// Returns the name for a new copy. Its number is the highest, even if an earlier copy was deleted.
 pub(super) fn next_name(data_dir: &Path) -> io::Result<String> {
     let last = numbers(data_dir)?.pop().unwrap_or(0);
     Ok(name(last.checked_add(1).ok_or(io::ErrorKind::AlreadyExists)?))

@@ -357,7 +357,10 @@ fn source_that_omits_keys_fails_the_import_and_deletes_none_of_them() {
     assert!(done.code == 1 && done.stderr.contains("counts 700 keys"), "{}", done.stderr);
     assert_eq!(done.text(), "");
 
-    assert_eq!(once(&source, &target, &[]).code, 0);
+    // The advised step.
+    for prefix in ["a/5", "a/6"] {
+        assert_eq!(once_at(&proxy.url, &target, &["--prefix", prefix]).code, 0);
+    }
     assert_eq!(once_at(&proxy.url, &target, &["--delete"]).code, 1);
     assert_eq!(content(&target), content(&source));
 }

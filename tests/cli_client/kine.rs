@@ -73,7 +73,7 @@ async fn forward(State((member_url, behavior)): State<(String, Behavior)>, reque
             if behavior == Behavior::Kine && [&range.key, &range.range_end].iter().any(|bound| str::from_utf8(bound).is_err()) {
                 return unknown("invalid byte sequence for encoding UTF8");
             }
-            let is_empty = range.range_end == b"\0" || behavior == Behavior::OnlyFirstPage && range.limit > 0;
+            let is_empty = range.range_end == b"\0" || behavior == Behavior::OnlyFirstPage && range.key.ends_with(b"\0");
             if is_empty && range.key != b"\0" {
                 range.range_end = vec![1];
             }

@@ -7,7 +7,7 @@
 //! - `created` precedes all events of its watch.
 //! - A message contains complete revisions, or is the next fragment of a split message.
 //! - The revision of a progress notification is not above any pending event and not below any sent event.
-//! - A progress request is answered when all watches of the stream have caught up. Requests that wait together get one notification.
+//! - A progress request gets its notification when all watches of the stream have caught up. Requests that wait together share it.
 //! - Clients never retry a canceled watch. They resume all watches of a stream that ends with `UNAVAILABLE`, after a new login and on the
 //!   next member. A temporary condition therefore ends the stream or delays the watch.
 //! - A session never waits for one watch. Open watches deliver their events while a new one waits for a quorum or a permit.

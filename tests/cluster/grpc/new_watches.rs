@@ -122,7 +122,7 @@ async fn new_watch_on_a_lagging_member_gets_no_event_after_a_revocation() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn progress_request_is_answered_when_the_watches_have_caught_up() {
+async fn progress_request_is_served_when_the_watches_have_caught_up() {
     let (_cluster, mut client) = start(Setup::of(1)).await;
     assert_eq!(client.call(PUT, KEY_A).status, OK);
     // The member handles the request before or after the event, at random.

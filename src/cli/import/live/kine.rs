@@ -15,7 +15,7 @@ use crate::api::etcd::client::Trouble;
 pub(super) const BOUNDS: [&[u8]; 3] = [b"\xff\xff\xff\xff", "\u{10ffff}".as_bytes(), b"\x7f"];
 /// The record of the compactions. kine lists two rows under this name, and their revisions have no meaning in metcd.
 pub(super) const OWN_KEY: &[u8] = b"compact_rev_key";
-/// A page with this number of keys has one that is not [`OWN_KEY`].
+/// A page with this number of keys has a key other than [`OWN_KEY`].
 pub(super) const MIN_PAGE_KEYS: usize = 3;
 
 /// Whether this is kine's response to a query of a lease.

@@ -238,7 +238,7 @@ impl Source {
         Ok((count, current))
     }
 
-    /// Reads each key separately, and returns those that exist.
+    /// Reads each key separately, and returns the existing keys.
     pub(super) async fn get(&mut self, keys: &[Bytes]) -> Result<Vec<KeyValue>, Trouble> {
         let request = |key: &Bytes| RangeRequest {
             key: key.clone(),
@@ -465,7 +465,7 @@ impl Source {
     }
 }
 
-/// Sorts a page by its bytes. A database can have another order, for example one that ignores the case. That is harmless within a page.
+/// Sorts a page by its bytes. The order of a database can ignore the case. That is harmless within a page.
 /// Across pages, the mirror would assign events to the wrong page and lose them.
 fn sort(page: &mut RangeResponse, span: &Span) -> Result<(), Trouble> {
     let last = page.kvs.last().map(|kv| kv.key.clone());

@@ -64,7 +64,10 @@ pub fn find_data_of_etcd(config: &Config) -> Result<Option<Directory>, RecoveryE
         true => open_files(path, wal_dir)?,
         false => None,
     };
-    match (data_dir.reverted()?, &found) {
+    let reverted = data_dir.reverted()?;
+    // A further conversion after `metcd etcd revert` is an upgrade, which deletes nothing.
+    let is_repair = reverted.is_none();
+    match (reverted, &found) {
         (None, None) if is_erased => tracing::warn!("`member` was deleted from the data directory; as in etcd, this member starts empty"),
         (None, None) => {
             data_dir.clear_revert()?;
@@ -86,7 +89,9 @@ pub fn find_data_of_etcd(config: &Config) -> Result<Option<Directory>, RecoveryE
     next.node.data_dir = data_dir.begin_next()?;
     drop(DataDir::open(&next)?);
     let kept = data_dir.finish_next()?;
-    copies::mark_as_repair(&kept);
+    if is_repair {
+        copies::mark_as_repair(&kept);
+    }
     tracing::warn!(kept = %kept.display(), "the earlier data of metcd is outdated and was moved; it can be deleted");
     Ok(found)
 }

@@ -100,23 +100,36 @@ fn rejected_chain(key: &str, cert: Option<&PathBuf>, ca: Option<&PathBuf>, usage
     ))
 }
 
+/// Returns a text for each certificate of a CA file that admits nobody because of a revocation.
+pub(crate) fn revoked_authorities(config: &Config) -> Vec<String> {
+    let (client, peer) = (&config.tls_client, &config.tls_peer);
+    let read = |file| std::fs::read(file).unwrap_or_default();
+    let mut texts = Vec::new();
+    for (section, ca, crl) in [("tls.client", &client.ca, &client.crl), ("tls.peer", &peer.ca, &peer.crl)] {
+        let (Some(ca), Some(file)) = (ca, crl) else { continue };
+        let subjects = revoked_in_ca_file(&read(ca), &read(file));
+        let (ca, file) = (ca.display(), file.display());
+        texts.extend(subjects.iter().map(|subject| {
+            format!(
+                "{section}.ca: the certificate {subject} in {ca}, or its issuer, is revoked in {file}, so it admits no client or peer: \
+                 if the revocation is a mistake, issue the revoked certificate again and add it to {ca}"
+            )
+        }));
+    }
+    texts
+}
+
 /// Returns the problems of the CA files and the revocation lists.
 fn trust_warnings(config: &Config) -> Vec<String> {
     let (client, peer) = (&config.tls_client, &config.tls_peer);
-    let mut warnings = Vec::new();
+    let mut warnings = revoked_authorities(config);
     for (section, ca, crl) in [("tls.client", &client.ca, &client.crl), ("tls.peer", &peer.ca, &peer.crl)] {
         warnings.extend(flaws(&format!("{section}.ca"), ca, describe_ca_pem));
         let Some(file) = crl else { continue };
         let lists = std::fs::read(file).unwrap_or_default();
         if let Some(ca) = ca {
             let authorities = std::fs::read(ca).unwrap_or_default();
-            let (ca, file) = (ca.display(), file.display());
-            warnings.extend(revoked_in_ca_file(&authorities, &lists).iter().map(|subject| {
-                format!(
-                    "{section}.ca: the certificate {subject} in {ca}, or its issuer, is revoked in {file}, so it admits no client or peer: \
-                     if the revocation is a mistake, issue the revoked certificate again and add it to {ca}"
-                )
-            }));
+            let ca = ca.display();
             warnings.extend(unchecked_issuers(&authorities, &lists).iter().map(|issuer| {
                 format!(
                     "{section}.ca: {ca} has an intermediate without its issuer {issuer}, so a revocation of that issuer has no effect: \

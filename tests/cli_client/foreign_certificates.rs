@@ -72,7 +72,7 @@ impl Files {
         self.sign(name, issuer, extensions);
     }
 
-    /// Runs `metcd etcd check` with own.pem and ca.pem on both ports.
+    /// Runs `metcd etcd check` with own.pem and ca.pem on both ports, and with all.crl if it exists.
     fn check_as_etcd(&self) -> Done {
         let [client, peer] = free_ports().map(|port| format!("https://127.0.0.1:{port}"));
         let mut command = metcd();
@@ -81,6 +81,9 @@ impl Files {
             command.args([format!("--{flag}"), format!("--peer-{flag}")]);
         }
         command.args(["--peer-client-cert-file=own.pem", "--peer-client-key-file=own.key"]);
+        if self.0.path().join("all.crl").exists() {
+            command.arg("--client-crl-file=all.crl");
+        }
         run(command.current_dir(&self.0), b"")
     }
 
@@ -592,6 +595,9 @@ fn revoked_ca_in_the_ca_file_admits_no_certificate_below_it() {
         code == 0 && is_named("CN=team") && is_named("CN=group") && !is_named("CN=other"),
         "{text}"
     );
+    let as_etcd = files.check_as_etcd();
+    let text = as_etcd.text() + &as_etcd.stderr;
+    assert!(as_etcd.code == 1 && text.contains("is revoked"), "{text}");
     running[0].signal("HUP");
     let expected = [[true; 2], [true; 2], [false; 2], [false; 2], [false; 2]];
     until("the reload", || accepted(ports) == expected);

@@ -93,6 +93,8 @@ impl Report {
         self.warnings.extend(loaded.warnings);
         self.warnings.extend(files::certificate_warnings(&loaded.config));
         self.problems.extend(files::unsupported_certificates(&loaded.config));
+        // etcd admits a client that omits such a certificate.
+        self.problems.extend(files::revoked_authorities(&loaded.config));
         self.warnings.retain(|warning| !self.problems.contains(warning));
         self.notes = notes;
         Some(loaded.config)

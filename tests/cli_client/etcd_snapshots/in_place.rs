@@ -329,6 +329,9 @@ fn single_member_with_users_other_files_and_a_wal_directory() {
     a.revert(&["--wal-dir", &wal]).start(Etcd).log_in().put("with-etcd");
     assert!(a.try_revert(&["--wal-dir", &wal]).stderr.contains("has been used by etcd"));
     assert_eq!(a.start(Metcd).log_in().keys(), "first second third with-etcd with-metcd");
+    // No later repair deletes the copy of an upgrade.
+    let kept = a.dir.join("before-recovery-1");
+    assert!(kept.exists() && !kept.join("replaced-by-repair").exists());
 
     // The usual restore replaces only the files of etcd.
     a.kill();

@@ -443,7 +443,7 @@ fn put(kv: KeyValue) -> Change {
 /// The changes that make a range of the target equal to a page.
 struct Difference {
     changes: Changes,
-    /// Number of retained keys that exist only in the target.
+    /// Number of retained keys that exist only in the target. It omits leased keys, whose expiry would look like a lost copy.
     others: u64,
 }
 
@@ -465,7 +465,7 @@ async fn difference(target: &Target, range: &Range, page: &[KeyValue], ours: Our
             None if matches!(ours, Ours::After(revision) if there.mod_revision > revision) => {
                 difference.changes.insert(there.key.into(), Change::Delete);
             }
-            None => difference.others += 1,
+            None => difference.others += u64::from(there.lease.is_none()),
         }
     }
     difference.changes.extend(page.map(|kv| (kv.key.clone(), put(kv.clone()))));

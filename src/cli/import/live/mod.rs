@@ -197,19 +197,25 @@ async fn last_changes(mirror: &mut Mirror, is_switch: bool) -> Result<Last, CliE
     let (mut keys, mut revision) = mirror.source.count(&span).await.map_err(silent)?;
     mirror.reach(revision).await?;
     let mut is_written = is_switch;
+    let mut is_verified = false;
     for _ in 0..QUIET_TRIES {
         if !is_written {
             break;
         }
         sleep(QUIET).await;
-        let last = mirror.source.count(&span).await.map_err(silent)?;
-        is_written = last.1 > revision;
-        (keys, revision) = last;
+        let earlier = revision;
+        (keys, revision) = mirror.source.count(&span).await.map_err(silent)?;
         mirror.reach(revision).await?;
+        is_verified = revision <= earlier;
+        // A lease can expire during the verification. The source then gets a further chance to become idle.
+        if is_verified {
+            (keys, revision) = verify(mirror, (keys, revision)).await?;
+        }
+        is_written = revision > earlier;
     }
-    let idle_revision = revision;
-    let (keys, revision) = verify(mirror, (keys, revision)).await?;
-    is_written |= is_switch && revision > idle_revision;
+    if !is_verified {
+        (keys, revision) = verify(mirror, (keys, revision)).await?;
+    }
     Ok(Last {
         keys,
         revision,

@@ -15,7 +15,7 @@ use crate::cli::CliError;
 const CHECKS: u32 = 3;
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Counts distinct keys with about 16 bytes each. A new set has other hashes, so a collision does not repeat.
+/// Counts distinct keys with up to 32 bytes each. A new set has other hashes, so a collision does not repeat.
 #[derive(Default)]
 pub(super) struct KeySet {
     hashes: HashSet<u64>,

@@ -28,6 +28,7 @@ mod ports;
 mod program;
 mod remedies;
 mod secure;
+mod settings;
 mod shell;
 mod sockets;
 mod support;

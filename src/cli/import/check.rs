@@ -3,11 +3,15 @@
 //! *Invariants*
 //! - It needs no permission that the import lacks. A limit or a permission that cannot be read is left to the server.
 //! - It rejects only writes that the server would reject.
-//! - Its memory does not grow with the file.
+//! - Its memory is bounded, and its requests grow with the permissions of the user, not with the file.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
 
 use serde_json::json;
 
-use super::batch::{Batch, KeyResult, Write};
+use super::batch::{Batch, Change, KeyResult, Write};
+use super::repeats::SeenKeys;
 use super::space::{Shortage, Space};
 use super::undo::common_prefix;
 use crate::cli::CliError;
@@ -21,16 +25,18 @@ pub(super) struct Check {
     session: Session,
     /// Read for the first batch, so that an error in the first lines needs no server.
     space: Option<Space>,
-    /// The last prefix whose keys are all writable.
-    writable: Option<Vec<u8>>,
+    /// Prefixes whose keys are all writable. None of them can be shortened, so none starts with another.
+    writable: BTreeSet<Vec<u8>>,
+    seen: SeenKeys,
 }
 
 impl Check {
-    pub(super) fn new(session: &Session) -> Check {
+    pub(super) fn new(session: &Session, input_bytes: u64) -> Check {
         Check {
             session: session.clone(),
             space: None,
-            writable: None,
+            writable: BTreeSet::new(),
+            seen: SeenKeys::for_input(input_bytes),
         }
     }
 
@@ -38,7 +44,7 @@ impl Check {
     pub(super) async fn add(&mut self, batch: &Batch<u64>, mut report: impl FnMut(&Write<u64>, KeyResult)) -> Result<(), CliError> {
         if self.space.is_none() {
             if self.can_write("prefix", b"").await? {
-                self.writable = Some(Vec::new());
+                self.writable.insert(Vec::new());
             }
             self.space = Some(Space::read_for_import(&self.session).await);
         }
@@ -49,10 +55,15 @@ impl Check {
                 Err(why) => report(write, KeyResult::TooLarge(why)),
             }
         }
-        self.require_permission(&writes).await?;
+        for write in &writes {
+            self.require_permission(write).await?;
+        }
         writes.iter().for_each(|write| report(write, KeyResult::Written));
         if let Some(space) = &mut self.space {
-            space.add_import(batch);
+            // A key can expire during the import, and a repeated key needs its space only once.
+            space.add_import(batch, |write| {
+                self.seen.insert(&write.key) && matches!(write.change, Change::Put { .. })
+            });
         }
         Ok(())
     }
@@ -61,33 +72,34 @@ impl Check {
         self.space.as_ref()?.shortage(&self.session).await
     }
 
-    /// Asks for the common prefix of the keys, and if that is not writable, for each half of them.
-    async fn require_permission(&mut self, writes: &[&Write<u64>]) -> Result<(), CliError> {
-        let mut parts = vec![writes];
-        while let Some(part) = parts.pop() {
-            let Some(prefix) = part.iter().map(|write| &write.key[..]).reduce(common_prefix) else {
-                continue;
-            };
-            if self.writable.as_ref().is_some_and(|writable| prefix.starts_with(writable)) {
-                continue;
+    /// Finds the shortest writable prefix of a key, which also covers later keys in any order.
+    async fn require_permission(&mut self, write: &Write<u64>) -> Result<(), CliError> {
+        let key = &write.key[..];
+        let before = self.writable.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back();
+        if before.is_some_and(|prefix| key.starts_with(prefix)) {
+            return Ok(());
+        }
+        if !self.can_write("prefix", key).await? {
+            if self.can_write("key", key).await? {
+                return Ok(());
             }
-            if let [write] = part {
-                if self.can_write("key", &write.key).await? {
-                    continue;
-                }
-                return Err(CliError::Failed(format!(
-                    "line {}: permission denied: the import requires `write` on the key {} (permission_denied)",
-                    write.origin,
-                    argument(&write.key)
-                )));
-            }
-            if self.can_write("prefix", prefix).await? {
-                self.writable = Some(prefix.to_vec());
-            } else {
-                let (front, back) = part.split_at(part.len() / 2);
-                parts.extend([back, front]);
+            return Err(CliError::Failed(format!(
+                "line {}: permission denied: the import requires `write` on the key {} (permission_denied)",
+                write.origin,
+                argument(key)
+            )));
+        }
+        let after = self.writable.range::<[u8], _>((Bound::Excluded(key), Bound::Unbounded)).next();
+        let shared = before.into_iter().chain(after).map(|prefix| common_prefix(prefix, key).len());
+        let (mut denied, mut allowed) = (shared.max().unwrap_or(0), key.len());
+        while denied + 1 < allowed {
+            let middle = denied.midpoint(allowed);
+            match self.can_write("prefix", &key[..middle]).await? {
+                true => allowed = middle,
+                false => denied = middle,
             }
         }
+        self.writable.insert(key[..allowed].to_vec());
         Ok(())
     }
 

@@ -8,6 +8,8 @@ use super::json::InputError;
 /// Maximum size of an entry. Prevents an unclosed quote from buffering the entire file.
 pub(super) const MAX_ENTRY: usize = 64 << 20;
 
+const YAML: &str = "the input looks like YAML, and properties have no nesting or lists: check the keys with --dry-run";
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Syntax {
     Env,
@@ -117,6 +119,9 @@ impl<R: BufRead> Flat<R> {
 
     /// Parses `name=value`, `name: value` or `name value`, with Java escapes.
     fn properties(&mut self, text: &str) -> Result<(String, String), InputError> {
+        if text.starts_with("- ") || (text.trim_end().ends_with(':') && !text.trim_end().contains(['=', ' '])) {
+            self.warn(YAML);
+        }
         let mut logical = text.to_owned();
         while logical.bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 1 {
             logical.pop();

@@ -1,11 +1,44 @@
-//! The input of an import: a regular file, which can be read again, or a stream.
+//! The input of an import: a regular file, which can be read again, or a stream, which can be copied for that purpose.
 
 use std::fs::File;
-use std::io::{self, Seek as _, SeekFrom};
+use std::io::{self, Read, Seek as _, SeekFrom, Write as _};
 use std::os::fd::AsFd as _;
 use std::path::Path;
 
 use crate::cli::CliError;
+use crate::cli::io::output::warn;
+
+/// A stream up to this size needs no temporary file.
+const CHUNK_BYTES: u64 = 4 << 20;
+/// Keeps an endless stream from filling the disk.
+const MAX_COPY_BYTES: u64 = 1 << 30;
+
+/// The part of a stream that was read ahead.
+#[derive(Default)]
+struct ReadAhead {
+    /// Has no name, so that no secret outlasts the process.
+    file: Option<File>,
+    file_bytes: u64,
+    /// Follows the content of the file.
+    last_chunk: Vec<u8>,
+    is_complete: bool,
+}
+
+impl ReadAhead {
+    fn store_chunk(&mut self) -> io::Result<()> {
+        if self.file_bytes >= MAX_COPY_BYTES {
+            return Err(io::Error::other(format!("it exceeds {} GiB", MAX_COPY_BYTES >> 30)));
+        }
+        let file = match &mut self.file {
+            Some(file) => file,
+            None => self.file.insert(tempfile::tempfile()?),
+        };
+        file.write_all(&self.last_chunk)?;
+        self.file_bytes += self.last_chunk.len() as u64;
+        self.last_chunk.clear();
+        Ok(())
+    }
+}
 
 pub(super) struct Input {
     pub(super) name: String,
@@ -15,6 +48,7 @@ pub(super) struct Input {
     start: Option<u64>,
     /// The size in bytes, or 0 if it is unknown.
     pub(super) size: u64,
+    ahead: ReadAhead,
 }
 
 impl Input {
@@ -35,20 +69,53 @@ impl Input {
         }
         let start = if found.is_file() { file.stream_position().ok() } else { None };
         let size = start.map_or(0, |start| found.len().saturating_sub(start));
-        Ok(Input { name, file, start, size })
+        let ahead = ReadAhead::default();
+        Ok(Input {
+            name,
+            file,
+            start,
+            size,
+            ahead,
+        })
     }
 
     pub(super) fn is_repeatable(&self) -> bool {
-        self.start.is_some()
+        self.start.is_some() || self.ahead.is_complete
+    }
+
+    /// Reads a stream to its end, so that it can be read again. If it cannot be stored, it remains a stream.
+    pub(super) fn make_repeatable(&mut self) -> Result<(), CliError> {
+        while !self.is_repeatable() {
+            let read = (&self.file).take(CHUNK_BYTES).read_to_end(&mut self.ahead.last_chunk);
+            let read = read.map_err(|error| unreadable(&self.name, &error))? as u64;
+            if read < CHUNK_BYTES {
+                self.ahead.is_complete = true;
+                self.size = self.ahead.file_bytes + read;
+            } else if let Err(error) = self.ahead.store_chunk() {
+                warn(&format!(
+                    "warning: cannot copy {} to $TMPDIR ({error}). It is written while it is read, so watches receive each value of a \
+                     repeated key. To prevent that, import a file",
+                    self.name
+                ));
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// Returns a reader for one pass.
-    pub(super) fn reader(&self) -> io::Result<&File> {
-        let mut file = &self.file;
+    pub(super) fn reader(&self) -> io::Result<impl Read + '_> {
+        let (mut file, ahead) = (&self.file, &self.ahead);
         if let Some(start) = self.start {
             file.seek(SeekFrom::Start(start))?;
         }
-        Ok(file)
+        let mut copy = ahead.file.as_ref().unwrap_or(file);
+        if ahead.file.is_some() {
+            copy.rewind()?;
+        }
+        // A terminal would wait for further input.
+        let rest = file.take(if ahead.is_complete { 0 } else { u64::MAX });
+        Ok(copy.take(ahead.file_bytes).chain(&ahead.last_chunk[..]).chain(rest))
     }
 }
 

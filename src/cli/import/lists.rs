@@ -4,6 +4,7 @@ use std::io::BufRead;
 
 use serde_json::Value;
 
+use super::detect::AS_ONE_VALUE;
 use super::entry::{Dialect, Entry, Fields};
 use super::json::{InputError, Json};
 
@@ -196,8 +197,7 @@ impl<R: BufRead> Lists<R> {
     }
 }
 
-const NO_JSON: &str = "use --format env or --format properties for NAME=VALUE lines, and --format csv for a table (CSV). Export etcd with `etcdctl get \
- --prefix \"\" -w json`, and Consul with `consul kv export`";
+const NO_JSON: &str = "expected an object, as in {\"key\":\"a\",\"value\":\"b\"}";
 
 /// Accepts a string too, because etcd's JSON gateway quotes 64-bit numbers.
 fn number(value: &Value) -> Option<u64> {
@@ -252,7 +252,7 @@ impl<R: BufRead> JsonMap<R> {
                 Value::Number(_) | Value::Bool(_) => written,
                 Value::Null | Value::Array(_) | Value::Object(_) => {
                     let why = format!(
-                        "`{name}` is {}: each value must be a string, a number or a boolean",
+                        "`{name}` is {}: each value must be a string, a number or a boolean. To keep nested settings, {AS_ONE_VALUE}",
                         super::entry::kind(&value)
                     );
                     return Err(InputError::new(line, why));

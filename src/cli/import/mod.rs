@@ -6,12 +6,14 @@
 //!
 //! *Invariants*
 //! - All formats except CSV are streamed, with one key and one transaction in memory.
-//! - A regular file is read twice. The first pass finds its errors, and writes nothing.
+//! - A regular file is checked in a pass that finds its errors, and writes nothing.
+//! - In a file of settings, a further pass finds the repeated keys before that. A pipe with settings is copied for these passes.
 //! - An import that fails after a write prints the command that undoes it.
 //! - No data is dropped silently. Unknown fields and truncated exports are errors, and unsupported attributes cause a warning.
 
 pub(super) mod batch;
 mod check;
+mod detect;
 mod entry;
 mod env;
 mod flat;
@@ -20,11 +22,12 @@ mod json;
 mod lists;
 mod live;
 pub(super) mod preview;
+mod repeats;
 pub(super) mod space;
 mod table;
 mod undo;
 
-use std::io::{self, BufReader, IsTerminal as _, Read as _};
+use std::io::{self, BufReader, IsTerminal as _, Read};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
@@ -39,6 +42,7 @@ use self::json::InputError;
 use self::lists::{Item, JsonMap, Lists};
 use self::live::LiveArgs;
 use self::preview::{Counts, Preview};
+use self::repeats::{Overridden, Repeats};
 use self::space::Shortage;
 use self::table::TableArgs;
 use self::undo::Undo;
@@ -67,9 +71,9 @@ const READ_BYTES: usize = 1 << 20;
   zcat then.jsonl.gz | metcd import
   etcdctl get --prefix \"\" -w json | metcd import
   consul kv export | metcd import
-  metcd import --format env settings.env --prefix app/ --dry-run
-  metcd import --format env settings.env --prefix app/ --skip-unchanged
-  metcd import --format csv settings.csv
+  metcd import settings.env --prefix app/ --dry-run
+  metcd import app.properties --prefix app/ --skip-unchanged
+  metcd import --format json-map settings.json
   metcd import --from-etcd http://10.0.0.1:2379
 
 JSON input is the output of metcd export, metcd ls, etcdctl or consul, or a sequence or array of objects like \
@@ -77,8 +81,11 @@ JSON input is the output of metcd export, metcd ls, etcdctl or consul, or a sequ
 input never expire, so use metcd restore --prefix to undo a mistake. If the output of metcd export lacks its last line, \
 {\"end\":true}, it counts as truncated and the exit code is 1.
 
-A regular file is checked before the first write. Input from a pipe is written while it is read. An import that fails after a write \
-prints the command that undoes it.
+The formats env, properties, json-map and csv hold settings. If they repeat a key, only its last value is written, and a warning names \
+the key. YAML, TOML and other nested files are not converted to keys. Store such a file as one value: metcd put KEY - <FILE
+
+Settings and regular files are checked before the first write. A pipe with more than 4 MiB of settings is copied to $TMPDIR for that. \
+Other input from a pipe is written while it is read. An import that fails after a write prints the command that undoes it.
 
 An import is not atomic, and can write a key twice after a lost response. It skips the keys of locks and elections, and values that \
 are too large. A dry run needs read permission, and checks the space. Input can be UTF-8 or UTF-16. CSV can also be Windows-1252, and \
@@ -90,7 +97,7 @@ pub struct ImportArgs {
     /// Input file [default: standard input].
     #[arg(default_value = "-", hide_default_value = true)]
     file: PathBuf,
-    /// Input format [default: csv for *.csv and *.tsv, otherwise json].
+    /// Input format [default: csv for *.csv and *.tsv, env for *.env and .env.*, properties for *.properties, otherwise json].
     #[arg(long, value_enum, value_name = "FORMAT")]
     format: Option<FileFormat>,
     /// Print the keys that would be created or overwritten, and write nothing.
@@ -106,19 +113,62 @@ pub struct ImportArgs {
 }
 
 impl ImportArgs {
-    /// Selects the format of a file that starts with `head`. `metcd export` writes JSON under any file name.
+    /// Selects the format of a file that starts with `head`.
     fn format(&self, head: &[u8]) -> Result<FileFormat, CliError> {
-        let extension = self.file.extension().unwrap_or_default().to_ascii_lowercase();
-        let default = if (extension == "csv" || extension == "tsv") && !head.starts_with(b"{\"") {
-            FileFormat::Csv
-        } else {
-            FileFormat::Json
-        };
-        let format = self.format.unwrap_or(default);
+        let format = self.format.unwrap_or_else(|| detect::format(&self.file, head));
         if self.table.is_set() && format != FileFormat::Csv {
             return Err(CliError::usage("--delimiter and --header-line require --format csv"));
         }
         Ok(format)
+    }
+
+    /// Starts a pass over the input.
+    fn parse<'a>(
+        &self,
+        name: &str,
+        mut reader: impl Read + 'a,
+        warnings: &mut Vec<String>,
+    ) -> Result<(FileFormat, Source<impl io::BufRead + 'a>), CliError> {
+        let mut head = Vec::new();
+        let begun = (&mut reader).take(foreign::HEAD_BYTES as u64).read_to_end(&mut head);
+        begun.map_err(|error| unreadable(name, &error))?;
+        if let Some(Foreign { what, way }) = foreign::recognise(&head) {
+            return Err(CliError::Failed(format!("{name} is {what}: {way}")));
+        }
+        let format = self.format(&head)?;
+        let is_misread = !format.has_settings() && !detect::can_be_json(&head);
+        let reader = io::Cursor::new(head).chain(reader);
+        let source = match is_misread {
+            true => Err(detect::not_json(&self.file, reader)),
+            false => {
+                let text = BufReader::with_capacity(READ_BYTES, Utf8Reader::new(reader));
+                Source::new(format, &self.table, text, warnings)
+            }
+        };
+        let source = source.map_err(|InputError { line, why }| CliError::Failed(format!("line {line}: {why}; {NOTHING_IMPORTED}")))?;
+        Ok((format, source))
+    }
+
+    /// Finds the repeated keys of a file of settings. Returns `None` for other input.
+    fn find_repeats(&self, input: &mut Input) -> Result<Option<Repeats>, CliError> {
+        // The first bytes of a pipe are unknown yet, so this assumes that its name does not mislead.
+        if self.format.unwrap_or_else(|| detect::format(&self.file, b"A=1")).has_settings() {
+            input.make_repeatable()?;
+        }
+        if !input.is_repeatable() {
+            return Ok(None);
+        }
+        let reader = input.reader().map_err(|error| unreadable(&input.name, &error))?;
+        let (format, mut source) = self.parse(&input.name, reader, &mut Vec::new())?;
+        if !format.has_settings() {
+            return Ok(None);
+        }
+        // The next pass reports an error.
+        let entries = std::iter::from_fn(|| match source.next() {
+            Ok(Some((line, Item::Entry(entry)))) => Some((line, entry.key)),
+            Ok(_) | Err(_) => None,
+        });
+        Ok(Some(Repeats::find(entries, input.size)))
     }
 }
 
@@ -138,6 +188,13 @@ enum FileFormat {
     JsonMap,
     /// A table with keys and values in its first two columns, or with the headings key, value and optionally ttl.
     Csv,
+}
+
+impl FileFormat {
+    /// Whether the input describes one state, in which a later entry overrides an earlier one. A list of objects is a sequence of writes.
+    fn has_settings(self) -> bool {
+        matches!(self, Self::Env | Self::Properties | Self::JsonMap | Self::Csv)
+    }
 }
 
 /// The parser for the input format.
@@ -185,21 +242,22 @@ pub(crate) async fn run(session: &Session, args: &ImportArgs) -> Result<(), CliE
     if args.file == Path::new("-") && io::stdin().is_terminal() {
         hint("reading keys from the terminal: finish with Ctrl-D");
     }
-    let input = Input::open(&args.file)?;
+    let mut input = Input::open(&args.file)?;
+    let repeats = args.find_repeats(&mut input)?;
+    let repeats = repeats.as_ref();
     if args.dry_run {
-        let preview = Sink::Preview(Preview::new(session, args.skip_unchanged).await);
-        let mut import = Import::new(session, args, preview);
+        let preview = Preview::new(session, args.skip_unchanged, repeats.is_some_and(Repeats::is_complete)).await;
+        let mut import = Import::new(session, args, repeats, Sink::Preview(preview));
         import.pass(&input, true).await?;
         return import.show();
     }
     if input.is_repeatable() {
-        Import::new(session, args, Sink::Check(Check::new(session)))
-            .pass(&input, true)
-            .await?;
+        let check = Sink::Check(Check::new(session, input.size));
+        Import::new(session, args, repeats, check).pass(&input, true).await?;
     }
     // A repeated put has the same effect, and a full idempotency table would stop the writes of other clients.
     let writer = BatchWriter::new(session.client.clone().without_idempotency_keys());
-    let mut import = Import::new(session, args, Sink::Cluster { writer, undo: None });
+    let mut import = Import::new(session, args, repeats, Sink::Cluster { writer, undo: None });
     let result = import.pass(&input, !input.is_repeatable()).await;
     if result.is_err()
         && let Sink::Cluster { undo: Some(undo), .. } = &import.sink
@@ -319,6 +377,8 @@ enum Sink {
 struct Import<'a> {
     session: &'a Session,
     args: &'a ImportArgs,
+    repeats: Option<&'a Repeats>,
+    overridden: Overridden,
     sink: Sink,
     prefix: Vec<u8>,
     /// The input has names instead of keys, so `prefix` precedes each of them.
@@ -342,13 +402,15 @@ struct Import<'a> {
 }
 
 impl<'a> Import<'a> {
-    fn new(session: &'a Session, args: &'a ImportArgs, sink: Sink) -> Import<'a> {
+    fn new(session: &'a Session, args: &'a ImportArgs, repeats: Option<&'a Repeats>, sink: Sink) -> Import<'a> {
         Import {
             session,
             args,
+            repeats,
+            overridden: Overridden::default(),
             sink,
             prefix: args.live.prefix.as_ref().map(bytes).unwrap_or_default().to_vec(),
-            adds_prefix: matches!(args.format, Some(FileFormat::Env | FileFormat::Properties)),
+            adds_prefix: false,
             outside: 0,
             batch: Batch::default(),
             oversized: 0,
@@ -371,18 +433,10 @@ impl<'a> Import<'a> {
             // The bar would overwrite the lines.
             bar.set_draw_target(indicatif::ProgressDrawTarget::hidden());
         }
-        let mut reader = bar.wrap_read(input.reader().map_err(|error| unreadable(name, &error))?);
-        let mut head = Vec::new();
-        let begun = (&mut reader).take(foreign::HEAD_BYTES as u64).read_to_end(&mut head);
-        begun.map_err(|error| unreadable(name, &error))?;
-        if let Some(Foreign { what, way }) = foreign::recognise(&head) {
-            return Err(CliError::Failed(format!("{name} is {what}: {way}")));
-        }
-        let format = self.args.format(&head)?;
-        let text = BufReader::with_capacity(READ_BYTES, Utf8Reader::new(head.chain(reader)));
+        let reader = bar.wrap_read(input.reader().map_err(|error| unreadable(name, &error))?);
         let mut warnings = Vec::new();
-        let source = Source::new(format, &self.args.table, text, &mut warnings);
-        let mut source = source.map_err(|InputError { line, why }| CliError::Failed(format!("line {line}: {why}; {NOTHING_IMPORTED}")))?;
+        let (format, mut source) = self.args.parse(name, reader, &mut warnings)?;
+        self.adds_prefix = matches!(format, FileFormat::Env | FileFormat::Properties);
         let result = self.read(&mut source).await;
         bar.finish_and_clear();
         if let Source::Flat(flat) = &source {
@@ -391,6 +445,7 @@ impl<'a> Import<'a> {
                 warnings.push(format!("{name} contains no keys: check the program that wrote it"));
             }
         }
+        warnings.extend(self.overridden.warnings());
         if is_first {
             warnings.iter().for_each(|warning| warn(&format!("warning: {warning}")));
         }
@@ -525,11 +580,16 @@ impl<'a> Import<'a> {
 
     async fn add(&mut self, number: u64, mut entry: Entry) -> Result<(), CliError> {
         self.read += 1;
+        let overriding_line = self.repeats.and_then(|repeats| repeats.overriding_line(self.read, &entry.key));
         if self.adds_prefix {
             entry.key = [&self.prefix[..], &entry.key[..]].concat();
         }
         if !entry.key.starts_with(&self.prefix) {
             self.outside += 1;
+            return Ok(());
+        }
+        if let Some(overriding_line) = overriding_line {
+            self.overridden.add(&entry.key, number, overriding_line);
             return Ok(());
         }
         // Without its lease, an entry would block the clients of etcd permanently.

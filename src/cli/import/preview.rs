@@ -102,18 +102,18 @@ pub(super) struct Counts {
 pub(super) struct Preview {
     session: Session,
     skips_unchanged: bool,
-    /// The earlier entries, because the input can repeat a key.
-    planned: HashMap<blake3::Hash, Content>,
+    /// The earlier entries, if the input can repeat a key.
+    planned: Option<HashMap<blake3::Hash, Content>>,
     pub(super) space: Space,
     pub(super) counts: Counts,
 }
 
 impl Preview {
-    pub(super) async fn new(session: &Session, skips_unchanged: bool) -> Preview {
+    pub(super) async fn new(session: &Session, skips_unchanged: bool, has_distinct_keys: bool) -> Preview {
         Preview {
             session: session.clone(),
             skips_unchanged,
-            planned: HashMap::new(),
+            planned: (!has_distinct_keys).then(HashMap::new),
             space: Space::read(session).await,
             counts: Counts::default(),
         }
@@ -135,7 +135,11 @@ impl Preview {
 
     fn compare(&mut self, write: &Write<u64>, current: Option<Content>) -> Result<(), CliError> {
         let new = Content::after(write);
-        let old = self.planned.insert(blake3::hash(&write.key), new).or(current);
+        let earlier = self
+            .planned
+            .as_mut()
+            .and_then(|planned| planned.insert(blake3::hash(&write.key), new));
+        let old = earlier.or(current);
         let is_unchanged = old.is_some_and(|old| new.keeps(old));
         if !(is_unchanged && self.skips_unchanged) {
             self.space.add(&write.key, write.change.value().map(|value| &value[..]));

@@ -3,13 +3,15 @@
 //!
 //! An unknown limit or usage never rejects a write. A user sees only the quotas of readable prefixes, and the need for memory and
 //! disk space is a lower bound. The writer must therefore still expect `quota_exceeded`.
+//!
+//! A compaction during an import can free all space that is in use. An import is therefore rejected only if its own keys exceed a limit.
 
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::batch::Batch;
+use super::batch::{Batch, Write};
 use crate::api::http::ops::responses::Status;
 use crate::cli::admin::du;
 use crate::cli::client::Session;
@@ -54,6 +56,8 @@ struct Growth {
     needed_bytes: u64,
     /// The last transaction of an import. The store accepts it as long as it is below its limit before.
     last_bytes: u64,
+    /// The part of an import that no compaction frees.
+    lasting_bytes: u64,
 }
 
 #[derive(Debug, Default, Clone, Copy)]
@@ -141,6 +145,10 @@ pub(in crate::cli) struct Space {
     free_disk_bytes: Option<u64>,
     /// The size of the puts after compression.
     stored_bytes: u64,
+    /// The part of `stored_bytes` that no compaction frees.
+    lasting_bytes: u64,
+    /// The size of the keys and the history before the writes.
+    store_bytes: u64,
 }
 
 impl Space {
@@ -183,6 +191,7 @@ impl Space {
             Ok(status) => {
                 space.free_memory_bytes = status.free_memory_bytes;
                 space.free_disk_bytes = status.free_disk_bytes;
+                space.store_bytes = status.store.bytes;
                 let max_bytes = status.store.max_bytes.unwrap_or(0);
                 // The limit of the store has a more precise remedy.
                 if max_bytes == 0 || status.store.bytes < max_bytes {
@@ -211,10 +220,12 @@ impl Space {
         }
     }
 
-    /// Adds a transaction of an import, which can be its last.
-    pub(super) fn add_import<T>(&mut self, batch: &Batch<T>) {
+    /// Adds a transaction of an import, which can be its last. `is_lasting` selects the puts whose space no compaction frees.
+    pub(super) fn add_import<T>(&mut self, batch: &Batch<T>, mut is_lasting: impl FnMut(&Write<T>) -> bool) {
         let before = self.growth_of_store().map_or(0, |growth| growth.total_bytes);
-        self.add_batch(batch);
+        for write in batch.writes() {
+            self.add_write(&write.key, write.change.value().map(|value| &value[..]), is_lasting(write));
+        }
         if let Some(growth) = self.growth_of_store() {
             growth.last_bytes = growth.total_bytes - before;
         }
@@ -227,15 +238,27 @@ impl Space {
 
     /// Adds a put, or without a value, a deletion.
     pub(in crate::cli) fn add(&mut self, key: &[u8], value: Option<&[u8]>) {
+        self.add_write(key, value, false);
+    }
+
+    fn add_write(&mut self, key: &[u8], value: Option<&[u8]>, is_lasting: bool) {
         self.has_puts |= value.is_some();
-        self.stored_bytes += value.map_or(0, |value| (key.len() + min_stored_len(value)) as u64 + VERSION_BYTES);
+        let stored_bytes = value.map_or(0, |value| (key.len() + min_stored_len(value)) as u64 + VERSION_BYTES);
+        self.stored_bytes += stored_bytes;
+        if is_lasting {
+            self.lasting_bytes += stored_bytes;
+        }
         for limit in self.limits.iter_mut().filter(|limit| key.starts_with(&limit.prefix)) {
             let counter = limit.counter_of(key).to_vec();
             if limit.growth.len() >= MAX_COUNTERS && !limit.growth.contains_key(&counter) {
                 continue;
             }
             let growth = limit.growth.entry(counter).or_default();
-            growth.total_bytes += (key.len() + value.unwrap_or_default().len()) as u64 + VERSION_BYTES;
+            let bytes = (key.len() + value.unwrap_or_default().len()) as u64 + VERSION_BYTES;
+            growth.total_bytes += bytes;
+            if is_lasting {
+                growth.lasting_bytes += bytes;
+            }
             if value.is_some() {
                 growth.needed_bytes = growth.total_bytes;
             }
@@ -259,6 +282,14 @@ impl Space {
         for limit in &self.limits {
             found.extend(self.shortage_of(limit, session).await);
         }
+        let has_doubt = !found.is_empty();
+        if self.is_for_import && !self.limits.iter().any(|limit| self.cannot_fit(limit)) {
+            for Shortage { cause, remedy, .. } in found.drain(..) {
+                warn(&format!(
+                    "warning: without a compaction, {cause}. If the import stops, {remedy}, and repeat the import"
+                ));
+            }
+        }
         // The member itself rejects the first write of an import, unless it has recovered.
         if self.has_puts
             && !self.is_for_import
@@ -267,7 +298,8 @@ impl Space {
             found.push(Shortage::of_rejection(reason, field, &session.flags));
         }
         if self.rejection.is_none() {
-            let of_memory = self.shortage_of_machine(self.free_memory_bytes, "memory", "add memory", UNMEASURED_BYTES);
+            let doubtful_bytes = UNMEASURED_BYTES + self.store_bytes + self.stored_bytes.saturating_sub(self.lasting_bytes);
+            let of_memory = self.shortage_of_machine(self.free_memory_bytes, "memory", "add memory", doubtful_bytes);
             found.extend(of_memory.map(|shortage| Shortage {
                 can_compaction_help: true,
                 ..shortage
@@ -276,10 +308,21 @@ impl Space {
             let remedy = "free disk space or enlarge the disk";
             found.extend(self.shortage_of_machine(self.free_disk_bytes, "disk space", remedy, u64::MAX));
         }
-        if found.is_empty() {
+        if found.is_empty() && !has_doubt {
             self.limits.iter().for_each(Limit::warn_if_filled);
         }
         found.into_iter().reduce(Shortage::and)
+    }
+
+    /// Whether the keys of an import alone exceed a limit.
+    fn cannot_fit(&self, limit: &Limit) -> bool {
+        limit.growth.iter().any(|(counter, growth)| {
+            let lasting = Growth {
+                needed_bytes: growth.lasting_bytes,
+                ..*growth
+            };
+            !limit.admits(0, &lasting) && !self.is_exempt(limit, counter)
+        })
     }
 
     /// An import gets only a warning if at most `doubtful_bytes` are missing.

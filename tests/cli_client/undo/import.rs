@@ -4,9 +4,9 @@ use std::io::Write as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Command, Stdio};
 
-use super::{enable_auth, prepare, revision_of, values};
+use super::{Fault, TXN, enable_auth, port_of, prepare, proxy, revision_of, values};
 use crate::import::imports;
-use crate::program::{output_of, signal};
+use crate::program::{output_of, request, signal};
 use crate::support::{Done, Server, advised_commands, as_printed, run, succeeds, until};
 
 /// Returns 250 lines for the keys `K000` and up.
@@ -121,11 +121,65 @@ fn the_last_transaction_of_a_file_can_fill_the_store() {
     assert_nothing_imported(&done, "limits.max_store_bytes");
     // The server confirms that 200 of these keys fill the store.
     let other = Server::start_with(&["--set=limits.max_store_bytes=1MiB"]);
-    let piped = other.metcd_with(&["import", ENV[0], ENV[1]], settings(&"v".repeat(5200)).as_bytes());
+    let piped = other.metcd_with(&["import"], objects(&"v".repeat(5200)).concat().as_bytes());
     assert!(piped.stderr.contains("200 keys were imported"), "{}", piped.stderr);
 
     let done = import_file(server.command(), &ENV, &settings(&"v".repeat(5100)));
     assert!(done.code == 0 && done.stderr.contains("rejects puts"), "{}", done.stderr);
+}
+
+#[test]
+fn an_import_that_fits_after_a_compaction_gets_only_a_warning() {
+    for (setting, quota) in [("1MiB", "1GiB"), ("1GiB", "1MiB")] {
+        let server = Server::start_with(&[&format!("--set=limits.max_store_bytes={setting}")]);
+        prepare(&server, &[&format!("quota set app/ {quota}")]);
+        let content = settings(&"v".repeat(3000));
+        assert_eq!(import_file(server.command(), &ENV, &content).code, 0);
+        assert_eq!(import_file(server.command(), &[ENV[0], ENV[1], "--dry-run"], &content).code, 1);
+        // The space becomes free between the check and the first write.
+        let url = proxy(&server, Fault::writes(&server, TXN, &["DELETE /v1/kv?prefix=app/"], true));
+        let done = import_file(server.command(), &[ENV[0], ENV[1], "--endpoints", &url], &content);
+        assert!(
+            done.code == 0 && done.stderr.contains("warning: without a compaction"),
+            "{}",
+            done.stderr
+        );
+
+        // Only one version of a repeated key must fit.
+        let repeated = format!("{{\"key\":\"app/a\",\"value\":\"{}\"}}\n", "v".repeat(100_000)).repeat(20);
+        let error = import_file(server.command(), &[], &repeated).stderr;
+        assert!(
+            error.contains("warning: without a compaction") && error.contains("to undo"),
+            "{error}"
+        );
+    }
+}
+
+#[test]
+fn the_requests_of_the_check_do_not_grow_with_an_unsorted_file() {
+    let server = Server::start();
+    prepare(&server, &["role add deploy", "user add bob --role deploy"]);
+    let prefixes = ["app/", "db-", "web/eu/"];
+    for prefix in prefixes {
+        server.ok(&["role", "grant", "deploy", "write", "--prefix", prefix]);
+    }
+    let root = enable_auth(&server).root;
+    let bob = succeeds(with_token(&server, &root).args(["token", "new", "bob"])).text();
+    let requests = || {
+        let line = format!("GET /metrics HTTP/1.1\r\nauthorization: Bearer {}\r\nx-end:", root.trim());
+        let metrics = request(port_of(&server), &line, "").unwrap();
+        let counters = metrics.lines().filter(|line| line.starts_with("metcd_http_requests_total{"));
+        counters
+            .map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap())
+            .sum::<u64>()
+    };
+    let content = lines(|name| prefixes.map(|prefix| format!("{prefix}{name}/a=v")).join("\n")).concat();
+    let before = requests();
+    assert_eq!(import_file(with_token(&server, &bob), &ENV[..1], &content).code, 0);
+    let count = requests() - before;
+    assert!((8..50).contains(&count), "{count}");
+    let done = import_file(with_token(&server, &bob), &ENV[..1], &(content + "web/e=v\napp=v\n"));
+    assert_nothing_imported(&done, "line 751: permission denied");
 }
 
 #[test]
@@ -187,10 +241,10 @@ fn the_printed_command_undoes_a_partial_import() {
 fn an_interrupted_import_prints_its_undo_while_it_waits_for_input() {
     let server = Server::start();
     let mut command = server.command();
-    command.args(["import", ENV[0], ENV[1]]);
+    command.arg("import");
     let mut child = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut stdin = child.stdin.take().unwrap();
-    stdin.write_all(settings(&"v".repeat(100)).as_bytes()).unwrap();
+    stdin.write_all(objects(&"v".repeat(100)).concat().as_bytes()).unwrap();
     until("the first keys are written", || server.ok(&["ls", "--count"]) == "200\n");
     assert!(signal(child.id(), "TERM"));
     let output = output_of(child);

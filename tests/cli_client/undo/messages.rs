@@ -38,13 +38,13 @@ fn dry_runs_distinguish_create_overwrite_and_delete() {
         assert!(server.ok(&["restore", key, "--revision=2", "--dry-run"]).starts_with(line));
     }
 
-    // The loss of a lease is a change, and so is the second value of a key.
+    // The loss of a lease is a change. A repeated key counts once.
     let input = format!("{file}ttl=1\napp/a=2\n");
     let done = server.metcd_with(&["import", "--format=env", "--dry-run"], input.as_bytes());
-    let lines = "create app/a\noverwrite app/b\noverwrite ttl\noverwrite app/a\n";
+    let lines = "overwrite app/b\noverwrite ttl\ncreate app/a\n";
     assert_output(
         &done,
-        &format!("{lines}dry run: 1 created, 3 overwritten, 1 unchanged\n"),
+        &format!("{lines}dry run: 1 created, 2 overwritten, 1 unchanged\n"),
         "ttl would lose its lease",
     );
     let export = server.ok(&["export", "app/"]);

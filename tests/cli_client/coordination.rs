@@ -583,9 +583,11 @@ fn the_command_line_shares_locks_and_elections_with_the_other_apis() {
             .fails(3, &["lock", "l", "--wait", "0s", "--", "true"])
             .contains("held by curl")
     );
-    server.ok(&["lock", "--prefix", "", "l", "--wait", "0s", "--", "true"]);
+    // A note on `lock/l` precedes each result.
+    let without_prefix = || server.metcd(&["lock", "--prefix", "", "l", "--wait", "0s", "--", "true"]).code;
+    assert_eq!(without_prefix(), 0);
     assert!(post("/v3/lock/lock", r#"{"name":"bA=="}"#).starts_with("HTTP/1.1 200"));
-    server.fails(3, &["lock", "--prefix", "", "l", "--wait", "0s", "--", "true"]);
+    assert_eq!(without_prefix(), 3);
 
     let mut observer = server.command();
     observer.args(["elect", "--prefix", "app/", "e", "--observe"]);

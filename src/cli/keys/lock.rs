@@ -12,6 +12,7 @@ use rustix::process::Signal;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::holder::{self, DETAIL_TIMEOUT};
+use super::namesake;
 use crate::cli::CliError;
 use crate::cli::client::Session;
 use crate::cli::client::args::{bytes, duration, duration_or_none, key};
@@ -80,7 +81,7 @@ struct HoldArgs {
     /// in which it is stopped.
     #[arg(long, value_parser = duration, default_value = "10s", value_name = "TIME")]
     ttl: Duration,
-    /// Exit with code 3 if the lock or leadership is not acquired in time. 0s tries once.
+    /// Exit with code 3 if the lock or leadership is not acquired in time. 0s tries once. --timeout does not limit this wait.
     #[arg(long, value_parser = duration_or_none, value_name = "TIME")]
     wait: Option<Duration>,
     /// Time that the command has to exit after a forwarded signal. The lock or leadership is held during this time.
@@ -108,13 +109,13 @@ impl HoldArgs {
 }
 
 pub(crate) async fn lock(session: &Session, args: &LockArgs) -> Result<(), CliError> {
-    compete(session, &[bytes(&args.prefix), key(&args.name)?].concat(), None, &args.hold).await
+    compete(session, bytes(&args.prefix), key(&args.name)?, None, &args.hold).await
 }
 
 pub(crate) async fn elect(session: &Session, args: &ElectArgs) -> Result<(), CliError> {
     let name = [bytes(&args.prefix), key(&args.name)?].concat();
     match &args.value {
-        Some(value) => compete(session, &name, Some(bytes(value)), &args.hold).await,
+        Some(value) => compete(session, bytes(&args.prefix), key(&args.name)?, Some(bytes(value)), &args.hold).await,
         None if !args.hold.command.is_empty() => Err(CliError::usage("a candidate needs a value: metcd elect NAME VALUE -- CMD")),
         None if args.observe => observe(session, &name).await,
         None => {
@@ -153,8 +154,18 @@ async fn observe(session: &Session, name: &[u8]) -> Result<(), CliError> {
 }
 
 /// `value` is the value of an election candidate. The key of a lock identifies this process instead.
-async fn compete(session: &Session, name: &[u8], value: Option<&[u8]>, args: &HoldArgs) -> Result<(), CliError> {
-    let mut lock = Lock::prepare_with_grace(&session.client, name, args.ttl, args.grace()).await?;
+async fn compete(session: &Session, prefix: &[u8], typed: &[u8], value: Option<&[u8]>, args: &HoldArgs) -> Result<(), CliError> {
+    let name = &[prefix, typed].concat();
+    let (kind, default_prefix) = if value.is_some() {
+        ("election", ELECTIONS)
+    } else {
+        ("lock", LOCKS)
+    };
+    // The lookup runs during the grant, so that it adds no delay.
+    let (mut lock, ()) = tokio::try_join!(
+        Lock::prepare_with_grace(&session.client, name, args.ttl, args.grace()),
+        namesake::note(session, kind, default_prefix, prefix, typed).map(Ok)
+    )?;
     let has_signal = Cell::new(false);
     // One listener covers the wait and the command, so that no signal is lost.
     let stop = interrupted().inspect(|_| has_signal.set(true));
@@ -365,7 +376,7 @@ async fn wait_in_queue(session: &Session, lock: &Lock, value: Option<&[u8]>, dea
         if deadline.is_none_or(|deadline| deadline > Instant::now() + REPORT_AFTER) {
             sleep(REPORT_AFTER).await;
             output::warn(&format!(
-                "waiting: the {subject} is {}",
+                "waiting: the {subject} is {}. --wait limits the time in the queue, and --timeout does not",
                 describe_holder(session, lock, first).await
             ));
         }

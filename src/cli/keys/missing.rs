@@ -33,17 +33,20 @@ pub(super) async fn hint(session: &Session, key: &[u8], lookup: Lookup) -> Strin
     similar.into_iter().chain(prefix).map(|hint| format!(" ({hint})")).collect()
 }
 
-/// Names `--prefix` if longer keys start with `key`. If that is unknown, a final slash decides.
+/// Names `--prefix` if keys exist below `key`. If that is unknown, a final slash decides.
 pub(super) async fn prefix_hint(session: &Session, key: &[u8], lookup: Lookup) -> Option<String> {
-    let found = has_longer_keys(&hurried(session), key, lookup).await;
+    // Without a separator, the prefix `services/api` would also select `services/api-gateway/`.
+    let prefix = match key.last() {
+        Some(b'/' | b':') => key.to_vec(),
+        Some(_) | None => [key, b"/"].concat(),
+    };
+    let found = has_longer_keys(&hurried(session), &prefix, lookup).await;
     if !found.unwrap_or(key.ends_with(b"/")) {
         return None;
     }
     let separator = if key.starts_with(b"-") { '=' } else { ' ' };
-    let typed = session.key_as_typed(key);
-    Some(format!(
-        "to select the keys that start with it, use --prefix{separator}{typed} instead"
-    ))
+    let typed = session.key_as_typed(&prefix);
+    Some(format!("to select the keys below it, use --prefix{separator}{typed} instead"))
 }
 
 /// Like [`prefix_hint`], for a command that waits for the key. It can exist, or be created later.

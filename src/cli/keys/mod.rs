@@ -9,6 +9,7 @@ pub(super) mod lease;
 pub(super) mod list;
 pub(super) mod lock;
 mod missing;
+mod namesake;
 pub(super) mod txn;
 pub(super) mod undo;
 pub(super) mod watch;

@@ -1,6 +1,7 @@
-//! A command that gets a prefix in place of a key names `--prefix`, if that would find something.
+//! A command that gets a prefix in place of a key names `--prefix`, if that would find something. A lock names its namesake.
 
-use super::{enable_auth, prepare};
+use super::{enable_auth, port_of, prepare};
+use crate::program::request;
 use crate::support::{Server, run, until};
 
 /// A hint has a short time limit, so a busy machine can need several attempts.
@@ -30,7 +31,7 @@ fn each_command_names_the_prefix_flag_if_it_finds_keys() {
             "restore KEY --revision=3",
             "restore KEY --at=0s",
         ] {
-            assert_hint(&server, &line.replace("KEY", key), Some(&format!("--prefix {key} ")));
+            assert_hint(&server, &line.replace("KEY", key), Some("--prefix app/ "));
             assert_hint(&server, &line.replace("KEY", "other/"), None);
         }
     }
@@ -42,11 +43,24 @@ fn each_command_names_the_prefix_flag_if_it_finds_keys() {
         "get app --revision=2",
         "log app",
     ] {
-        assert_hint(&server, line, Some("--prefix app"));
+        assert_hint(&server, line, Some("--prefix app/ "));
     }
     for line in ["get app/", "del app/", "restore app/ --revision=1"] {
         assert_hint(&server, line, None);
     }
+}
+
+#[test]
+fn a_hint_selects_no_neighbor() {
+    let server = Server::start();
+    prepare(&server, &["put api/a 1", "put api-gateway/a 1", "put job-10 1", "put user:1 1"]);
+    for line in ["del KEY", "restore KEY --revision=5", "restore KEY --at=0s", "get KEY"] {
+        assert_hint(&server, &line.replace("KEY", "api"), Some("--prefix api/ "));
+        assert_hint(&server, &line.replace("KEY", "user:"), Some("--prefix user: "));
+        assert_hint(&server, &line.replace("KEY", "job-1"), None);
+    }
+    prepare(&server, &["del --prefix api/"]);
+    assert_eq!(server.ok(&["get", "api-gateway/a"]), "1");
 }
 
 #[test]
@@ -65,4 +79,55 @@ fn a_revocation_of_a_key_names_the_permission_for_the_prefix() {
     let revoke = |key| run(server.command().env("METCD_TOKEN", &root).args(["role", "revoke", "app", key]), b"").stderr;
     assert!(revoke("app/").contains("--prefix app/"), "{}", revoke("app/"));
     assert!(!revoke("other/").contains("--prefix"), "{}", revoke("other/"));
+}
+
+#[test]
+fn a_lock_or_election_notes_its_namesake_without_a_further_permission() {
+    let server = Server::start();
+    let hold = |path: &str| {
+        assert!(
+            request(port_of(&server), &format!("POST {path}?ttl=1h"), "a")
+                .unwrap()
+                .contains("200 OK")
+        )
+    };
+    let notes = |line: &str, note: &str| {
+        until(&format!("{line} notes {note}"), || {
+            let done = server.metcd(&Vec::from_iter(line.split(' ')));
+            assert_eq!(done.code, 0, "{}", done.stderr);
+            done.stderr.contains(note)
+        });
+    };
+    hold("/v1/locks/job/nested");
+    prepare(&server, &["put job/data 1 --ttl=1h"]);
+    server.ok(&["lock", "job", "--", "true"]);
+
+    hold("/v1/locks/job");
+    notes(
+        "lock job -- true",
+        "separate lock job: to compete with that client, add --prefix ''",
+    );
+    notes("elect job me -- true", "separate election job:");
+    server.fails(3, &["lock", "job", "--prefix", "", "--wait=0s", "--", "true"]);
+    server.ok(&["lock", "job", "--prefix=other/", "--", "true"]);
+    hold("/v1/locks/lock/cron");
+    notes(
+        "lock cron --prefix= -- true",
+        "separate lock lock/cron: to compete with that client, omit --prefix",
+    );
+    let error = server.metcd(&["lock", "cron", "--wait=3s", "--", "true"]);
+    assert!(error.code == 3 && error.stderr.contains("--wait limits"), "{}", error.stderr);
+
+    prepare(
+        &server,
+        &[
+            "role add jobs",
+            "role grant jobs readwrite --prefix lock/",
+            "user add bob --role jobs",
+        ],
+    );
+    let root = enable_auth(&server).root;
+    let bob = run(server.command().env("METCD_TOKEN", &root).args(["token", "new", "bob"]), b"").text();
+    let done = run(server.command().env("METCD_TOKEN", &bob).args(["lock", "job", "--", "true"]), b"");
+    assert_eq!((done.code, done.stderr.as_str()), (0, ""));
 }

@@ -83,7 +83,7 @@ enum Command {
     Cert(cert::CertCommand),
     /// Create a new cluster from a surviving member after permanent quorum loss.
     Recover(backup::offline::RecoverArgs),
-    /// Inspect the write-ahead log of a stopped member (read-only).
+    /// Inspect the Raft log of a stopped member (read-only).
     #[command(
         subcommand,
         after_help = "Examples:\n  metcd wal verify metcd-data\n  metcd wal dump metcd-data | less"
@@ -103,13 +103,13 @@ enum Command {
 /// `metcd wal …`
 #[derive(Debug, Subcommand)]
 enum WalCommand {
-    /// Print the log, one line per entry.
+    /// Print the Raft log, one line per entry.
     #[command(after_help = "Example:\n  metcd wal dump metcd-data/wal")]
     Dump {
         /// Data directory or log directory.
         dir: PathBuf,
     },
-    /// Verify the log. Exits with code 1 if it is corrupted.
+    /// Verify the Raft log. Exits with code 1 if it is corrupted.
     #[command(after_help = "Example:\n  metcd wal verify metcd-data/wal")]
     Verify {
         /// Data directory or log directory.
@@ -209,7 +209,7 @@ fn inspect_wal(command: &WalCommand) -> Result<(), CliError> {
     match looked {
         Ok(wal::EXIT_VALID) => Ok(()),
         Ok(_) => Err(CliError::Failed(format!(
-            "the log in {} is corrupted (details on stdout): replace this member with a new member ID",
+            "the Raft log in {} is corrupted (details on stdout): replace this member with a new member ID",
             dir.display()
         ))),
         Err(wal::InspectError::Out(error)) => Err(CliError::of_stdout(error)),

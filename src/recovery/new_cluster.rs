@@ -75,7 +75,7 @@ pub struct Restored {
     pub is_auth_enabled: bool,
     /// The path of the previous content after a recovery.
     pub kept: Option<PathBuf>,
-    /// Content of an etcd file that is missing or has another meaning in metcd. The caller reports it to the operator.
+    /// A changed member list, or content of an etcd file that is missing or has another meaning in metcd. The caller reports them.
     pub warnings: Vec<String>,
 }
 
@@ -144,13 +144,38 @@ pub fn restore(file: &Path, config: &Config, drops_tokens: bool) -> Result<Resto
         live,
         bytes,
     };
-    begin(
-        state,
-        Some(more),
-        data_dir,
-        new_cluster_id(&meta.digest, config, drops_tokens),
-        config,
-    )
+    let warning = other_members(&state.reader().members(), &initial_members(config));
+    let cluster_id = new_cluster_id(&meta.digest, config, drops_tokens);
+    let mut restored = begin(state, Some(more), data_dir, cluster_id, config)?;
+    restored.warnings.extend(warning);
+    Ok(restored)
+}
+
+/// Returns a warning if the member lists differ. A list from before a replacement would create a voter that does not exist.
+fn other_members(saved: &[MemberRecord], given: &[MemberRecord]) -> Option<String> {
+    // The address of a single member cannot cost a quorum.
+    if let ([saved], [given]) = (saved, given)
+        && saved.id == given.id
+    {
+        return None;
+    }
+    let [saved, given] = [saved, given].map(|members| {
+        // The records have `http://` even with TLS.
+        let mut members = Vec::from_iter(
+            members
+                .iter()
+                .map(|member| (member.id, member.peer_url.trim_start_matches("http://"))),
+        );
+        members.sort_unstable();
+        Vec::from_iter(members.iter().map(|(id, address)| format!("{id} at {address}"))).join(", ")
+    });
+    if saved == given {
+        return None;
+    }
+    Some(format!(
+        "the given members ({given}) differ from those of the snapshot ({saved}). If the given list is outdated, correct cluster.members \
+         or --member, and repeat the restore of each member with a new data directory"
+    ))
 }
 
 /// Compares the hash that a state has maintained with the hash that was computed from its keys.

@@ -1,6 +1,9 @@
 //! Members, failover, status.
 
-use crate::support::{Server, TIMEOUT, metcd, run, until};
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpListener;
+
+use crate::support::{Server, TIMEOUT, advised_commands, as_printed, metcd, nowhere, run, succeeds, until};
 
 #[test]
 fn single_member_reports_its_status() {
@@ -11,7 +14,7 @@ fn single_member_reports_its_status() {
     assert_eq!(server.json(&["member", "list"])["leader"], 1);
     assert_eq!(server.ok(&["leader", "show"]), "1\n");
     assert_eq!(server.ok(&["health"]), "healthy\n");
-    let status = server.ok(&["status"]);
+    let status = server.status();
     assert!(
         status.starts_with("ENDPOINT") && status.contains("leader") && status.lines().count() == 2,
         "{status}"
@@ -63,7 +66,7 @@ fn client_fails_over_to_a_running_member() {
     let client = |args: &[&str]| run(metcd().args(["--endpoints", &endpoints]).args(TIMEOUT).args(args), b"");
     assert_eq!(client(&["put", "a", "1"]).code, 0);
     assert_eq!(servers[2].ok(&["get", "a"]), "1");
-    let status = servers[1].ok(&["status"]);
+    let status = servers[1].status();
     assert_eq!(status.lines().count(), 4, "one endpoint knows the other members: {status}");
 
     let leader: usize = client(&["leader", "show"]).text().trim().parse().unwrap();
@@ -82,7 +85,7 @@ fn client_fails_over_to_a_running_member() {
     assert_eq!(client(&["get", "a"]).text(), "2");
     let alive = &servers[next % 3];
     until("the dead member is seen as unreachable", || {
-        let status = alive.ok(&["status"]);
+        let status = alive.status();
         let dead = status.lines().find(|line| line.contains("unreachable"));
         dead.is_some_and(|line| line.split_whitespace().nth(1) == Some(next.to_string().as_str()))
     });
@@ -97,4 +100,50 @@ fn client_fails_over_to_a_running_member() {
     assert_eq!(client(&["get", "a", "--serializable"]).text(), "2");
     let removed = client(&["member", "remove", &next.to_string(), "--force", "--timeout", "1s"]);
     assert!(removed.code == 1 && removed.stderr.contains("metcd recover"), "{}", removed.stderr);
+}
+
+#[test]
+fn status_states_how_many_failures_the_cluster_tolerates() {
+    let (mut servers, _dir) = Server::cluster(3);
+    let states = |server: &Server, verdict: &str, state: &str, tolerated: Option<u64>| {
+        until(verdict, || server.metcd(&["status"]).stderr.contains(verdict));
+        until(state, || {
+            let quorum = &server.json(&["status"])["quorum"];
+            quorum["state"] == state && quorum["tolerated_failures"].as_u64() == tolerated
+        });
+    };
+    // A learner does not count.
+    servers[0].ok(&["member", "add", &nowhere(), "--learner"]);
+    states(&servers[0], "tolerates 1 failure: 3 of 3 voters", "available", Some(1));
+    servers[2].kill();
+    states(&servers[0], "tolerates no further failure: 2 of 3", "available", Some(0));
+    servers[1].kill();
+    states(&servers[0], "the quorum is lost", "lost", None);
+    let done = servers[0].metcd(&["status"]);
+    assert!(done.code == 0 && done.stderr.contains("members 2, 3."), "{}", done.stderr);
+    assert_eq!(done.text().lines().count(), 5, "a heading, and one line per member");
+    let help = succeeds(&mut as_printed(advised_commands(&done.stderr)[0], "/".as_ref()));
+    assert!(help.text().contains("permanent quorum loss"));
+}
+
+#[test]
+fn status_shows_releases_that_differ() {
+    let server = Server::start();
+    let mut status = server.json(&["status"])["members"][0]["status"].clone();
+    (status["id"], status["version"]) = (2.into(), "0.0.1".into());
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoints = format!("{},{}", server.url, listener.local_addr().unwrap());
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
+            let (body, head) = (
+                status.to_string(),
+                "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-type: application/json",
+            );
+            let _ = write!(stream, "{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+        }
+    });
+    let done = server.metcd(&["status", "--endpoints", &endpoints]);
+    let expected = format!("0.0.1 on member 2; {} on member 1", env!("CARGO_PKG_VERSION"));
+    assert!(done.stderr.contains(&expected), "{}", done.stderr);
 }

@@ -294,6 +294,42 @@ fn a_member_that_obstructs_a_replacement_is_removed() {
 }
 
 #[test]
+fn a_restore_reports_members_that_differ_from_the_snapshot() {
+    let machines: [Machine; 3] = Machine::cluster(&[]);
+    let first = &machines[0];
+    first.ok("snapshot save backup.snap");
+    let restore = |directory: &str, ids: [u64; 3], last_url: &str| {
+        let urls = [first.peer_url(), machines[1].peer_url(), last_url.to_owned()];
+        let members = Vec::from_iter(ids.iter().zip(urls).rev().map(|(id, url)| format!("--member={id}={url}")));
+        let own = format!("--id=1 --data-dir={directory} --listen-peer=127.0.0.1:{}", first.peer);
+        let done = first.metcd(&format!("snapshot restore backup.snap {own} {}", members.join(" ")));
+        assert_eq!(done.code, 0, "{}", done.stderr);
+        done.stderr
+    };
+    let saved = format!("3 at 127.0.0.1:{}). If the given list is outdated", machines[2].peer);
+    for warning in [
+        restore("a", [1, 2, 4], &machines[2].peer_url()),
+        restore("b", [1, 2, 3], &nowhere()),
+    ] {
+        assert!(warning.contains(&saved), "{warning}");
+    }
+    assert_eq!(restore("c", [1, 2, 3], &machines[2].peer_url()), "");
+}
+
+#[test]
+fn the_log_of_a_start_names_the_web_ui_if_it_is_enabled() {
+    let [mut only] = Machine::cluster(&[]);
+    let line = format!("the web UI is at {}/ui", only.url());
+    until(&line, || only.log().contains(&line));
+    only.responds("GET /ui", &json!({}), "200 OK");
+    only.stop();
+    only.flags.push("--set=http.ui=off".to_owned());
+    only.start();
+    until("the start", || only.log().contains("ready to serve"));
+    assert!(!only.log().contains("web UI"), "{}", only.log());
+}
+
+#[test]
 fn a_quota_per_child_replaces_one_of_too_many_quotas() {
     let [mut only] = Machine::cluster(&[]);
     for n in 0..1000 {

@@ -128,7 +128,9 @@ fn a_secure_cluster_is_set_up_in_a_minute() {
     assert!(nobody.code == 1 && nobody.stderr.contains("unauthenticated"), "{}", nobody.stderr);
     // Discovered members are verified with the same CA, but do not receive the token.
     until("the other members respond to an anonymous request", || {
-        ok(secure(&["status"])).matches("only to --endpoints").count() == 2
+        let done = secure(&["status"]);
+        assert_eq!((done.code, done.stderr.lines().count()), (0, 1), "{}", done.stderr);
+        done.text().matches("only to --endpoints").count() == 2 && done.stderr.contains("tolerates 1 failure")
     });
     until("all three endpoints accept the token", || {
         let status = ok(secure(&[
@@ -213,17 +215,13 @@ fn a_secure_cluster_is_set_up_in_a_minute() {
 
     let local = here(&["health", "--live", "--local=secure/member2/metcd.toml"]);
     assert_eq!(ok(local), "live\n", "it needs no CA");
-    let local = |format| {
-        ok(here(&[
-            "status",
-            "--local=secure/member2/metcd.toml",
-            "--timeout=60s",
-            "-o",
-            format,
-        ]))
-    };
-    until("the peers are shown as healthy", || local("plain").matches("healthy").count() == 2);
-    assert!(!local("json").contains("handshake"));
+    let local = |format| here(&["status", "--local=secure/member2/metcd.toml", "--timeout=60s", "-o", format]);
+    until("the peers are shown as healthy", || {
+        let done = local("plain");
+        assert_eq!((done.code, done.stderr.lines().count()), (0, 1), "{}", done.stderr);
+        done.text().matches("healthy").count() == 2 && done.stderr.contains("tolerates 1 failure")
+    });
+    assert!(!ok(local("json")).contains("handshake"));
 
     // `serve` has no --cacert.
     let joins = |url: &str| {

@@ -129,6 +129,14 @@ impl Server {
         done.text()
     }
 
+    /// Returns the table of `metcd status`, and asserts that stderr has only the verdict.
+    pub fn status(&self) -> String {
+        let done = self.metcd(&["status"]);
+        assert!(done.code == 0 && done.stderr.lines().count() == 1, "{}", done.stderr);
+        assert!(done.stderr.contains("a quorum is"), "{}", done.stderr);
+        done.text()
+    }
+
     /// Like `ok`, with JSON output.
     pub fn json(&self, args: &[&str]) -> serde_json::Value {
         let text = self.ok(&[args, &["--output", "json"]].concat());

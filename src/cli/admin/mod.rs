@@ -5,5 +5,6 @@ pub(super) mod du;
 pub(super) mod member;
 pub(super) mod ops;
 pub(super) mod password;
+mod quorum;
 pub(super) mod quota;
 pub(super) mod top;

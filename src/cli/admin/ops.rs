@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::quorum::{self, Observed, Verdict};
 use crate::api::http::ops::responses::{Health, Impairment, Status};
 use crate::cli::CliError;
 use crate::cli::client::{Session, advice};
@@ -82,6 +83,16 @@ impl MemberRow {
         Some(self.status.as_ref().ok()?.id)
     }
 
+    /// Returns the ID if the member runs, even if it denies its status to this command.
+    fn responding_id(&self) -> Option<u64> {
+        let Err(error) = &self.status else { return self.reported_id() };
+        let is_denied = error.problem().is_some_and(|problem| matches!(problem.status, 401 | 403));
+        if !is_denied && !self.is_unverified {
+            return None;
+        }
+        Some(self.known.as_ref()?.id)
+    }
+
     /// Returns whether the leader reaches an unverified member, if that is known.
     fn reported_health(&self) -> Option<bool> {
         if !self.is_unverified {
@@ -138,7 +149,13 @@ pub(crate) async fn status(session: &Session) -> Result<(), CliError> {
         warn_of_full_store(session, &format!("{url}: {problem}")).await;
     }
     if session.format != Format::Json {
-        return table(&seen);
+        table(&seen)?;
+        // Scripts read each line of stdout as a member.
+        if let Some(verdict) = verdict(session, &seen).await {
+            output::warn(&verdict.text());
+        }
+        note_releases(&seen);
+        return Ok(());
     }
     let members: Vec<Value> = seen
         .iter()
@@ -153,7 +170,57 @@ pub(crate) async fn status(session: &Session) -> Result<(), CliError> {
             },
         })
         .collect();
-    output::json(&json!({"members": members}))
+    output::json(&json!({"members": members, "quorum": verdict(session, &seen).await}))
+}
+
+/// Returns `None` if the endpoints belong to several clusters, or to none.
+async fn verdict(session: &Session, seen: &[MemberRow]) -> Option<Verdict> {
+    let reports = seen.iter().filter_map(|seen| Some((&seen.url, seen.status.as_ref().ok()?)));
+    let reports = Vec::from_iter(reports.filter(|(_, status)| has_cluster(status)));
+    // A member that is cut off has no leader, or the leader of an older term.
+    let rank = |status: &Status| {
+        (
+            status.leader.is_some(),
+            status.term,
+            status.leader == Some(status.id),
+            status.applied_index,
+        )
+    };
+    let (url, best) = reports.iter().max_by_key(|(_, status)| rank(status))?;
+    if reports.iter().any(|(_, status)| status.cluster_id != best.cluster_id) {
+        return None;
+    }
+    let observed = Observed {
+        responding: seen.iter().filter_map(MemberRow::responding_id).collect(),
+        has_leader: best.leader.is_some(),
+    };
+    let timeout = session.timeout.unwrap_or(STATUS_TIMEOUT).min(STATUS_TIMEOUT);
+    Verdict::ask(session.client.with_discovered_endpoint(url).ok()?, &observed, timeout).await
+}
+
+/// A joining member reports the cluster ID 0 until it has received a snapshot.
+fn has_cluster(status: &Status) -> bool {
+    status.cluster_id.bytes().any(|digit| digit != b'0')
+}
+
+/// Shows an unfinished upgrade.
+fn note_releases(seen: &[MemberRow]) {
+    let mut releases = BTreeMap::<&str, Vec<u64>>::new();
+    for status in seen.iter().filter_map(|seen| seen.status.as_ref().ok()) {
+        let ids = releases.entry(&status.version).or_default();
+        // Two endpoints can lead to one member.
+        if !ids.contains(&status.id) {
+            ids.push(status.id);
+        }
+    }
+    if releases.len() > 1 {
+        let releases = Vec::from_iter(
+            releases
+                .iter()
+                .map(|(release, ids)| format!("{release} on {}", quorum::members(ids))),
+        );
+        output::warn(&format!("note: the releases differ: {}", releases.join("; ")));
+    }
 }
 
 /// Returns the warning for a response of `/status` or `/health` if the store or the disk is full or nearly full.
@@ -194,9 +261,8 @@ fn warn_of_conflicts(seen: &[MemberRow]) {
         if let Some(conflict) = &status.cluster_conflict {
             output::warn(&format!("warning: {}: {conflict}", seen.url));
         }
-        // A joining member reports ID 0 until it has received a snapshot.
         let id = status.cluster_id.as_str();
-        if id.bytes().any(|digit| digit != b'0') {
+        if has_cluster(status) {
             clusters.entry(id).or_default().push(&seen.url);
             // Single members with the default peer URL have the same cluster ID on every host.
             if let Some((url, other_boot)) = processes.insert((id, status.id), (&seen.url, status.boot_id))

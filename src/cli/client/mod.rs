@@ -86,7 +86,11 @@ pub enum ClientCommand {
     )]
     Token(auth::TokenCommand),
     /// Show the status of all members.
-    #[command(after_help = "Examples:\n  metcd status\n  metcd status --output json")]
+    #[command(
+        after_help = "Examples:\n  metcd status\n  metcd status --output json\n\nAfter the table, stderr has the number of failures that \
+                            the cluster tolerates, and the releases if they differ. In JSON, `quorum.state` is available, no_leader, lost \
+                            or unknown, and `quorum.tolerated_failures` has that number."
+    )]
     Status,
     /// Check that a linearizable read succeeds.
     Health(ops::HealthArgs),

@@ -28,7 +28,7 @@ pub(super) const CASES: &[Case] = &[
         "status",
         |stage| {
             until("every member has registered its client URL", || {
-                let status = stage.ok(&["status"]);
+                let status = stage.server().status();
                 assert!(status.starts_with("ENDPOINT") && status.lines().count() == 4, "{status}");
                 stage.initial.iter().all(|member| status.contains(&member.url))
             });
@@ -96,7 +96,12 @@ pub(super) const CASES: &[Case] = &[
         "snapshot restore",
         |stage| {
             let data_dir = stage.path("restored");
-            let restored = stage.ok(&["snapshot", "restore", &stage.path("backup.snap"), "--data-dir", &data_dir]);
+            let done = stage
+                .server()
+                .metcd(&["snapshot", "restore", &stage.path("backup.snap"), "--data-dir", &data_dir]);
+            assert_eq!((done.code, done.stderr.lines().count()), (0, 1), "{}", done.stderr);
+            assert!(done.stderr.contains("differ from those of the snapshot"), "{}", done.stderr);
+            let restored = done.text();
             assert!(restored.contains("is member 1 of the new cluster"), "{restored}");
         },
         |stage| {

@@ -63,7 +63,7 @@ use crate::api::node::Node;
 use crate::api::router;
 use crate::api::{Administration, Api};
 use crate::backup;
-use crate::config::Config;
+use crate::config::{Config, Ui};
 use crate::datadir::{self, DataDir, origin};
 use crate::recovery;
 use crate::replication::consensus::Consensus;
@@ -344,6 +344,10 @@ async fn start(
     let scheme = if config.tls_peer.is_enabled() { "https://" } else { "http://" };
     let peer_url = config.advertise.peer_url.replacen("http://", scheme, 1);
     tracing::info!(id, client = %config.advertise.client_url, peer = %peer_url, "serving");
+    // A browser cannot open a Unix socket.
+    if config.http.ui != Ui::Off && config.advertise.client_url.starts_with("http") {
+        tracing::info!("the web UI is at {}/ui", config.advertise.client_url.trim_end_matches('/'));
+    }
     let administration = administration(&config, data_dir.path(), first_token, &node);
     let api = Api::new(node.clone(), config.clone(), administration);
     serve_clients(config, api, &shared, clients, log);

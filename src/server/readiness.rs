@@ -1,4 +1,4 @@
-//! Logs the address of the web UI, and reports the first readiness in the log and to systemd (`Type=notify`).
+//! Reports the first readiness in the log and to systemd (`Type=notify`).
 
 use std::ffi::OsStr;
 use std::io;
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::api::Api;
-use crate::config::{Config, Ui};
+use crate::config::Config;
 use crate::storage::linux;
 
 const INTERVAL: Duration = Duration::from_millis(50);
@@ -17,11 +17,6 @@ const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 /// Waits until `/readyz` would succeed for the first time.
 pub async fn report(config: Arc<Config>, api: Api) {
     super::etcd_lines::settings(&config);
-    let url = config.advertise.client_url.trim_end_matches('/');
-    // A browser cannot open a Unix socket.
-    if config.http.ui != Ui::Off && url.starts_with("http") {
-        tracing::info!("the web UI is at {url}/ui");
-    }
     while !api.is_ready().await {
         tokio::time::sleep(INTERVAL).await;
     }

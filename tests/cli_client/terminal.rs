@@ -122,7 +122,7 @@ fn table_header_is_bold_unless_no_color_is_set() {
         .unwrap()
         .end();
     assert!(plain.contains("ENDPOINT") && !plain.contains('\x1b'), "{plain:?}");
-    let piped = server.ok(&["status"]);
+    let piped = server.status();
     assert!(piped.starts_with("ENDPOINT") && !piped.contains('\x1b'), "{piped:?}");
 }
 

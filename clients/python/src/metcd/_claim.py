@@ -11,6 +11,7 @@ from weakref import WeakSet
 from ._errors import LockBusy, LockLost
 from ._lease import AsyncHeld
 from ._lock import AsyncLock
+from ._unused import NeedsBlock
 
 H = TypeVar("H", bound=AsyncHeld)
 
@@ -35,7 +36,7 @@ class _Holding(Generic[H]):
     scope: AbstractAsyncContextManager[None] | None = None
 
 
-class AsyncClaim(AsyncContextDecorator, Generic[H]):
+class AsyncClaim(NeedsBlock, AsyncContextDecorator, Generic[H]):
     """Holds a lease or a lock during each of its blocks."""
 
     def __init__(self, obtain: Callable[[], Awaitable[H]]) -> None:

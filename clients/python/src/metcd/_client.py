@@ -20,6 +20,7 @@ from ._stream import AsyncFeed, feed_of
 from ._token import TokenFunction
 from ._transport import Request, Transport, duration
 from ._txn import Compare, HasId, Operation, TxnResult, lease_id, read_txn, write_txn
+from ._unused import AsyncBlock
 
 
 class BaseClient(ABC):
@@ -150,33 +151,37 @@ class AsyncClient(BaseClient):
         request = Request("POST", "/v1/txn", fence_params(fence), write_txn(compare, then, otherwise), once=True)
         return read_txn((await self._transport.send(request)).json())
 
-    @asynccontextmanager
-    async def watch(
+    def watch(
         self, key: str | bytes, *, prefix: bool = False, from_revision: int | None = None, prev: bool = False
-    ) -> AsyncIterator[AsyncFeed[Event]]:
+    ) -> AbstractAsyncContextManager[AsyncFeed[Event]]:
         """Yields an iterator over the changes of a key, or with `prefix` of all keys that start with it.
 
         The events start at `from_revision`, by default with the start of the block. `prev` adds the previous versions.
         The watch resumes after outages without gaps or duplicates. It raises `Compacted` if the missed events are no longer stored.
         """
-        changes = Changes(self._transport, key, prefix=prefix, from_revision=from_revision, prev=prev)
-        await changes.connect()
-        with feed_of(self._transport, changes.stream, changes.next) as feed:
-            yield feed
+
+        @asynccontextmanager
+        async def watching() -> AsyncIterator[AsyncFeed[Event]]:
+            changes = Changes(self._transport, key, prefix=prefix, from_revision=from_revision, prev=prev)
+            await changes.connect()
+            with feed_of(self._transport, changes.stream, changes.next) as feed:
+                yield feed
+
+        return AsyncBlock(watching())._remind("watch")
 
     def mirror(self, prefix: str | bytes) -> AsyncMirror:
         """Returns a local copy of a prefix, which stays current across failovers and compactions.
 
         A block or `open` loads it. A synchronous mirror without a block is loaded by the first read in each process.
         """
-        return AsyncMirror(self._transport, prefix)
+        return AsyncMirror(self._transport, prefix)._remind("mirror")
 
     def register(self, key: str | bytes, value: str | bytes, *, ttl: float = 10) -> AsyncRegistration:
         """Keeps a key during the block, and for at most `ttl` seconds after a crash.
 
         The key is written again after an outage or a deletion. Workers can share it, and then need the permission `readwrite`.
         """
-        return AsyncRegistration(self._transport, to_key(key), partial(self.put, key, value), ttl)
+        return AsyncRegistration(self._transport, to_key(key), partial(self.put, key, value), ttl)._remind("register")
 
     def lease(self, ttl: float = 10) -> AsyncClaim[AsyncLease]:
         """Yields a lease that is renewed in the background. The end of the block revokes it and deletes its keys.
@@ -187,7 +192,7 @@ class AsyncClient(BaseClient):
         async def obtain() -> AsyncLease:
             return AsyncLease(await grant(self._transport, ttl))
 
-        return AsyncClaim(obtain)
+        return AsyncClaim(obtain)._remind("lease")
 
     def lock(self, name: str | bytes, *, ttl: float = 10, wait: float | None = None) -> AsyncMutex:
         """Returns a fair lock, which is held during a block, or from `acquire` to `release`. It is not reentrant.
@@ -199,11 +204,11 @@ class AsyncClient(BaseClient):
             ttl: The seconds after which the lock of a crashed holder expires.
             wait: Raises `LockBusy` after this number of seconds. 0 tries once, and None has no limit.
         """
-        return AsyncMutex(to_key(name), lambda limit: acquire(self._transport, name, describe_process(), ttl, limit), wait)
+        return AsyncMutex(to_key(name), lambda limit: acquire(self._transport, name, describe_process(), ttl, limit), wait)._remind("lock")
 
     def elect(self, name: str | bytes, value: str | bytes, *, ttl: float = 10, wait: float | None = None) -> AsyncMutex:
         """Campaigns in an election, and leads during the block. This is a `lock` whose `value` identifies the leader."""
-        return AsyncMutex(to_key(name), lambda limit: acquire(self._transport, name, value, ttl, limit), wait)
+        return AsyncMutex(to_key(name), lambda limit: acquire(self._transport, name, value, ttl, limit), wait)._remind("elect")
 
     async def leader(self, name: str | bytes) -> Leader | None:
         """Returns the leader of an election or the holder of a lock, or None."""
@@ -211,7 +216,7 @@ class AsyncClient(BaseClient):
 
     def observe(self, name: str | bytes) -> AbstractAsyncContextManager[AsyncFeed[Leader | None]]:
         """Yields an iterator over the current leader and each later leader. None means that there is no leader."""
-        return observing(self._transport, name)
+        return AsyncBlock(observing(self._transport, name))._remind("observe")
 
     async def members(self, *, serializable: bool = False) -> tuple[Member, ...]:
         """Returns the members of the cluster. `serializable` needs no quorum, and can be stale."""

@@ -12,6 +12,7 @@ from ._model import Event, KeyValue, Snapshot, to_key
 from ._stream import RECONNECT_PAUSE, AsyncFeed
 from ._threads import native_lock
 from ._transport import Transport, log
+from ._unused import NeedsBlock
 
 # `future_revision` means that the endpoints now belong to a new cluster.
 _HISTORY_ERRORS = ("compacted", "future_revision")
@@ -174,7 +175,7 @@ class Copy:
             raise error.with_traceback(None)
 
 
-class BaseMirror(Mapping[str, KeyValue]):
+class BaseMirror(NeedsBlock, Mapping[str, KeyValue]):
     """A mapping that follows a prefix. Reads send no request, and see each transaction entirely or not at all.
 
     During an outage, it keeps the last state. While the cluster rejects it, as after a revoked role, each read raises that error.

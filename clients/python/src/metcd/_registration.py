@@ -9,6 +9,7 @@ from ._errors import Conflict, Error, LeaseLost, PermissionDenied
 from ._keys import wait_while
 from ._lease import Keeper, grant
 from ._transport import Transport, log
+from ._unused import NeedsBlock
 
 _RETRY_PAUSE = 1
 
@@ -17,8 +18,10 @@ class _Put(Protocol):
     def __call__(self, *, lease: int, if_revision: int | None = None) -> Awaitable[object]: ...
 
 
-class AsyncRegistration:
+class AsyncRegistration(NeedsBlock):
     """The result of `AsyncClient.register`."""
+
+    _is_reusable = False
 
     def __init__(self, transport: Transport, key: str, put: _Put, ttl: float) -> None:
         self._transport = transport
@@ -34,6 +37,7 @@ class AsyncRegistration:
         return self._has_key and self._keeper is not None and self._keeper.reason is None
 
     async def __aenter__(self) -> Self:
+        self._dismiss_reminder()
         self._task = self._transport.spawn(self._maintain(await self._register()))
         return self
 

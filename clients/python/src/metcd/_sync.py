@@ -21,10 +21,12 @@ from ._portal import Portal
 from ._registration import AsyncRegistration
 from ._settings import Settings
 from ._stream import AsyncFeed
+from ._unused import NeedsBlock
 
 P = ParamSpec("P")
 T = TypeVar("T")
 U = TypeVar("U")
+B = TypeVar("B", bound=NeedsBlock)
 # Creates the asyncio counterpart of an object, for the client of the current process.
 Factory: TypeAlias = Callable[[AsyncClient], T]
 
@@ -181,7 +183,7 @@ class _Holding:
     thread: threading.Thread
 
 
-class Mutex:
+class Mutex(NeedsBlock):
     """The result of `Client.lock` and `Client.elect`. It can be acquired repeatedly.
 
     Each thread has its own acquisition, which `held` describes. A thread that does not compete can release it, or use it as a fence.
@@ -276,8 +278,10 @@ class Mutex:
         holding.lock._release(cause)
 
 
-class _Block(AbstractContextManager[U]):
+class _Block(NeedsBlock, AbstractContextManager[U]):
     """Runs the start and the end of an `async with` block on the loop, and explains a use outside of `with`."""
+
+    _is_reusable = False
 
     def __init__(
         self, client: "Client", create: Factory[AbstractAsyncContextManager[T]], wrap: Callable[[Portal, T], U], method: str
@@ -293,6 +297,7 @@ class _Block(AbstractContextManager[U]):
         if self._is_used:
             raise RuntimeError(f"each block needs its own call of {self._method}()")
         self._is_used = True
+        self._dismiss_reminder()
         portal = self._portal = self._client._portal()
         manager = self._manager = self._create(portal.client)
         if isinstance(manager, AsyncClaim):
@@ -321,9 +326,13 @@ class _Block(AbstractContextManager[U]):
             await self._manager.__aexit__(None, None, None)
 
     def __getattr__(self, name: str) -> NoReturn:
-        raise AttributeError(name if name.startswith("_") else self._advice)
+        if name.startswith("_"):
+            raise AttributeError(name)
+        self._dismiss_reminder()
+        raise AttributeError(self._advice)
 
     def __iter__(self) -> NoReturn:
+        self._dismiss_reminder()
         raise TypeError(self._advice)
 
 
@@ -340,12 +349,12 @@ def _blocking(method: Callable[Concatenate[AsyncClient, P], Awaitable[T]]) -> Ca
 
 
 def _deferred(
-    method: Callable[Concatenate[AsyncClient, P], T], wrap: Callable[["Client", Factory[T]], U]
-) -> Callable[Concatenate["Client", P], U]:
+    method: Callable[Concatenate[AsyncClient, P], T], wrap: Callable[["Client", Factory[T]], B]
+) -> Callable[Concatenate["Client", P], B]:
     """The result starts no thread until its first use, so a module can create it before a fork."""
 
-    def call(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> U:
-        return wrap(self, lambda client: method(client, *args, **kwargs))
+    def call(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> B:
+        return wrap(self, lambda client: method(client, *args, **kwargs))._remind(method.__name__, "with")
 
     functools.update_wrapper(call, method)
     return call

@@ -1,0 +1,67 @@
+"""The warning for a call whose result is never entered."""
+
+import os
+import subprocess
+import sys
+import textwrap
+
+import pytest
+from harness import PATIENCE
+
+CALLS = ["register(p, 'a')", "lease()", "watch(p)", "observe(p)", "lock(p)", "elect(p, 'a')", "mirror(p)"]
+
+
+def stderr_of(program: str, url: str, p: str) -> str:
+    source = f"import asyncio, contextlib, metcd, os\np = {p + 'a'!r}\n{textwrap.dedent(program)}"
+    command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", source]
+    result = subprocess.run(command, env={**os.environ, "METCD_ENDPOINTS": url}, capture_output=True, text=True, timeout=PATIENCE)
+    assert result.returncode == 0, result.stderr
+    return result.stderr
+
+
+@pytest.mark.parametrize(("client", "keyword"), [("Client", "with"), ("AsyncClient", "async with")])
+def test_each_discarded_call_warns_at_its_line(plain: str, p: str, client: str, keyword: str) -> None:
+    lines = [f"db = metcd.{client}()", *(f"db.{call}" for call in CALLS), "kept = db.register(p, 'until the exit')"]
+    warnings = [line for line in stderr_of("\n".join(lines), plain, p).splitlines() if "Warning" in line]
+    methods = [call.partition("(")[0] for call in [*CALLS, "register"]]
+    assert warnings == [
+        f"<string>:{line}: RuntimeWarning: {method}() was never entered, and had no effect: use `{keyword} db.{method}(...):`"
+        for line, method in enumerate(methods, 4)
+    ]
+
+
+def test_correct_program_gets_no_warning(plain: str, p: str) -> None:
+    program = f"""
+        db = metcd.Client(timeout=60)
+        spare = [db.lock(p), db.elect(p, "a"), db.mirror(p)]
+        spare.extend(map(db.lock, "ab"))
+        locks = {{}}
+        for _ in range(2):
+            locks.setdefault(p, db.lock(p))
+        for call in {CALLS}:
+            with eval("db." + call):
+                pass
+        with contextlib.ExitStack() as stack:
+            stack.enter_context(db.register(p, "a"))
+        db.lock(p + "/held").acquire()
+        db.lock(p + "/held").acquire(blocking=False)
+        len(db.mirror(p))
+
+        async def main():
+            async with metcd.AsyncClient(timeout=60) as db:
+                @db.lease()
+                async def never_called():
+                    pass
+                for call in {CALLS}:
+                    async with eval("db." + call):
+                        pass
+        asyncio.run(main())
+
+        for_child = db.register(p, "a")
+        if os.fork():
+            assert os.wait()[1] == 0
+        else:
+            with for_child:
+                pass
+    """
+    assert stderr_of(program, plain, p) == ""

@@ -5,6 +5,7 @@
 
 import { hasRole, loadAccount, mayList, me } from './account.js';
 import { connection, logOut, onSlow, onUnauthenticated, loggedIn } from './api.js';
+import { backupFails } from './backup.js';
 import { bytesOf, duration, number, pathOf } from './bytes.js';
 import { cluster } from './cluster.js';
 import { announce, ask, button, clearNotifications, fill, h, link, storage, notify } from './dom.js';
@@ -16,7 +17,7 @@ import { readOnly } from './kv.js';
 import { leases } from './leases.js';
 import * as live from './live.js';
 import { locks } from './locks.js';
-import { unreachable } from './quorum.js';
+import { lostMembers, unreachable } from './quorum.js';
 import { roles } from './roles.js';
 import { showLogin } from './signin.js';
 import { tokens } from './tokens.js';
@@ -38,8 +39,9 @@ const above = { edit: 'value', new: 'keys', history: 'value', value: 'keys', fol
 
 const { now } = live;
 const main = h('main', { id: 'main' });
-const banner = h('div', { class: 'banner', 'data-kind': '' });
-const state = h('span', { class: 'state small' });
+const banner = h('div', { class: 'banner', role: 'region', 'aria-label': 'State of the cluster', 'data-kind': '' });
+const [stateOfMember, stateOfStore, stateOfLoad] = [h('span'), h('span', { class: 'revision' }), h('span')];
+const state = h('span', { class: 'state small' }, stateOfMember, stateOfStore, stateOfLoad);
 const account = h('span', { class: 'account' });
 const leasesTab = link('Leases', '#/leases');
 const nav = h('nav', { 'aria-label': 'Views' }, link('Keys', '#/keys'), link('Locks', '#/locks'), leasesTab, link('Usage', '#/usage'), link('Access', '#/users'),
@@ -92,6 +94,7 @@ async function navigate(event = /** @type {HashChangeEvent} */ (undefined)) {
     if (tab.hash === `#/${tabOf[name] ?? 'keys'}`) tab.setAttribute('aria-current', 'page');
     else tab.removeAttribute('aria-current');
   }
+  if (now.status) showState();
   reveal(view.path ?? '');
   main.scrollTop = 0;
   if (!hadFocus || !tree.checkVisibility()) main.querySelector('h1')?.focus();
@@ -138,28 +141,33 @@ function showState() {
   const { status, lostSince, leaderlessSince, problem } = now;
   const since = start => duration((Date.now() - start) / 1000);
   const member = `Member ${connection.member || ''}`;
+  const faults = lostMembers() + (backupFails(status) ? 'The continuous backup has an error. ' : '');
   let kind = '';
   if (lostSince) kind = problem?.code === 'quarantined' ? 'quarantined' : 'lost';
   else if (leaderlessSince) kind = 'leaderless';
   else if (connection.stale) kind = 'stale';
+  // The cluster view has the details.
+  else if (faults && name !== 'cluster') kind = 'degraded';
   document.body.classList.toggle('lost', Boolean(lostSince));
   const text = {
     lost: () => `${member} has been unreachable for ${since(lostSince)}. The displayed data may be stale.`,
     quarantined: () => `${member} is quarantined: ${problem.message}.`,
     leaderless: () => `No leader for ${since(leaderlessSince)}. ${unreachable()}Changes need a leader. Showing revision ${status.revision} on member ${status.id}.`,
     stale: () => `Possibly stale: showing revision ${connection.stale.revision} on member ${connection.stale.member}.`,
+    degraded: () => faults,
   }[kind]?.() ?? '';
   const id = kind + location.hash;
   if (banner.dataset.id !== id) {
     banner.dataset.id = id;
     const others = (now.cluster?.members ?? []).filter(other => other.id !== connection.member && /^https?:/.test(other.client_url));
-    fill(banner, kind && [h('span'), lostSince > 0 && others.length > 0 && [' Open this view on ', others.map(other => [link(other.name || `member ${other.id}`, `${other.client_url}/ui${location.hash}`), ' '])]]);
+    fill(banner, kind && [h('span'), kind === 'degraded' && link('Show details', '#/cluster'), lostSince > 0 && others.length > 0 && [' Open this view on ', others.map(other => [link(other.name || `member ${other.id}`, `${other.client_url}/ui${location.hash}`), ' '])]]);
   }
   if (kind) banner.firstChild.textContent = text;
-  if (kind !== banner.dataset.kind) announce(text || 'The member is reachable and has a leader.');
+  if (kind !== banner.dataset.kind) announce(text || faults || 'The member is reachable and has a leader.');
   banner.dataset.kind = kind;
   const rate = now.rate >= 1 ? ` · ${number(Math.round(now.rate))} changes/s` : '';
-  state.textContent = status && !lostSince ? `${status.name} · ${status.role} · revision ${number(status.revision)}${rate}` : '';
+  const parts = status && !lostSince ? [`${status.name} · ${status.role}`, ` · revision ${number(status.revision)}`, rate] : ['', '', ''];
+  [stateOfMember.textContent, stateOfStore.textContent, stateOfLoad.textContent] = parts;
 }
 
 const isPlaintext = location.protocol === 'http:' && !/^(localhost|127\.[\d.]+|\[::1\])$/.test(location.hostname);

@@ -10,6 +10,9 @@ const start = button('Download snapshot', save);
 /** Shared by all instances of the view, so that a download continues in other views. */
 const controls = h('div', { class: 'actions' }, start, progress);
 
+/** Whether `GET /status` reports that changes are not saved, or cannot be restored. */
+export const backupFails = status => Boolean(status?.backup?.error || status?.backup?.verification_error);
+
 /** Returns the section, and a function that updates it from `GET /status`. */
 export function backupSection() {
   const facts = h('dl', { class: 'own' });

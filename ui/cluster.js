@@ -2,7 +2,7 @@
 
 import { administers } from './account.js';
 import { get, status, write } from './api.js';
-import { backupSection } from './backup.js';
+import { backupFails, backupSection } from './backup.js';
 import { duration, number, plural, size } from './bytes.js';
 import { announce, ask, fact, fill, h, link, notify, table } from './dom.js';
 import { now, on, serialized, setPollInterval } from './live.js';
@@ -41,10 +41,9 @@ export function cluster() {
     verdict.dataset.level = level;
     if (headline.textContent !== title) headline.textContent = title;
     reason.textContent = text;
-    const { backup: continuous } = status;
     // The report of the connected member is newer than that of the leader.
     const impairments = cluster.members.map(({ id, impairment }) => (status.impairments?.find(({ member }) => member === id) ?? impairment)?.detail);
-    fill(warnings, [...impairments, status.cluster_conflict, status.writes_refused, status.store_warning, (continuous?.error || continuous?.verification_error) && 'The continuous backup has an error. See the section Backup.']
+    fill(warnings, [...impairments, status.cluster_conflict, status.writes_refused, status.store_warning, backupFails(status) && 'The continuous backup has an error. See the section Backup.']
       .map(warning => warning && h('p', { class: 'notice' }, warning)));
     const leading = cluster.members.find(member => member.id === status.leader);
     fill(summary, status.leader ? `${leading?.name || `Member ${status.leader}`} is the leader in term ${status.term}` : 'No leader',

@@ -8,6 +8,8 @@ const BUSY = 200;
 const CALM = 100;
 /** Milliseconds after which a watch is not resumed. */
 const MAX_RESUME_AGE = 60000;
+/** Milliseconds between requests for the members, from which each view learns of a lost one. */
+const MEMBERS_EVERY = 5000;
 
 /** The latest status, and samples of the last five minutes. */
 export const now = {
@@ -98,7 +100,7 @@ async function poll() {
     connection.leaderless = !latest.leader;
     now.status = latest;
     sample(latest);
-    if (Date.now() - membersAt > 30000 || every < 2000 || !latest.leader || now.cluster?.isProbed) {
+    if (Date.now() - membersAt > MEMBERS_EVERY || every < 2000 || !latest.leader || now.cluster?.isProbed) {
       now.cluster = await readMembers();
       membersAt = Date.now();
       now.lag = lags(now.cluster);

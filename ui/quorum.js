@@ -6,11 +6,20 @@ import { now } from './live.js';
 export const voters = () => now.cluster.members.filter(member => member.role === 'voter');
 export const quorumOf = members => Math.floor(members.length / 2) + 1;
 export const healthyOf = members => members.filter(member => member.healthy !== false);
+const named = down => `Unreachable: ${down.map(member => member.name || `member ${member.id}`).join(', ')}. `;
 
 /** Returns a message that names the unreachable voters, with a trailing space. Empty if none is known. */
 export function unreachable() {
   const down = now.cluster ? voters().filter(member => member.healthy === false) : [];
-  return down.length ? `Unreachable: ${down.map(member => member.name || `member ${member.id}`).join(', ')}. ` : '';
+  return down.length ? named(down) : '';
+}
+
+/** Like `unreachable`, with the learners that have run before, and with the effect on the cluster. */
+export function lostMembers() {
+  const down = (now.cluster?.members ?? []).filter(member => member.healthy === false && (member.role === 'voter' || member.client_url));
+  if (!down.length) return '';
+  // Without a report of the leader, the tolerance is unknown.
+  return named(down) + (now.cluster.isProbed ? '' : `The cluster ${tolerates(voters())}. `);
 }
 
 /** Returns how many further voters can fail. Negative without a quorum. A witness cannot be the last copy of the data. */

@@ -89,6 +89,7 @@ export async function startCluster(binary, { settings = [], witness } = {}) {
   const started = [...members];
   return {
     members,
+    directory,
     shell: shell(binary, directory, started),
     leader: async () => members[(await (await fetch(`${members[0].url}/leader`)).json()).id - 1],
     stop: cleanup(directory, started),

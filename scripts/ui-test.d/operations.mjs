@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { mkdirSync } from 'node:fs';
 
-import { button, logIn, open, opensWith, put, read, shows, STABLE_LEADER } from './helpers.mjs';
+import { button, logIn, open, opensWith, put, read, shows, STABLE_LEADER, startWithUsers } from './helpers.mjs';
 import { freePairs, until } from './members.mjs';
 
 /** Milliseconds. After one slow response, the list of locks waits up to 30 s before it reloads. */
@@ -55,6 +55,47 @@ export const operations = {
     await verdict(page, 'Tolerates 1 failure');
     await member.kill();
     await verdict(page, 'Fault tolerance unknown');
+  },
+
+  /** Each view shows a lost member and a failing backup, until they are repaired. */
+  async degraded({ page, ownCluster, axe }) {
+    const cluster = await ownCluster({ settings: ['backup.url=backup'] });
+    const leader = await cluster.leader();
+    const [member, lost] = cluster.members.filter(other => other !== leader);
+    const banner = text => page.locator('.banner', { hasText: text }).waitFor();
+    await page.addInitScript(axe);
+    await open(page, member, '#/keys');
+    await banner('The continuous backup has an error');
+    await lost.kill();
+    for (const view of ['keys', 'locks', 'leases', 'usage', 'users', 'new/']) {
+      await open(page, member, `#/${view}`);
+      await banner(`Unreachable: node${lost.id}. The cluster tolerates no further failure. The continuous backup has an error.`);
+    }
+    assert.deepEqual((await page.evaluate(() => window.axe.run('.banner'))).violations, []);
+    await page.getByRole('link', { name: 'Show details' }).click();
+    await verdict(page, 'Tolerates no further failure');
+    await open(page, member, '#/keys');
+    lost.start();
+    mkdirSync(`${cluster.directory}/backup`);
+    await until('no banner', async () => !(await page.locator('.banner').textContent()), 90000);
+  },
+
+  /** The header has one row in a window of 1,200 pixels, with a user and the revision of a restored cluster. */
+  async header({ page, alone }) {
+    const { member } = await startWithUsers(alone);
+    let revision = 3174689551901;
+    await page.route('**/status*', async route => {
+      const response = await route.fetch();
+      await route.fulfill({ response, json: { ...await response.json(), name: 'metcd-0.eu-central-1a', role: 'follower', revision: (revision += 150) } });
+    });
+    await page.setViewportSize({ width: 1200, height: 800 });
+    await open(page, member, '#/keys');
+    await logIn(page);
+    await page.locator('.state', { hasText: /revision 3.174.689.\d{3}.\d{3} · .*changes/ }).waitFor();
+    const boxes = await page.locator('header > *, .state .revision').evaluateAll(nodes => nodes.map(node => node.getBoundingClientRect().toJSON()));
+    assert.ok(Math.max(...boxes.map(box => box.top)) < Math.min(...boxes.map(box => box.bottom)), JSON.stringify(boxes));
+    assert.ok(await page.locator('.state').evaluate(state => state.querySelector('.revision').offsetWidth <= state.offsetWidth));
+    await page.unrouteAll({ behavior: 'ignoreErrors' });
   },
 
   /** During quorum loss, each view names the missing members and disables the actions that need a leader. */

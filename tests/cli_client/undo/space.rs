@@ -273,7 +273,7 @@ fn each_rejection_has_its_cause_and_a_harmless_remedy_in_fields() {
         assert_eq!(problem["shortage"]["limit"], limit);
         assert!(problem["detail"].as_str().unwrap().starts_with(cause), "{problem}");
         assert!(!cause.contains("compact") && !remedy.contains("compact"), "{problem}");
-        let error = server.metcd_with(&["import", "--format=env", "--prefix=a:"], b"b=v").stderr;
+        let error = server.metcd_with(&["import"], br#"{"key":"a:b","value":"v"}"#).stderr;
         assert!(error.contains(remedy), "{error}");
         if limit != "prefix_quota" {
             assert_eq!(body_of("GET /status", "")["shortage"]["limit"], limit);

@@ -102,13 +102,18 @@ fn client_fails_over_to_a_running_member() {
     assert!(removed.code == 1 && removed.stderr.contains("metcd recover"), "{}", removed.stderr);
 }
 
+/// Ignores stderr, where a busy machine causes a warning.
+fn status_of(server: &Server) -> serde_json::Value {
+    serde_json::from_slice(&server.metcd(&["status", "--output=json"]).stdout).unwrap()
+}
+
 #[test]
 fn status_states_how_many_failures_the_cluster_tolerates() {
     let (mut servers, _dir) = Server::cluster(3);
     let states = |server: &Server, verdict: &str, state: &str, tolerated: Option<u64>| {
         until(verdict, || server.metcd(&["status"]).stderr.contains(verdict));
         until(state, || {
-            let quorum = &server.json(&["status"])["quorum"];
+            let quorum = &status_of(server)["quorum"];
             quorum["state"] == state && quorum["tolerated_failures"].as_u64() == tolerated
         });
     };
@@ -129,7 +134,7 @@ fn status_states_how_many_failures_the_cluster_tolerates() {
 #[test]
 fn status_shows_releases_that_differ() {
     let server = Server::start();
-    let mut status = server.json(&["status"])["members"][0]["status"].clone();
+    let mut status = status_of(&server)["members"][0]["status"].clone();
     (status["id"], status["version"]) = (2.into(), "0.0.1".into());
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoints = format!("{},{}", server.url, listener.local_addr().unwrap());

@@ -330,7 +330,7 @@ configuration! {
         /// Maximum size of a put or transaction in the etcd API (etcd: `--max-request-bytes`). `limits.max_value_bytes` also applies.
         max_request_bytes: u64, default "1536KiB", Size(KIB, 32 * MIB);
         /// Behave like etcd where the defaults of metcd differ: the responses of probes, `/metrics` without credentials, host names on etcd's
-        /// routes, IPv6 on 0.0.0.0, and the log lines that entry scripts wait for. Enabled under the name `etcd`.
+        /// routes, IPv6 on 0.0.0.0, and the log lines that entry scripts wait for. Enabled with etcd's command line.
         drop_in: bool, default false, Bool;
         /// The only host names that etcd's routes accept over plaintext HTTP (etcd: `--host-whitelist`). "*" accepts all names. Requires
         /// `etcd.drop_in`. Default: all names, except on a loopback listener.

@@ -169,7 +169,7 @@ fn read_log(wal: &mut dyn Wal, state: &mut State, snapshot_index: Option<u64>, c
                 check()?;
                 let run = entries.drain(..run_length(&entries).max(1)).collect();
                 read.send(run)
-                    .map_err(|_| RecoveryError::Refused("the log could not be applied".into()))?;
+                    .map_err(|_| RecoveryError::Refused("the Raft log could not be applied".into()))?;
             }
             Ok(())
         });

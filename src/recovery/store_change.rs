@@ -138,7 +138,7 @@ fn apply_committed(wal: &mut dyn Wal, state: &mut State, check: Check<'_>) -> Re
     let first = state.applied().index;
     let log = log::reconcile_bounds(wal, &state.applied(), Some(first))?;
     let last = log.hard_state.commit.min(log.last_index);
-    let mut progress = Progress::new("applying the log to the new store", last.saturating_sub(first));
+    let mut progress = Progress::new("applying the Raft log to the new store", last.saturating_sub(first));
     while state.applied().index < last {
         check()?;
         let entries = wal.entries(state.applied().index + 1, last + 1, READ_BYTES)?;

@@ -41,7 +41,7 @@ pub(super) fn check_witness_disk(config: &Config, is_new: bool) -> Result<(), Se
         return Ok(());
     }
     let problem = format!(
-        "a witness needs {} MiB of disk space for its log while a data member is down, but {} has {} MiB: use a larger disk",
+        "a witness needs {} MiB of disk space for its Raft log while a data member is down, but {} has {} MiB: use a larger disk",
         WITNESS_BYTES >> 20,
         path.display(),
         usable >> 20

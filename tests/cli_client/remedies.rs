@@ -367,3 +367,34 @@ fn a_restored_lock_key_is_deleted() {
     only.ok("lock job --wait=60s -- true");
     only.serves();
 }
+
+#[test]
+fn each_error_of_a_replacement_names_the_next_command() {
+    let [mut first, _second, mut third] = Machine::cluster(&[]);
+    let follow = |machine: &Machine, error: &str| {
+        let command = advised_commands(error)[0];
+        succeeds(as_printed(command, machine.dir.path()).env("METCD_ENDPOINTS", machine.url()));
+    };
+    first.ok("leader transfer 1");
+    third.empty_directory();
+    let error = first.metcd(&format!("member replace 3 {} --id=4", third.peer_url())).stderr;
+    assert_eq!(advised_commands(&error), ["metcd member remove 3"], "{error}");
+    third.flags = vec!["--id=4".to_owned(), format!("--join={}", first.url())];
+    third.fails_to_start("If that member is lost");
+    follow(&first, &third.log());
+    third.join(&first, 4, &[]);
+
+    // The next machine has another address, and the old ID.
+    third.empty_directory();
+    let mut fourth = Machine::new();
+    fourth.flags = third.flags.clone();
+    fourth.fails_to_start("Give the new member an unused ID");
+    let replace = advised_commands(&fourth.log())[0].to_owned();
+    follow(&first, &format!("`{replace} --timeout=15s`"));
+    let error = first.metcd(&format!("member replace 4 {}", nowhere())).stderr;
+    assert_eq!(advised_commands(&error), ["metcd member remove 5"], "{error}");
+    fourth.empty_directory();
+    fourth.join(&first, 5, &[]);
+    until("the replacement", || first.members().iter().all(|member| member["id"] != 4));
+    first.serves();
+}

@@ -431,7 +431,7 @@ impl Node {
             Some(stall @ Stall::Apply(_)) => {
                 return Some(match published.health.of(self.shared.id) {
                     Some(cause) => format!("{stall}, because {cause}"),
-                    None => format!("{stall}: check its log and its connection to the leader"),
+                    None => format!("{stall}: check its server log and its connection to the leader"),
                 });
             }
             Some(stall) => return Some(stall.to_string()),

@@ -392,7 +392,7 @@ impl Scrape {
             ),
             ("raft_commit_index", "Commit index", status.commit_index),
             ("raft_applied_index", "Applied index", status.applied_index),
-            ("raft_last_index", "Last index in the log", status.last_index),
+            ("raft_last_index", "Last index in the Raft log", status.last_index),
             (
                 "proposals_pending",
                 "Number of pending proposals on this member",
@@ -439,7 +439,7 @@ impl Scrape {
             ),
             (
                 "disk_too_small",
-                "Whether the disk is too small for a snapshot of the keys, so that the log will fill it",
+                "Whether the disk is too small for a snapshot of the keys, so that the Raft log will fill it",
                 u64::from(self.layers.api.is_disk_too_small()),
             ),
             ("store_revision", "Current revision", status.revision),

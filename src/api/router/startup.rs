@@ -164,11 +164,11 @@ impl Startup {
 
     pub(super) fn not_ready(&self) -> ApiError {
         if self.has_failed() {
-            return RequestError::not_ready("this member stopped during startup: see its log for the cause").into();
+            return RequestError::not_ready("this member stopped during startup: see its server log for the cause").into();
         }
         let detail = match &*self.waiting.lock() {
             Some(Waiting { reason, .. }) => format!("this member has no cluster yet: {reason}"),
-            None => "this member is starting (joining the cluster, opening its log or loading its store)".to_owned(),
+            None => "this member is starting (joining the cluster, opening its Raft log or loading its store)".to_owned(),
         };
         RequestError::not_ready(detail).into()
     }

@@ -33,7 +33,7 @@ struct Revert {
     /// Omit a member that does not return, by its name or hexadecimal ID. Repeat for each such member, and use the same list on all others.
     #[arg(long, value_name = "MEMBER")]
     without: Vec<String>,
-    /// Scheme of the peer URLs. Default: as at the last start under the name etcd.
+    /// Scheme of the peer URLs. Default: as at the last start with etcd's command line.
     #[arg(long, value_name = "SCHEME", value_parser = ["http", "https"])]
     peer_scheme: Option<String>,
 }

@@ -72,7 +72,7 @@ impl NodeShared {
             }
             let now = Instant::now();
             if now >= deadline || (!needs_quorum && now >= arrived + LEADERLESS_WAIT && !self.is_led()) {
-                let reason = "the log of this member contains an authentication change that is not confirmed yet; retry on another \
+                let reason = "the Raft log of this member contains an authentication change that is not confirmed yet; retry on another \
                               member, or restore the quorum";
                 return Err(Unavailable::NotReady(reason.into()));
             }

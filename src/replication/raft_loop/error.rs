@@ -64,7 +64,7 @@ impl Unavailable {
     /// Returns the error of a member whose engine has failed a read. Clients retry it on another member.
     pub(crate) fn of_failed_read() -> Unavailable {
         Unavailable::NotReady(
-            "this member cannot read its store, because of corruption or an I/O error: check its log and its disk. A restart \
+            "this member cannot read its store, because of corruption or an I/O error: check its server log and its disk. A restart \
              rebuilds a sled store. Otherwise replace the member, or restore a backup if no member is intact"
                 .into(),
         )

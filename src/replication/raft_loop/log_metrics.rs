@@ -75,7 +75,7 @@ impl WalMetrics {
                 sync_ms = sync.as_millis() as u64,
                 entries,
                 bytes,
-                "slow disk: a durable append of the log took more than 100 ms"
+                "slow disk: a durable append of the Raft log took more than 100 ms"
             );
         }
     }

@@ -43,7 +43,7 @@ const NEARLY_FULL_PERCENT: u64 = 80;
 const FREE_SPACE: &str = "find the largest prefixes with `metcd du`, then delete keys and compact the history with `metcd compact --all`";
 
 /// The warning for [`StorageQuota::is_disk_too_small`].
-pub(crate) const DISK_TOO_SMALL: &str = "the disk is too small for a snapshot of the keys, so the log will fill it: enlarge the disk";
+pub(crate) const DISK_TOO_SMALL: &str = "the disk is too small for a snapshot of the keys, so the Raft log will fill it: enlarge the disk";
 
 /// State shared by the threads of a member.
 pub struct NodeShared {
@@ -536,7 +536,7 @@ impl NodeShared {
         }
         if applied < first {
             return Err(Unavailable::NotReady(format!(
-                "this member is replaying its log ({applied} of {first})"
+                "this member is replaying its Raft log ({applied} of {first})"
             )));
         }
         Ok(())

@@ -27,10 +27,10 @@ pub(super) enum Objection {
          witness first"
     )]
     WitnessMajority { witnesses: usize, voters: usize },
-    #[error("member {0} is not caught up with the log yet. Retry later (`GET /members` shows its match_index)")]
+    #[error("member {0} is not caught up with the Raft log yet. Retry later (`GET /members` shows its match_index)")]
     Behind(u64),
     #[error(
-        "member {lacking} is not caught up with the log, and a witness stores no data, so member {removed} is still needed. Retry when \
+        "member {lacking} is not caught up with the Raft log, and a witness stores no data, so member {removed} is still needed. Retry when \
          member {lacking} has caught up, or override a removal with `?force=true` or --force, which can lose the only copy of recent writes"
     )]
     StillNeeded { removed: u64, lacking: u64 },

@@ -276,14 +276,22 @@ fn difference(there: &MemberRecord, member: &NewMember) -> Option<String> {
     let same_disk = member
         .incarnation
         .is_none_or(|incarnation| there.incarnation == 0 || there.incarnation == incarnation);
+    let (id, url) = (there.id, &there.peer_url);
     match (same_id, same_place) {
         (true, true) if same_disk => None,
         (true, true) => Some(format!(
-            "member {} at {} is bound to another data directory: remove it first, then add it with a new ID",
-            there.id, there.peer_url
+            "member {id} at {url} is bound to another data directory: remove it first with `metcd member remove {id}`, then add it with a \
+             new ID"
         )),
-        (true, false) => Some(format!("member {} already exists with the address {}", there.id, there.peer_url)),
-        (false, _) => Some(format!("the address {} belongs to member {}", there.peer_url, there.id)),
+        (true, false) => Some(format!(
+            "member {id} already exists with the address {url}. Give the new member an unused ID. If it replaces member {id}, first run \
+             `metcd member replace {id} {}`",
+            member.peer_url
+        )),
+        (false, _) => Some(format!(
+            "the address {url} belongs to member {id}. If that member is lost, run `metcd member remove {id}`, then add or start the new \
+             member again. Otherwise use another address"
+        )),
     }
 }
 
@@ -572,9 +580,9 @@ impl<F> Replica<F> {
             return Err(conflict(
                 ConflictCode::ChangeInProgress,
                 format!(
-                    "member {} at {} is already replacing member {remove}. Wait for that replacement, or cancel it with DELETE \
-                     /members/{}",
-                    other.id, other.peer_url, other.id
+                    "member {0} at {1} is already replacing member {remove}. Wait for that replacement, or cancel it with DELETE \
+                     /members/{0} or `metcd member remove {0}`",
+                    other.id, other.peer_url
                 ),
             ));
         }
@@ -593,12 +601,12 @@ impl<F> Replica<F> {
                 Some(given) if given == id => {
                     format!(
                         "member {id} is already a voter and cannot be a replacement. Specify a new ID, or remove {remove} with DELETE \
-                     /members/{remove}"
+                         /members/{remove} or `metcd member remove {remove}`"
                     )
                 }
                 _ => format!(
                     "the address {} belongs to member {id}, which is already a voter and cannot be a replacement. Specify the \
-                     address of the new member, or remove {remove} with DELETE /members/{remove}",
+                     address of the new member, or remove {remove} with DELETE /members/{remove} or `metcd member remove {remove}`",
                     add.peer_url
                 ),
             },

@@ -523,7 +523,7 @@ impl<F> Replica<F> {
         }
         if self.core.has_lost_log() {
             self.jobs.push(Job::Stop(Fatal::outdated(format!(
-                "the log lacks entries that this member acknowledged to the leader: the data directory is an older copy, or the \
+                "the Raft log lacks entries that this member acknowledged to the leader: the data directory is an older copy, or the \
                  disk lost synced data. Remove the member (metcd member remove {id}) and add it again with an empty data \
                  directory",
             ))));

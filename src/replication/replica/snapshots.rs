@@ -184,7 +184,7 @@ impl<F> Replica<F> {
                 peer,
                 max_bytes,
                 is_disk_full,
-                "cannot retain the log after the snapshot of a peer, which may need another snapshot. Free disk space or reduce the writes"
+                "cannot retain the Raft log after the snapshot of a peer, which may need another snapshot. Free disk space or reduce the writes"
             );
         }
     }

@@ -254,7 +254,7 @@ impl Headroom {
         if free >= HEADROOM_BYTES {
             return Ok(());
         }
-        let what = format!("{free} bytes are free, and {HEADROOM_BYTES} are reserved for the log");
+        let what = format!("{free} bytes are free, and {HEADROOM_BYTES} are reserved for the Raft log");
         Err(io::Error::new(io::ErrorKind::StorageFull, what))
     }
 }

@@ -244,7 +244,7 @@ fn elect(own: &Own<'_>, log: &EtcdLog, survey: &Survey) -> Decision {
             return wait(None);
         }
         return wait(format!(
-            "member {:x} reads its data of etcd for the comparison: see its log",
+            "member {:x} reads its data of etcd for the comparison: see its server log",
             slow.member_id
         ));
     }
@@ -269,7 +269,7 @@ fn elect(own: &Own<'_>, log: &EtcdLog, survey: &Survey) -> Decision {
             return wait(None);
         }
         return wait(format!(
-            "member {:x} has the newest log of etcd and converts it: see its log",
+            "member {:x} has the newest Raft log of etcd and converts it: see its server log",
             winner.member_id
         ));
     }

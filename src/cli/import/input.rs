@@ -33,6 +33,12 @@ impl ReadAhead {
             Some(file) => file,
             None => self.file.insert(tempfile::tempfile()?),
         };
+        // A member can share this disk, and tmpfs takes memory.
+        let disk = rustix::fs::fstatvfs(&*file)?;
+        let usable_bytes = disk.f_bavail.saturating_mul(disk.f_frsize).saturating_add(self.file_bytes);
+        if self.file_bytes + CHUNK_BYTES > usable_bytes / 4 {
+            return Err(io::Error::other("it exceeds a quarter of the free space"));
+        }
         file.write_all(&self.last_chunk)?;
         self.file_bytes += self.last_chunk.len() as u64;
         self.last_chunk.clear();

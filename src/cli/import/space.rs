@@ -286,7 +286,8 @@ impl Space {
         if self.is_for_import && !self.limits.iter().any(|limit| self.cannot_fit(limit)) {
             for Shortage { cause, remedy, .. } in found.drain(..) {
                 warn(&format!(
-                    "warning: without a compaction, {cause}. If the import stops, {remedy}, and repeat the import"
+                    "warning: without a compaction, {cause}. The puts of other clients then fail too. If the import stops, {remedy}, and \
+                     repeat the import"
                 ));
             }
         }

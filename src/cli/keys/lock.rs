@@ -161,7 +161,7 @@ async fn compete(session: &Session, prefix: &[u8], typed: &[u8], value: Option<&
     } else {
         ("lock", LOCKS)
     };
-    // The lookup runs during the grant, so that it adds no delay.
+    // The lookup needs no quorum, and runs during the grant.
     let (mut lock, ()) = tokio::try_join!(
         Lock::prepare_with_grace(&session.client, name, args.ttl, args.grace()),
         namesake::note(session, kind, default_prefix, prefix, typed).map(Ok)

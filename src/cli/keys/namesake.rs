@@ -45,7 +45,8 @@ async fn is_held(session: &Session, name: &[u8]) -> Result<bool, ClientError> {
         keys_only: true,
         ..ListOptions::default()
     };
-    let page = session.client.list(&Range::Prefix(prefix), &options).await?;
+    let local = session.client.clone().with_serializable_reads(true);
+    let page = local.list(&Range::Prefix(prefix), &options).await?;
     let mut names = page.kvs.iter().filter_map(|kv| lock_of_entry(&kv.key, kv.lease?, kv.version));
     Ok(names.any(|found| found == name))
 }

@@ -108,10 +108,12 @@ def run(cluster: Cluster, _seconds: int) -> Result:
     cluster.start(returning)
     wait_for("start of the catch-up", lambda: sent_bytes(cluster, member_id) > before + KEYS * VALUE_BYTES / 100)
     cluster.kill(second)
+    outage_s = time_a_put(cluster)
+    wait_for("second catch-up", lambda: revision(cluster, returning) > 0)
     return {
         "catch_up_s": catch_up.result(),
         "sent_mb": catch_up_bytes / 1e6,
         "peak_mb": peak_bytes / 1e6,
         "slowest_put_ms": slowest_put_s * 1000,
-        "outage_s": time_a_put(cluster),
+        "outage_s": outage_s,
     }

@@ -3,7 +3,7 @@
 A seed selects the store, the scarce resource, the size of the values, the sync time and the order of the steps. The member is filled to
 about 70 % of that resource. Each step follows random overwrites with compactions, and ends with a restart and a check of the keys.
 The member fails if it exits, rejects writes for a minute, exceeds its limit, or needs clearly more memory for a restart than for its service.
-A catch-up must only fit into the limit.
+A catch-up must only fit into the documented minimum.
 """
 
 import argparse
@@ -25,7 +25,9 @@ from disks import Disk
 from heavy_writes import TIMEOUT_S
 from members import wait_until
 
-# The minimums of docs/sizing.md, and the keys with which a member uses about 70 % of them.
+# The minimum of docs/sizing.md. Only a catch-up needs all of it.
+CATCH_UP_MIB = 512
+# The limits for all other work, and the keys with which a member uses about 70 % of them. The volumes are those of docs/sizing.md.
 MEMORY_MIB = {"memory": 256, "rocksdb": 256, "sled": 512}
 VOLUME_MIB = {"memory": 512, "rocksdb": 512, "sled": 768}
 DATA_MIB = {"memory": 90, "volume": 60}
@@ -64,6 +66,8 @@ class Run:
         self.keys = Keys(cluster, self.choices, DATA_MIB[plan.scarce], plan.value_bytes)
         # The most memory that the current store has needed while it served.
         self.serving_mib = 0
+        # Whether the current process has caught up. It can keep that memory for a while.
+        self.has_caught_up = False
 
     def lengthen_log(self) -> None:
         """Ages the member until it has written nearly enough for its next snapshot. That is the worst moment for a start."""
@@ -84,15 +88,18 @@ class Run:
         else:
             self.cluster.stop()
         self.check_limit("the running member", self.cluster.peak.mib)
-        self.serving_mib = max(self.serving_mib, self.cluster.peak.mib)
+        if not self.has_caught_up:
+            self.serving_mib = max(self.serving_mib, self.cluster.peak.mib)
+        self.has_caught_up = False
 
     def check_limit(self, what: str, mib: int) -> None:
-        limit = MEMORY_MIB[self.cluster.store]
+        limit = CATCH_UP_MIB if self.has_caught_up else MEMORY_MIB[self.cluster.store]
         if mib > limit:
             raise SystemExit(f"{what} has needed {mib} of {limit} MiB")
 
     def check_start(self, what: str, mib: int, is_catch_up: bool = False) -> None:
         print(f"  {what}: {mib} MiB of memory (in service: {self.serving_mib}), {self.cluster.used_mib()} MiB on disk", flush=True)
+        self.has_caught_up = is_catch_up
         self.check_limit(what, mib)
         if not is_catch_up and self.serving_mib and mib > self.serving_mib + TOLERANCE_MIB:
             raise SystemExit(f"{what} has needed {mib} MiB, but the running member only {self.serving_mib} MiB")

@@ -147,7 +147,7 @@ fn only_stopped_voters_of_the_same_cluster_and_snapshot_count() {
     assert_eq!(outcome(&own, false, &[starting(&older), learner]), "convert");
     let is_converting = true;
     let busy = starting(&EtcdLog { is_converting, ..older });
-    assert!(outcome(&own, false, &[busy, starting(&log(3, (2, 8)))]).contains("member 2 has the newest log"));
+    assert!(outcome(&own, false, &[busy, starting(&log(3, (2, 8)))]).contains("member 2 has the newest Raft log"));
 }
 
 #[test]

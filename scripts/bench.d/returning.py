@@ -101,19 +101,26 @@ def run(cluster: Cluster, _seconds: int) -> Result:
             slowest_put_s = max(slowest_put_s, time_a_put(cluster))
             time.sleep(POLL_S)
     catch_up_bytes = sent_bytes(cluster, member_id) - before
+    if cluster.find_leader(second) != cluster.leader_index:
+        raise SystemExit(f"the leader of {cluster.name} has changed, so its traffic is incomplete: repeat the run on an idle machine")
     peak_bytes = cluster.peak_rss(returning)
 
     miss_writes(cluster, returning, "second")
     before = sent_bytes(cluster, member_id)
     cluster.start(returning)
     wait_for("start of the catch-up", lambda: sent_bytes(cluster, member_id) > before + KEYS * VALUE_BYTES / 100)
+    killed_at = time.monotonic()
     cluster.kill(second)
-    outage_s = time_a_put(cluster)
+    # A late failure would cause no outage.
+    early_bytes = sent_bytes(cluster, member_id) - before
+    time_a_put(cluster)
+    outage_s = time.monotonic() - killed_at
     wait_for("second catch-up", lambda: revision(cluster, returning) > 0)
     return {
         "catch_up_s": catch_up.result(),
         "sent_mb": catch_up_bytes / 1e6,
         "peak_mb": peak_bytes / 1e6,
         "slowest_put_ms": slowest_put_s * 1000,
+        "sent_before_failure_mb": early_bytes / 1e6,
         "outage_s": outage_s,
     }

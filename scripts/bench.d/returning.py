@@ -71,8 +71,12 @@ def wait_for(what: str, is_met: Callable[[], bool]) -> float:
 
 
 def time_a_put(cluster: Cluster) -> float:
+    def attempt() -> bool:
+        put(cluster, ["bystander"], 2)
+        return True
+
     # A put can be lost in an election. A client would repeat it.
-    return wait_for("successful put", lambda: put(cluster, ["bystander"], 2) is None)
+    return wait_for("successful put", attempt)
 
 
 def miss_writes(cluster: Cluster, index: int, prefix: str) -> None:

@@ -116,8 +116,10 @@ mod rocksdb {
     }
 
     /// Each failed flush postpones RocksDB's recovery by a second, so the member must request no further one.
-    async fn resumes_without_further_failures(cluster: &mut Cluster) {
+    async fn resumes_without_further_failures(cluster: &mut Cluster, writer: u64) {
         let log = eventually("the recovery of RocksDB", SOON, async || {
+            // RocksDB buffers its last lines until the next flush.
+            put_through(cluster, writer).await;
             let log = std::fs::read_to_string(database(cluster).join("LOG")).ok()?;
             log.contains("Successfully resumed DB").then_some(log)
         })
@@ -136,8 +138,7 @@ mod rocksdb {
         let mut cluster = start_with_short_logs("rocksdb").await;
         cluster.have_lead(1, 2).await;
         fail_one_flush(&mut cluster, async |cluster| put_through(cluster, 2).await).await;
-        put_through(&cluster, 2).await;
-        resumes_without_further_failures(&mut cluster).await;
+        resumes_without_further_failures(&mut cluster, 2).await;
         cluster.same_content(&[1, 2, 3]).await;
         keeps_its_keys_after_a_crash(cluster).await;
     }
@@ -152,7 +153,7 @@ mod rocksdb {
         cluster.node(1).start();
         eventually("the start", SOON, async || cluster.status(1).await["applied_index"].as_u64()).await;
         fail_one_flush(&mut cluster, async |cluster| cluster.links.heal()).await;
-        resumes_without_further_failures(&mut cluster).await;
+        resumes_without_further_failures(&mut cluster, 2).await;
         cluster.same_content(&[1, 2, 3]).await;
         keeps_its_keys_after_a_crash(cluster).await;
     }
@@ -166,7 +167,7 @@ mod rocksdb {
             return;
         };
         fail_one_flush(&mut cluster, async |cluster| put_through(cluster, 1).await).await;
-        resumes_without_further_failures(&mut cluster).await;
+        resumes_without_further_failures(&mut cluster, 1).await;
         let waits = cluster.node(1).log_text().matches(WAIT).count();
         // RocksDB publishes a new manifest through one of these names, and deletes the name after a failure.
         let links = Vec::from_iter((0..5000).map(|number| database(&mut cluster).join(format!("{number:06}.dbtmp"))));

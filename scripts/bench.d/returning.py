@@ -88,7 +88,7 @@ def miss_writes(cluster: Cluster, index: int, prefix: str) -> None:
     time.sleep(3)
 
 
-def run(cluster: Cluster, _seconds: int) -> Result:
+def run(cluster: Metcd | Etcd, _seconds: int) -> Result:
     returning, second = ((cluster.leader_index + step) % cluster.nodes for step in (1, 2))
     time_a_put(cluster)
     wait_for("first read", lambda: revision(cluster, returning) > 0)

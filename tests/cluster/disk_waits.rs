@@ -97,6 +97,7 @@ mod rocksdb {
 
     use super::*;
     use crate::full_disk::{isolate_beyond_the_log, start_with_short_logs};
+    use crate::program::Running;
 
     fn database(cluster: &mut Cluster) -> PathBuf {
         let entries = cluster.node(1).data_dir.join("store").read_dir().unwrap();
@@ -169,20 +170,26 @@ mod rocksdb {
         fail_one_flush(&mut cluster, async |cluster| put_through(cluster, 1).await).await;
         resumes_without_further_failures(&mut cluster, 1).await;
         let waits = cluster.node(1).log_text().matches(WAIT).count();
-        // RocksDB publishes a new manifest through one of these names, and deletes the name after a failure.
-        let links = Vec::from_iter((0..5000).map(|number| database(&mut cluster).join(format!("{number:06}.dbtmp"))));
-        let create_links = || links.iter().for_each(|link| drop(std::os::unix::fs::symlink("/dev/full", link)));
-        create_links();
+        // Only an opening for writes needs the lock file.
+        let trace = cluster.dir().join("trace of the lock");
+        let strace = Command::new("strace")
+            .args(["-f", "-e", "trace=openat", "-e", "inject=openat:error=ENOSPC", "-P"])
+            .arg(database(&mut cluster).join("LOCK"))
+            .args(["-p", &cluster.node(1).pid().to_string()])
+            .stderr(std::fs::File::create(&trace).unwrap())
+            .spawn();
+        let strace = Running(strace.expect("strace"));
+        let has_traced = |text| std::fs::read_to_string(&trace).unwrap().contains(text);
+        eventually("strace", SOON, async || has_traced("attached").then_some(())).await;
         disk.fill(56 << 20);
         eventually("the wait", SOON, async || {
-            create_links();
             assert!(cluster.node(1).is_running(), "{}", cluster.node(1).log_text());
-            (cluster.node(1).log_text().matches(WAIT).count() > waits).then_some(())
+            (has_traced("INJECTED") && cluster.node(1).log_text().matches(WAIT).count() > waits).then_some(())
         })
         .await;
         let (status, list) = cluster.get(1, "v1/kv?prefix=&consistency=serializable").await;
         assert!(status == 200 && list.contains("stays"), "{status} {list}");
-        links.iter().for_each(|link| drop(std::fs::remove_file(link)));
+        drop(strace);
         disk.make_room();
         put_returns(&cluster, 204).await;
         keeps_its_keys_after_a_crash(cluster).await;

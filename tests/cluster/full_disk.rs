@@ -43,7 +43,8 @@ async fn lives_through_a_full_disk(file_system: &str, wal: &'static str, store: 
         assert_eq!(status_of_put(&cluster, key).await, Some(201));
     }
 
-    disk.fill(120 << 20);
+    // The member then compacts its log, which frees 18 MiB with RocksDB. The disk must stay below the limit.
+    disk.fill(96 << 20);
     eventually("writes to be rejected", SOON, async || {
         (status_of_put(&cluster, "k2").await? == 507).then_some(())
     })

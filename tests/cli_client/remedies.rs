@@ -389,6 +389,7 @@ fn each_error_of_a_replacement_names_the_next_command() {
     let mut fourth = Machine::new();
     fourth.flags = third.flags.clone();
     fourth.fails_to_start("Give the new member an unused ID");
+    assert!(fourth.log().contains("start it with the ID that this command assigns"));
     let replace = advised_commands(&fourth.log())[0].to_owned();
     follow(&first, &format!("`{replace} --timeout=15s`"));
     let error = first.metcd(&format!("member replace 4 {}", nowhere())).stderr;

@@ -101,7 +101,7 @@ impl Verdict {
             }
             State::Lost => format!(
                 "warning: the quorum is lost, so writes fail: {count}. Start or reconnect {missing}. If a firewall can hide a \
-                 member from this command, first repeat it on that machine. If a majority is permanently lost, see `metcd recover --help`"
+                 member from this command, run it on that member's machine. If a majority is permanently lost, see `metcd recover --help`"
             ),
             State::NoLeader => format!(
                 "warning: the cluster has no leader, so writes fail: {count}. If this persists, read the notes of the members, and check \

@@ -84,7 +84,7 @@ input never expire, so use metcd restore --prefix to undo a mistake. If the outp
 The formats env, properties, json-map and csv hold settings. If they repeat a key, only its last value is written, and a warning names \
 the key. YAML, TOML and other nested files are not converted to keys. Store such a file as one value: metcd put KEY - <FILE
 
-Settings and regular files are checked before the first write. A pipe with more than 4 MiB of settings is copied to $TMPDIR for that. \
+Settings and regular files are checked before the first write. A pipe with more than 4 MiB of settings is copied to $TMPDIR for that, if it fits. \
 Other input from a pipe is written while it is read. An import that fails after a write prints the command that undoes it.
 
 An import is not atomic, and can write a key twice after a lost response. It skips the keys of locks and elections, and values that \

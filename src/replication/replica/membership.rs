@@ -284,8 +284,8 @@ fn difference(there: &MemberRecord, member: &NewMember) -> Option<String> {
              new ID"
         )),
         (true, false) => Some(format!(
-            "member {id} already exists with the address {url}. Give the new member an unused ID. If it replaces member {id}, first run \
-             `metcd member replace {id} {}`",
+            "member {id} already exists with the address {url}. Give the new member an unused ID. If it replaces member {id}, instead run \
+             `metcd member replace {id} {}`, and start it with the ID that this command assigns",
             member.peer_url
         )),
         (false, _) => Some(format!(

@@ -612,7 +612,11 @@ async fn commit_needs_only_the_log_of_a_returning_member() {
     let strace = cluster.node(1).trace_thread("apply", "futex", "delay_enter=900s", &trace).await;
     miss_overwrites(cluster).await;
     cluster.node(3).kill();
-    assert_eq!(cluster.put(2, "last?timeout=20s", "v").await.unwrap(), 201);
+    // An append that the partition has swallowed is repeated only after its timeout, which is long in this cluster.
+    eventually("a commit", SOON, async || {
+        cluster.put(2, "last", "v").await.ok()?.is_success().then_some(())
+    })
+    .await;
     assert!(cluster.status(1).await["revision"].as_u64().unwrap() < 10);
     drop(strace);
     cluster.same_content(&[1, 2]).await;

@@ -151,3 +151,16 @@ fn cluster_script_tells_a_slow_start_from_an_exit() {
     assert_eq!(finished.results(), ["FAILED exit", "ok slow"]);
     assert!(finished.read("err").contains("node1 has exited"));
 }
+
+#[test]
+fn simulation_fails_if_a_named_test_is_missing() {
+    let finished = run(r#"
+        printf '#!/bin/sh\necho "$LISTED: test"\n' >cargo
+        chmod +x cargo
+        export PATH=$PWD:$PATH
+        LISTED=explore step present "$scripts/../simulate"
+        LISTED=explore_more step renamed "$scripts/../simulate"
+    "#);
+    assert_eq!(finished.results(), ["ok present", "FAILED renamed"]);
+    assert!(finished.read("err").contains("the test explore is missing"));
+}

@@ -359,9 +359,10 @@ async fn each_store_on_disk_frees_a_disk_that_its_keys_have_filled() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_store_outlasts_another_program_that_fills_the_disk_during_writes() {
     for store in built(&STORES) {
-        let Some((cluster, disk)) = start_on_small_disk(store, 2048).await else {
+        let Some((mut cluster, disk)) = start_on_small_disk(store, 2048).await else {
             return;
         };
+        let log = cluster.node(1).log.clone();
         for batch in 0..12 {
             assert_eq!(put_batch(&cluster, batch, 20_000).await, 200, "{store}");
         }
@@ -371,16 +372,25 @@ async fn each_store_outlasts_another_program_that_fills_the_disk_during_writes()
         });
         let writes = async {
             for batch in 12..1000 {
+                let is_filled = filling.is_finished();
                 match put_batch(&cluster, batch, 20_000).await {
                     200 => {}
-                    507 => return,
+                    507 if is_filled => return,
+                    507 => tokio::time::sleep(Duration::from_millis(50)).await,
                     status => panic!("{store}: {status}"),
                 }
             }
             panic!("{store}: the full disk accepts all writes");
         };
         // A write that needs more than the reserve waits until the other program frees the disk.
-        let _ = tokio::time::timeout(Duration::from_secs(5), writes).await;
+        let wait = eventually("a rejection or a wait", 4 * SOON, async || {
+            let text = std::fs::read_to_string(&log).unwrap();
+            (filling.is_finished() && text.contains("a write waits for space")).then_some(())
+        });
+        tokio::select! {
+            () = writes => {}
+            () = wait => {}
+        }
         let disk = filling.await.unwrap();
         disk.make_room();
         eventually("writes to resume", SOON, async || {

@@ -1,5 +1,6 @@
 //! Members under a memory limit. The kernel enforces it if this process can create a control group, which version 2 usually prevents.
 //! Otherwise, a member only sees the files of a group, and the test compares its peak memory with the limit.
+//! `METCD_TEST_EMULATE_LIMIT=1` selects that emulation on any host.
 
 use std::fs;
 use std::io::Write as _;
@@ -119,6 +120,9 @@ struct Group(PathBuf);
 
 impl Group {
     fn create(port: u16, bytes: u64) -> Option<Group> {
+        if std::env::var_os("METCD_TEST_EMULATE_LIMIT").is_some() {
+            return None;
+        }
         let own = fs::read_to_string("/proc/self/cgroup").ok()?;
         let after = |mark: &str| own.lines().find_map(|line| Some(line.split_once(mark)?.1));
         let (parent, limit, (swap_limit, swap)) = match after(":memory:") {
@@ -146,8 +150,8 @@ impl Drop for Group {
 }
 
 /// The fields are dropped in this order, because only an empty group can be removed.
-struct Limited {
-    cluster: Cluster,
+pub struct Limited {
+    pub cluster: Cluster,
     _limits: Vec<Limit>,
 }
 
@@ -155,7 +159,7 @@ async fn start(members: u64, mebibytes: u64) -> Option<Limited> {
     start_as(Setup::of(members), mebibytes).await
 }
 
-async fn start_as(setup: Setup, mebibytes: u64) -> Option<Limited> {
+pub async fn start_as(setup: Setup, mebibytes: u64) -> Option<Limited> {
     let mut cluster = Cluster::prepare(setup.steady().alone().set("limits.max_txn_ops=500")).await;
     let mut limits = Vec::new();
     for id in cluster.ids() {
@@ -166,7 +170,7 @@ async fn start_as(setup: Setup, mebibytes: u64) -> Option<Limited> {
     Some(Limited { cluster, _limits: limits })
 }
 
-fn run(cluster: &Cluster, args: &[&str]) -> std::process::Output {
+pub fn run(cluster: &Cluster, args: &[&str]) -> std::process::Output {
     let mut command = program(binary());
     command.env("METCD_ENDPOINTS", cluster.url(1)).env("METCD_TIMEOUT", "60s");
     command.args(args).current_dir(cluster.dir()).output().unwrap()
@@ -294,7 +298,7 @@ async fn list_status(cluster: &Cluster, options: Value, timeout: &str) -> u16 {
     status
 }
 
-async fn fill_with_keys(cluster: &Cluster, count: u64, suffix: &str) {
+pub async fn fill_with_keys(cluster: &Cluster, count: u64, suffix: &str) {
     for first in (0..count).step_by(500) {
         let put = |number| json!({"put": {"key": format!("k/{number:05}{suffix}"), "value": "v"}});
         let txn = json!({"then": Vec::from_iter((first..first + 500).map(put))});
@@ -365,26 +369,6 @@ async fn concurrent_deletions_that_fit_alone_are_not_rejected() {
         let results = join_all((0..16).map(|_| cluster.call(Method::POST, 1, "/v3/kv/txn", Some(txn.clone())))).await;
         assert!(results.iter().all(|(status, _)| *status == 200), "{results:?}");
     }
-    assert!(cluster.all(1, "k/").await.is_empty());
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deletion_that_exceeds_the_memory_of_a_store_on_disk_fails_and_a_smaller_one_succeeds() {
-    let store = built(&STORES).last().unwrap();
-    let Some(limited) = start_as(Setup::of(1).engines("sled", store), 256).await else {
-        return;
-    };
-    let cluster = &limited.cluster;
-    fill_with_keys(cluster, 13_000, &"x".repeat(4000)).await;
-    let (status, error) = cluster.call(Method::DELETE, 1, "/v1/kv?prefix=k/", None).await;
-    let error = error.to_string();
-    assert!(
-        status == 507 && error.contains("--batches") && !error.contains("compact"),
-        "{error}"
-    );
-    assert_eq!(memory_rejections(cluster).await, 1);
-    let output = run(cluster, &["del", "--prefix", "k/", "--batches", "--timeout", "60s"]);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     assert!(cluster.all(1, "k/").await.is_empty());
 }
 

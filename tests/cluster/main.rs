@@ -63,6 +63,7 @@ mod resuming;
 mod returning;
 mod secured;
 mod settings;
+mod shortages;
 mod standby;
 mod stateful_set;
 mod stores;

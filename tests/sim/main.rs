@@ -108,9 +108,9 @@ fn invariants_hold_under_all_faults() {
 fn parse_command(command: &str) -> Settings {
     let (script, options) = command.split_once(' ').unwrap();
     let bin = tempfile::tempdir().unwrap();
-    // A fake cargo prints its environment.
+    // A fake cargo lists the test, and prints its environment.
     let cargo = bin.path().join("cargo");
-    std::fs::write(&cargo, "#!/bin/sh\nexec env\n").unwrap();
+    std::fs::write(&cargo, "#!/bin/sh\necho explore: test\nexec env\n").unwrap();
     std::fs::set_permissions(&cargo, std::fs::Permissions::from_mode(0o755)).unwrap();
     let path = format!("{}:{}", bin.path().display(), std::env::var("PATH").unwrap());
     let output = std::process::Command::new("sh")

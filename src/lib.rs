@@ -36,6 +36,7 @@ pub mod listener;
 pub mod recovery;
 #[doc(hidden)]
 pub mod replication;
+mod resources;
 #[doc(hidden)]
 pub mod server;
 #[doc(hidden)]

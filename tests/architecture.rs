@@ -73,7 +73,7 @@ fn each_ignored_test_has_a_tier_or_a_documented_command() {
 
 #[test]
 fn documents_name_existing_files() {
-    for page in ["../ARCHITECTURE.md", "../CONTRIBUTING.md", "lib.rs"] {
+    for page in ["../ARCHITECTURE.md", "../CONTRIBUTING.md", "lib.rs", "resources/mod.rs"] {
         let text = std::fs::read_to_string(source().join(page)).unwrap();
         let spans = text.split("```").step_by(2).flat_map(|prose| prose.split('`').skip(1).step_by(2));
         let paths: Vec<&str> = spans
@@ -85,6 +85,21 @@ fn documents_name_existing_files() {
                 source().join(path).exists() || source().join("..").join(path).exists(),
                 "{page}: {path}"
             );
+        }
+    }
+}
+
+/// The introductions of these modules name the test of each rule.
+#[test]
+fn introductions_name_existing_tests() {
+    let code = all_sources();
+    for file in ["resources/mod.rs", "replication/mod.rs"] {
+        let text = std::fs::read_to_string(source().join(file)).unwrap();
+        let is_test = |span: &&str| span.matches('_').count() >= 2 && span.chars().all(|c| c == '_' || c.is_ascii_alphanumeric());
+        let tests = Vec::from_iter(text.split('`').filter(is_test));
+        assert!(tests.len() >= 4, "{file}");
+        for test in tests {
+            assert!(code.contains(&format!("fn {test}(")), "{file}: {test}");
         }
     }
 }
@@ -103,6 +118,7 @@ fn the_tree_shows_all_entries() {
 const MODULES: &[&str] = &[
     "testing/mutants",
     "testing/random",
+    "resources",
     "tls",
     "storage/linux",
     "storage/disk",

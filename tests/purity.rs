@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 const PURE: &[&str] = &[
     "replication/consensus",
     "state",
+    "resources",
+    "api/operations/readiness.rs",
     "storage/store/memory",
     "replication/replica",
     "replication/transport/sender",

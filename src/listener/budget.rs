@@ -21,14 +21,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-/// An allocation up to this size costs no more than the buffers of its connection.
-pub(crate) const SMALL_BYTES: u64 = 64 << 10;
-/// An allocation from this size on cannot use the [`RESERVE_BYTES`].
-const LARGE_BYTES: u64 = 4 << 20;
-/// Memory above the budget. The smaller an allocation is, the more of it can be in use.
-const RESERVE_BYTES: u64 = 192 << 20;
-/// The budget and the reserve of a member without free memory.
-const MIN_BYTES: u64 = 4 << 20;
+use crate::resources::responses::{LARGE_BYTES, Limits, SMALL_BYTES};
+
 /// The state of gzip for one response.
 const COMPRESSOR_BYTES: u64 = 384 << 10;
 /// The budget is blocked if no waiting request has got memory for this time. Clients that share a narrow link release some in between.
@@ -104,17 +98,9 @@ impl Totals {
         }
     }
 
-    fn has_room(&self, bytes: u64, Limits { max_bytes, reserve_bytes }: Limits) -> bool {
+    fn has_room(&self, bytes: u64, limits: Limits) -> bool {
         // Without data on its way to a client, a wait would never end.
-        if bytes <= SMALL_BYTES || self.used_bytes() == self.kept_bytes {
-            return true;
-        }
-        if bytes >= LARGE_BYTES {
-            return self.used_bytes() < max_bytes;
-        }
-        // The last large response and the results of writes can exceed the budget. That must not take the reserve from smaller ones.
-        let used_bytes = self.large_bytes.min(max_bytes) + self.other_bytes;
-        used_bytes < max_bytes + reserve_bytes * (LARGE_BYTES - bytes) / LARGE_BYTES
+        self.used_bytes() == self.kept_bytes || limits.admit(bytes, self.large_bytes, self.other_bytes)
     }
 
     fn wake_first(&self, limits: Limits) {
@@ -124,12 +110,6 @@ impl Totals {
             waiter.notify_one();
         }
     }
-}
-
-#[derive(Clone, Copy)]
-struct Limits {
-    max_bytes: u64,
-    reserve_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -149,13 +129,8 @@ impl ResponseBudget {
         })
     }
 
-    /// The budget and the reserve together fit into the free memory.
     fn limits(&self) -> Limits {
-        let half = (self.free_bytes.load(Ordering::Relaxed) / 2).max(MIN_BYTES);
-        Limits {
-            max_bytes: self.max_bytes.min(half),
-            reserve_bytes: RESERVE_BYTES.min(half),
-        }
+        Limits::within(self.max_bytes, self.free_bytes.load(Ordering::Relaxed))
     }
 
     /// Returns whether a response can allocate `bytes` now. Each thread that allocates can exceed the limit once.
@@ -450,6 +425,7 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
+    use crate::resources::responses::RESERVE_BYTES;
 
     const MAX_BYTES: u64 = 64 << 20;
 

@@ -72,7 +72,7 @@ use tokio::{
 
 use crate::storage::linux::set_user_timeout;
 pub use body::{BodyError, RequestBody, is_body_timeout};
-pub(crate) use budget::{Admission, Charge, ResponseBudget, SMALL_BYTES, charge_compression};
+pub(crate) use budget::{Admission, Charge, ResponseBudget, charge_compression};
 pub use connection::HttpService;
 pub use connection::{Background, OverTls, WriteTimeout};
 use connection::{ConnectionPermit, Protocol, run_connection};

@@ -24,12 +24,12 @@ pub(super) async fn watch(shared: Arc<NodeShared>) {
             continue;
         }
         let bytes = shared.reader.logical_bytes();
-        let full = shared.quota.size_error(bytes);
+        let full = shared.resources.full_store(bytes);
         if full.is_none() && std::mem::take(&mut reports_recovery) {
             tracing::info!(bytes, "store is below its limit again, writes resume");
         }
-        let (logged, event, detail) = match (&full, shared.quota.warning_for(bytes)) {
-            (Some(reason), _) => (&mut logged_full, "store is full, writes fail with 507: ", reason.clone()),
+        let (logged, event, detail) = match (&full, shared.resources.warning(bytes)) {
+            (Some(reason), _) => (&mut logged_full, "store is full, writes fail with 507: ", reason.to_string()),
             (None, Some(warning)) => (&mut logged_nearly_full, "", warning),
             (None, None) => continue,
         };

@@ -9,7 +9,7 @@ use std::time::Duration;
 use raft::eraftpb::Message;
 
 use crate::replication::transport::sender::{
-    Backlog, Batch, BatchResult, Effect, Event, LinkFacts, Moment, Next, Pushed, Route, Sender, StreamKind,
+    Batch, BatchResult, Effect, Event, LinkFacts, Moment, Next, Outbox, Pushed, Route, Sender, StreamKind,
 };
 use crate::replication::transport::{TransportLimits, sizes};
 
@@ -58,7 +58,7 @@ const APPEND: usize = 1;
 
 struct Stream {
     sender: Sender,
-    backlog: Backlog,
+    outbox: Outbox,
     /// The connection of the duplex request.
     duplex: Option<u64>,
     wake_at: Option<Duration>,
@@ -77,7 +77,7 @@ impl Link {
     pub fn new(limits: &TransportLimits) -> Link {
         let stream = |kind| Stream {
             sender: Sender::new(kind, limits),
-            backlog: Backlog::new(kind, limits),
+            outbox: Outbox::new(kind, limits),
             duplex: None,
             wake_at: None,
         };
@@ -102,8 +102,8 @@ impl Link {
     }
 
     fn push(&mut self, message: Message, bytes: usize, now: Duration) {
-        let is_append = self.streams[1].backlog.stream_for(&message) == StreamKind::Append;
-        if self.streams[usize::from(is_append)].backlog.push(message, bytes, false, || now) == Pushed::Lost {
+        let is_append = self.streams[1].outbox.stream_for(&message) == StreamKind::Append;
+        if self.streams[usize::from(is_append)].outbox.push(message, bytes, false, || now) == Pushed::Lost {
             self.outputs.push_back(Output::Unreachable);
         }
     }
@@ -169,8 +169,8 @@ impl Link {
     fn advance_stream(&mut self, stream: usize, now: Duration) {
         loop {
             let moment = self.moment(now);
-            let Stream { sender, backlog, .. } = &mut self.streams[stream];
-            let next = sender.poll(backlog, false, moment);
+            let Stream { sender, outbox, .. } = &mut self.streams[stream];
+            let next = sender.poll(outbox, false, moment);
             self.run_effects(stream);
             match next {
                 Next::Batch(batch) => self.start(stream, batch, moment),
@@ -192,9 +192,9 @@ impl Link {
 
     fn start(&mut self, stream: usize, batch: Batch, moment: Moment) {
         let Stream {
-            sender, backlog, duplex, ..
+            sender, outbox, duplex, ..
         } = &mut self.streams[stream];
-        let started = sender.start(batch.bytes, backlog, moment);
+        let started = sender.start(batch.bytes, outbox, moment);
         let (carrier, connection) = match *duplex {
             Some(connection) if started.is_duplex => (Carrier::Frame, connection),
             Some(_) | None => (Carrier::Single, self.connect()),
@@ -216,8 +216,8 @@ impl Link {
 
     fn step(&mut self, stream: usize, event: Event, now: Duration) {
         let moment = self.moment(now);
-        let Stream { sender, backlog, .. } = &mut self.streams[stream];
-        sender.step(event, backlog, moment);
+        let Stream { sender, outbox, .. } = &mut self.streams[stream];
+        sender.step(event, outbox, moment);
         self.run_effects(stream);
     }
 
@@ -238,7 +238,7 @@ impl Link {
                 Effect::Transferring => self.transferred += 1,
                 Effect::TimedOut => self.timeouts += 1,
                 Effect::ConnectionRefused => self.outputs.push_back(Output::ConnectionRefused),
-                Effect::UnreachableUnlessAppending if self.streams[APPEND].backlog.is_busy() => {}
+                Effect::UnreachableUnlessAppending if self.streams[APPEND].outbox.is_busy() => {}
                 Effect::Unreachable | Effect::UnreachableUnlessAppending => self.outputs.push_back(Output::Unreachable),
                 Effect::CameUp { .. } | Effect::Failed { .. } | Effect::Refused { .. } => {}
             }

@@ -19,9 +19,9 @@ use super::params::Params;
 use super::respond;
 use super::route::Route;
 use super::state::App;
-use crate::api::Shortage;
 use crate::api::{Api, FEATURE_LEVEL, Rejected, Role};
 use crate::config::{Config, Ui};
+use crate::resources::{Shortage, ShortageField};
 use crate::telemetry::LogHandle;
 use crate::v1::Compact;
 
@@ -87,14 +87,7 @@ pub(crate) struct FullStatus {
     #[serde(flatten)]
     status: Status,
     #[serde(skip_serializing_if = "Option::is_none")]
-    shortage: Option<Shortage>,
-}
-
-impl From<Status> for FullStatus {
-    fn from(status: Status) -> FullStatus {
-        let shortage = status.writes_refused.as_deref().and_then(Shortage::of);
-        FullStatus { status, shortage }
-    }
+    shortage: Option<ShortageField>,
 }
 
 /// `GET /status`
@@ -109,7 +102,8 @@ pub(crate) async fn status(
         false => None,
     };
     let node = status.node;
-    Ok(Json(FullStatus::from(Status {
+    let shortage = app.api.shortage();
+    let status = Status {
         id: node.id,
         name: status.name,
         version: VERSION.to_owned(),
@@ -127,7 +121,7 @@ pub(crate) async fn status(
             bytes: status.store_bytes,
             max_bytes: Some(app.config.limits.max_store_bytes),
         },
-        writes_refused: app.api.quota_error(),
+        writes_refused: shortage.as_ref().map(Shortage::to_string),
         store_warning: app.api.store_warning(),
         free_memory_bytes: app.api.free_memory_bytes(),
         free_disk_bytes: app.api.free_disk_bytes(),
@@ -155,7 +149,9 @@ pub(crate) async fn status(
         uptime_seconds: status.uptime.as_secs(),
         backup: status.backup.map(Into::into),
         samples,
-    })))
+    };
+    let shortage = shortage.as_ref().map(Shortage::field);
+    Ok(Json(FullStatus { status, shortage }))
 }
 
 fn describe_each<T, U: From<T>>(items: Vec<T>) -> Vec<U> {

@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::advice;
 use super::error::{ApiError, Problem};
 use super::objects::LockEntry;
-use crate::api::Shortage;
+use crate::resources::{Shortage, ShortageField};
 
 #[derive(Serialize)]
 struct Document<'a> {
@@ -26,7 +26,7 @@ struct Document<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     holder: Option<LockEntry<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    shortage: Option<Shortage>,
+    shortage: Option<ShortageField>,
     #[serde(flatten)]
     health: Option<Unhealthy<'a>>,
 }
@@ -59,7 +59,7 @@ impl<'a> Document<'a> {
             document.holder = Some(LockEntry::of(holder));
         }
         if code == "quota_exceeded" {
-            document.shortage = Shortage::of(&error.problem.detail());
+            document.shortage = Shortage::read(&error.problem.detail()).as_ref().map(Shortage::field);
         }
         if error.health {
             document.health = Some(Unhealthy {

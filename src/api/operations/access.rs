@@ -29,6 +29,7 @@ use super::{Api, CommandError, TimeoutCause, Unavailable, blocking, command_memo
 use crate::config::Config;
 use crate::replication::raft_loop::{ProposeError, WalShare};
 use crate::replication::replica::{LeaderReply, LeaderRequest};
+use crate::resources::Shortage;
 use crate::state::auth::command::CallerId;
 use crate::state::auth::reader::KnownPassword;
 use crate::state::auth::share::{Consumer, MIN_SHARE, Tier};
@@ -135,8 +136,11 @@ impl Api {
 
     /// Returns the reason if writes are rejected because of low disk space or the store quota.
     pub fn quota_error(&self) -> Option<String> {
-        let node = &self.0.access.node;
-        node.shared().quota.error_for(node.reader().logical_bytes())
+        self.shortage().as_ref().map(Shortage::to_string)
+    }
+
+    pub(crate) fn shortage(&self) -> Option<Shortage> {
+        self.0.access.node.shortage()
     }
 
     /// Returns the time spent in slow log appends during an interval, for the slow request log.
@@ -170,7 +174,7 @@ impl Api {
 impl AuthorizedNode {
     pub(super) fn new(node: Node, config: &Config, awaits_auth: Option<Arc<AtomicBool>>) -> AuthorizedNode {
         AuthorizedNode {
-            scans: Scans::new(config.limits.max_store_bytes, node.shared().quota.turns.clone()),
+            scans: Scans::new(config.limits.max_store_bytes, node.shared().resources.turns.clone()),
             node,
             passwords: Passwords::new(),
             activity: Activity::default(),

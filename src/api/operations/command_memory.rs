@@ -1,6 +1,4 @@
-//! The memory for the keys that a command deletes or selects, under the rule of [`Turns`](crate::replication::raft_loop::Turns).
-//!
-//! A deletion needs memory for all its keys at once. It also adds tombstones, and only the next compaction frees anything.
+//! The memory for the keys that a command deletes or selects, under the rule of [`crate::resources::turns`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,19 +13,14 @@ use super::error::{FailedRequest, RequestError};
 use super::node::Node;
 use super::scans::{Admit, Scans, Threads, blocking, wait_until};
 use super::txn::FEW_KEYS;
-use crate::replication::raft_loop::{NodeShared, SMALL_READ_BYTES, Stages};
+use crate::replication::raft_loop::{NodeShared, Stages};
+use crate::resources::Shortage;
+use crate::resources::turns::{DELETED_KEY_BYTES, SMALL_DELETION_BYTES, SMALL_READ_BYTES, TOMBSTONE_BYTES, deletion_bytes};
 use crate::state::command::{Body, DeleteRange, Evict, SortBy, Txn, TxnOp, TxnOpBody};
 use crate::state::lease::MAX_ATOMIC_KEYS;
 use crate::state::reader::{RangeQuery, StateReader};
 use crate::state::{DEFAULT_GET_LIMIT, RESPONSE_OVERHEAD};
 
-/// The memory of a deleted key during apply, and the number of copies of the key.
-const DELETED_KEY_BYTES: u64 = 700;
-const DELETED_KEY_COPIES: u64 = 5;
-/// The part that stays until the compaction.
-const TOMBSTONE_BYTES: u64 = 100;
-/// Locks and leases need deletions up to this size, so these never wait, and are rejected last.
-const SMALL_BYTES: u64 = 32 * DELETED_KEY_BYTES;
 /// The number of keys from which the length of all keys in a range is estimated.
 const SAMPLE_KEYS: usize = 16;
 const SAMPLE_BYTES: usize = 16 << 10;
@@ -38,28 +31,28 @@ const MAX_ABANDONED: Duration = Duration::from_secs(20);
 pub(super) async fn reserve(node: &Node, scans: &Scans, context: &Context<'_>, body: &Body) -> Result<Option<Sender<()>>, FailedRequest> {
     let shared = node.shared();
     let selected = reserve_for_gets(node.reader(), scans, context, body).await?;
-    let memory = shared.quota.memory();
+    let memory = *shared.resources.memory.read();
     let Some(mut free) = memory.for_commands else { return Ok(None) };
     let mut bytes = selected + measure_deletions(node, body).await?;
     if memory.is_critical && bytes > free {
         return Err(no_memory(shared, selected));
     }
-    if bytes <= SMALL_BYTES {
+    if bytes <= SMALL_DELETION_BYTES {
         return Ok(None);
     }
-    if let Some(permit) = shared.quota.turns.try_small_command(bytes, free) {
+    if let Some(permit) = shared.resources.turns.try_small_command(bytes, free) {
         return Ok(Some(hold_until_settled(node.clone(), permit)));
     }
     loop {
-        let wait = shared.quota.turns.wait_as_command(bytes, free, selected > 0);
+        let wait = shared.resources.turns.wait_as_command(bytes, free, selected > 0);
         let permit = Box::pin(context.in_queue(wait_while_available(shared, context, wait))).await?;
         // The earlier commands may have deleted the keys, or used the memory.
         bytes = selected + measure_deletions(node, body).await?;
-        free = shared.quota.memory().for_commands.unwrap_or(u64::MAX);
+        free = shared.resources.memory.read().for_commands.unwrap_or(u64::MAX);
         if bytes > free {
             return Err(no_memory(shared, selected));
         }
-        if shared.quota.turns.covers(&permit, bytes, free) {
+        if shared.resources.turns.covers(&permit, bytes, free) {
             return Ok(Some(hold_until_settled(node.clone(), permit)));
         }
     }
@@ -94,18 +87,12 @@ fn hold_until_settled(node: Node, permit: OwnedSemaphorePermit) -> Sender<()> {
 }
 
 fn no_memory(shared: &NodeShared, selected_bytes: u64) -> FailedRequest {
-    let cause = if selected_bytes > 0 {
-        "the keys that the transaction selects: set a lower limit, narrow the range, or add memory"
-    } else if shared.store.keeps_records() {
-        "the deletion: delete fewer keys at once (`metcd del --prefix P --batches`), or add memory"
-    } else {
-        &format!(
-            "the deletion, because deleted keys need memory until their compaction: delete fewer keys at once (`metcd del --prefix P \
-             --batches`). If that also fails, add memory, or discard all history with `metcd compact {}`",
-            shared.reader.revision()
-        )
+    let shortage = match selected_bytes {
+        1.. => Shortage::Selection,
+        0 if shared.store.keeps_records() => Shortage::Deletion,
+        0 => Shortage::DeletionInMemory(shared.reader.revision()),
     };
-    RequestError::of_memory(cause).into()
+    RequestError::of_memory(&shortage).into()
 }
 
 /// Waits for the response budget of the gets of a write, whose result can neither wait nor be read again. Returns the memory in which
@@ -228,7 +215,7 @@ fn bytes_of_range(reader: &StateReader, delete: &DeleteRange) -> u64 {
         return 0;
     }
     let mean_length = page.kvs.iter().map(|kv| kv.key.len()).sum::<usize>() / page.kvs.len().max(1);
-    page.count * (DELETED_KEY_BYTES + DELETED_KEY_COPIES * mean_length as u64)
+    deletion_bytes(page.count, mean_length as u64)
 }
 
 #[cfg(test)]

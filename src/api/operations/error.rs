@@ -4,12 +4,11 @@ use bytes::Bytes;
 
 use crate::replication::raft_loop::{ProposeError, TimeoutCause, Unavailable};
 use crate::replication::replica::LeaderError;
+use crate::resources::Shortage;
 use crate::state::StateError;
 use crate::state::outcome::{AuthError, CommandError};
 use crate::state::reader::ReadError;
 use crate::storage::store::StoreError;
-
-const NO_MEMORY: &str = "this member has too little free memory for";
 
 /// The lists of a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,27 +77,20 @@ pub enum Outcome {
     NotAMutation,
 }
 
-/// A cause that shares its variant with others, because the released errors cannot get further variants.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Cause {
-    /// The request exceeds the free memory.
-    NoMemory,
-    /// The store has failed a read, so only another member can serve the request.
-    FailedRead,
-}
-
 impl RequestError {
     /// Unlike `QuotaExceeded`, this variant keeps its text in etcd's API, and does not suggest that all writes fail.
-    pub(super) fn of_memory(request_and_remedy: &str) -> RequestError {
-        RequestError::PrefixQuotaExceeded(format!("{NO_MEMORY} {request_and_remedy}"))
+    pub(super) fn of_memory(shortage: &Shortage) -> RequestError {
+        RequestError::PrefixQuotaExceeded(shortage.to_string())
     }
 
-    /// Recognizes these causes by their messages.
-    pub(super) fn cause(&self) -> Option<Cause> {
-        if matches!(self, RequestError::PrefixQuotaExceeded(detail) if detail.starts_with(NO_MEMORY)) {
-            return Some(Cause::NoMemory);
-        }
-        matches!(self, RequestError::Unavailable(cause) if *cause == Unavailable::of_failed_read()).then_some(Cause::FailedRead)
+    /// Returns whether the request exceeds the free memory. This released enum cannot get a variant for that.
+    pub(super) fn lacks_memory(&self) -> bool {
+        matches!(self, RequestError::PrefixQuotaExceeded(message) if Shortage::read(message).is_some_and(|found| found.is_of_request()))
+    }
+
+    /// Returns whether the store has failed a read, so that only another member can serve the request.
+    pub(super) fn is_failed_read(&self) -> bool {
+        matches!(self, RequestError::Unavailable(cause) if *cause == Unavailable::of_failed_read())
     }
 
     /// Returns the error of a member that cannot serve the request yet.
@@ -207,7 +199,7 @@ impl From<ReadError> for FailedRequest {
                 RequestError::Unavailable(Unavailable::of_failed_read())
             }
             ReadError::State(StateError::Store(StoreError::Io { source, .. })) if source.kind() == std::io::ErrorKind::OutOfMemory => {
-                RequestError::of_memory("the sorted or filtered list or transaction: select a smaller range, or use a plain list")
+                RequestError::of_memory(&Shortage::List)
             }
             ReadError::State(cause) => {
                 tracing::error!(%cause, "read failed");

@@ -7,7 +7,6 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::error::Cause;
 use super::{Api, CommandError, RequestError};
 
 /// Time after its last rejection for which a limit counts as exhausted. Also the minimum time between two of its log lines.
@@ -130,7 +129,7 @@ impl Rejections {
 
     /// Counts the error if a limit has caused it.
     pub(super) fn note(&self, error: &RequestError) {
-        if error.cause() == Some(Cause::NoMemory) {
+        if error.lacks_memory() {
             self.add(MEMORY, 1);
         } else if let Some(limit) = Limit::of(error) {
             self.add(limit as usize, 1);

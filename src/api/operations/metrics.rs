@@ -77,8 +77,8 @@ impl Api {
             leader_changes: metrics.leader_changes.load(Ordering::Relaxed),
             leaders_seen: metrics.leaders_seen.load(Ordering::Relaxed),
             failed_proposals: self.0.access.failed_proposals(),
-            max_store_bytes: shared.quota.max_store_bytes,
-            is_refusing_writes: shared.quota.is_refused(),
+            max_store_bytes: shared.resources.max_store_bytes,
+            is_refusing_writes: shared.resources.is_disk_low(),
             quota_rejections: shared.prefix_quotas.rejections.load(Ordering::Relaxed),
             idempotency_keys: node.reader().idempotency_len(),
             idempotency_sessions: node.reader().idempotency_sessions(),
@@ -91,7 +91,7 @@ impl Api {
     /// Returns 100 if the store has filled the memory. A further field of [`MemberMetrics`] would break its literals in other crates.
     pub(crate) fn store_memory_percent(&self, caller: &Caller) -> Result<u64, FailedRequest> {
         let node = self.0.access.authorized_node(caller, Request::Figures)?;
-        Ok(node.shared().quota.memory().percent)
+        Ok(node.shared().resources.memory.read().percent)
     }
 
     pub(crate) fn has_failed_read(&self, caller: &Caller) -> Result<bool, FailedRequest> {

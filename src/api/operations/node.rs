@@ -10,24 +10,17 @@ use prost::Message as _;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::readiness::{self, Facts, NotReady};
 use crate::replication::consensus::proposals::{Gate, Proposal};
-use crate::replication::consensus::{CAUGHT_UP_ENTRIES, Impairment, PeerProgress, Role, Stall};
-use crate::replication::raft_loop::{
-    ApplyTimes, Event, NodeShared, Phase, ProposeError, Published, Reply, Stages, TimeoutCause, Unavailable,
-};
+use crate::replication::consensus::{Impairment, PeerProgress, Role};
+use crate::replication::raft_loop::{ApplyTimes, Event, NodeShared, Phase, ProposeError, Reply, Stages, TimeoutCause, Unavailable};
 use crate::replication::replica::{LeaderError, LeaderReply, LeaderRequest};
 use crate::replication::transport::{PeerMetrics, Transport, sizes};
+use crate::resources::Shortage;
 use crate::state::auth::command::CallerId;
 use crate::state::command::{Body, Command, Idempotency, MemberRole};
 use crate::state::outcome::{CommandError, CommandResult};
 use crate::state::{SnapshotView, StateReader, facts, level};
-
-/// The reason why a future voter is not ready. Stopping a voter could cause a quorum loss until the promotion is complete.
-pub(super) const AWAITS_PROMOTION: &str = "this member is to become a voter, and its promotion is not complete yet";
-/// The reason why a member is not ready before the first write of its first start.
-pub(super) const UNPUBLISHED: &str = "this member's client URL has not been published to the cluster yet";
-/// The reason of a member whose read barrier takes too long.
-pub(super) const NOT_CAUGHT_UP: &str = "not caught up with the commit index of the leader yet";
 
 /// The conditions under which a member rejects requests. Peers exchange them as JSON.
 #[derive(Debug, Clone, Copy, serde::Serialize, serde::Deserialize)]
@@ -63,9 +56,8 @@ pub struct NodeStatus {
     pub ready: bool,
     /// The reason why `ready` is false.
     pub not_ready_reason: Option<String>,
-    /// Like `not_ready_reason`, but ignores a pending promotion and the latest read barrier.
     #[serde(skip)]
-    pub(super) fault: Option<String>,
+    pub(super) not_ready: Option<NotReady>,
     /// The member is to become a voter, and its promotion is not complete.
     #[serde(skip)]
     pub(super) awaits_promotion: bool,
@@ -124,10 +116,14 @@ impl Node {
         Some(version_in(&table).to_owned())
     }
 
+    pub(super) fn shortage(&self) -> Option<Shortage> {
+        self.shared.resources.shortage(self.shared.reader.logical_bytes())
+    }
+
     /// Returns the alarms of this member.
     pub(crate) fn alarms(&self) -> Alarms {
         Alarms {
-            is_full: self.shared.quota.error_for(self.shared.reader.logical_bytes()).is_some(),
+            is_full: self.shortage().is_some(),
             is_quarantined: self.shared.quarantine().is_some() || self.shared.check_store().is_err(),
         }
     }
@@ -278,9 +274,12 @@ impl Node {
         if !self.shared.life.can_commit() {
             return Err(Unavailable::ShuttingDown.into());
         }
-        let failed = match facts::grows(body).then(|| self.shared.quota.check(self.shared.reader.logical_bytes())) {
-            Some(Ok(())) => self.shared.check_prefix_quotas(body, deadline).await,
-            checked => checked.unwrap_or(Ok(())),
+        if !facts::grows(body) {
+            return Ok(());
+        }
+        let failed = match self.shortage() {
+            Some(shortage) => Err(ProposeError::Quota(shortage.to_string())),
+            None => self.shared.check_prefix_quotas(body, deadline).await,
         };
         let (Err(rejection), Some(idempotency)) = (&failed, idempotency) else {
             return failed;
@@ -355,26 +354,41 @@ impl Node {
         let stats = self.shared.metrics.wal.stats();
         let applied_index = self.shared.applied_index();
         let cluster_conflict = self.shared.cluster_check.conflict();
-        let fault = match (self.fault(&published, applied_index), &cluster_conflict) {
-            (Some(reason), Some(conflict)) => Some(format!("{reason}: {conflict}")),
-            (reason, _) => reason.or_else(|| self.shared.cluster_check.blocking_conflict()),
-        };
+        let (own, leader) = (self.shared.reader.member(self.shared.id), self.shared.leader());
         // In a joint configuration, the quorum still depends on the replaced member.
-        let awaits_promotion = self.shared.reader.member(self.shared.id).is_some_and(|own| {
+        let awaits_promotion = own.as_ref().is_some_and(|own| {
             own.wanted_role == MemberRole::Voter as i32 && (!view.voters.contains(&own.id) || (view.joint && own.replaces != 0))
         });
-        let not_ready_reason = match &fault {
-            Some(fault) => Some(fault.clone()),
-            None if awaits_promotion => Some(AWAITS_PROMOTION.into()),
-            // A probe waits for a read barrier. The status must not wait, so it takes the result of the latest one.
-            None if !self.shared.is_witness && !self.shared.is_caught_up() => Some(NOT_CAUGHT_UP.into()),
-            None => None,
-        };
+        let quarantined = self.shared.quarantine();
+        let unusable = self.shared.has_state().and_then(|()| self.shared.check_store()).err();
+        let not_ready = readiness::judge(Facts {
+            is_stopping: !self.shared.life.is_running(),
+            is_draining: self.shared.life.is_draining(),
+            unusable: unusable.or_else(|| quarantined.clone().map(Unavailable::Quarantined)),
+            leader,
+            is_leader_a_witness: leader
+                .and_then(|id| self.shared.reader.member(id))
+                .is_some_and(|member| member.witness),
+            rejection: self.shared.unreached.rejections.lasting(),
+            is_witness: self.shared.is_witness,
+            role: Some(view.role),
+            is_led: view.is_led,
+            stall: published.health.stall,
+            impairment: published.health.of(self.shared.id),
+            applied_index,
+            commit_index: view.commit_index,
+            data_age: self.shared.data_age(),
+            has_client_url: own.map(|own| !own.client_url.is_empty()),
+            blocking_conflict: self.shared.cluster_check.blocking_conflict(),
+            awaits_promotion,
+            is_caught_up: self.shared.is_caught_up(),
+        });
+        let not_ready_reason = not_ready.as_ref().map(|reason| reason.describe(cluster_conflict.as_deref()));
         NodeStatus {
             id: self.shared.id,
             role: view.role,
             term: view.term,
-            leader: self.shared.leader(),
+            leader,
             commit_index: view.commit_index.max(applied_index),
             applied_index,
             wal_engine: self.shared.metrics.wal_engine,
@@ -385,65 +399,13 @@ impl Node {
             proposals_pending: published.proposals_pending,
             ready: not_ready_reason.is_none(),
             not_ready_reason,
-            fault,
+            not_ready,
             awaits_promotion,
-            quarantined: self.shared.quarantine(),
+            quarantined,
             cluster_conflict,
             impairments: published.health.impairments.clone(),
             boot: self.shared.boot,
             peers: published.peers.clone(),
-        }
-    }
-
-    /// Returns the reason why this member does not complete requests. A full store is none, because deletes must reach the member.
-    fn fault(&self, published: &Published, applied_index: u64) -> Option<String> {
-        let view = &published.view;
-        if !self.shared.life.is_running() {
-            return Some("shutting down".into());
-        }
-        if self.shared.life.is_draining() {
-            return Some("about to shut down (server.drain)".into());
-        }
-        if let Err(reason) = self.shared.has_state().and_then(|()| self.shared.check_store()) {
-            return Some(reason.to_string());
-        }
-        if let Some(reason) = self.shared.quarantine() {
-            return Some(Unavailable::Quarantined(reason).to_string());
-        }
-        let Some(leader) = self.shared.leader() else {
-            return Some(match self.shared.unreached.rejections.lasting() {
-                Some(rejection) => format!("no leader is known, and {rejection}"),
-                None => "no leader is known".into(),
-            });
-        };
-        if self.shared.is_witness && (!view.is_led || view.role == Role::Leader) {
-            return Some("this witness has no contact with a leader that stores data".into());
-        }
-        // A learner keeps the ID of a silent leader.
-        if view.role == Role::Learner && !view.is_led {
-            return Some(format!("the leader, member {leader}, is silent"));
-        }
-        match published.health.stall {
-            Some(Stall::Apply(index)) if index < applied_index => {}
-            Some(_) if self.shared.reader.member(leader).is_some_and(|member| member.witness) => {
-                return Some("the leader is a witness and commits no writes: start the data member that was running last".into());
-            }
-            Some(stall @ Stall::Apply(_)) => {
-                return Some(match published.health.of(self.shared.id) {
-                    Some(cause) => format!("{stall}, because {cause}"),
-                    None => format!("{stall}: check its server log and its connection to the leader"),
-                });
-            }
-            Some(stall) => return Some(stall.to_string()),
-            None => {}
-        }
-        if is_catching_up(view.commit_index.saturating_sub(applied_index), self.shared.data_age()) {
-            return Some(format!("applied {applied_index} of {} committed entries", view.commit_index));
-        }
-        match self.shared.reader.member(self.shared.id) {
-            Some(own) if own.client_url.is_empty() => Some(UNPUBLISHED.into()),
-            Some(_) => None,
-            None => Some("this member is not in its cluster's configuration".into()),
         }
     }
 
@@ -464,13 +426,6 @@ fn alarms_in(mut table: serde_json::Value) -> Option<Alarms> {
     serde_json::from_value(table.get_mut("alarms")?.take()).ok()
 }
 
-/// Whether a member lags too far to be ready. At a high rate, a short pause of apply leaves many entries on all members at once, so the
-/// data must also be old.
-fn is_catching_up(unapplied_entries: u64, data_age: Option<Duration>) -> bool {
-    const MAX_AGE: Duration = Duration::from_secs(4);
-    unapplied_entries > CAUGHT_UP_ENTRIES && data_age.is_none_or(|age| age > MAX_AGE)
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -482,13 +437,5 @@ mod tests {
         let table = json!({"members": []});
         assert_eq!(version_in(&table), "<0.3.0");
         assert!(alarms_in(table).is_none());
-    }
-
-    #[test]
-    fn short_pause_of_apply_keeps_a_member_ready() {
-        assert!(!is_catching_up(5_000, Some(Duration::from_secs(2))));
-        assert!(is_catching_up(5_000, Some(Duration::from_secs(5))));
-        assert!(is_catching_up(5_000, None), "after the start");
-        assert!(!is_catching_up(10, None));
     }
 }

@@ -13,12 +13,13 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::context::{Caller, Context, IdempotencyKey, Written};
-use super::error::{Cause, FailedRequest, RequestError};
+use super::error::{FailedRequest, RequestError};
 use super::request::Request;
 use super::scans::{Admit, Threads, memory_of};
 use super::{Api, Unavailable};
-use crate::listener::{Charge, ResponseBudget, SMALL_BYTES};
+use crate::listener::{Charge, ResponseBudget};
 use crate::replication::raft_loop::NodeShared;
+use crate::resources::responses::SMALL_BYTES;
 use crate::state::command::{Body, DeleteRange};
 use crate::state::listing::{EncodedLen, KeptKeys, Listing, RangeSummary};
 use crate::state::outcome::{DeleteRangeResult, KeyValue, Success};
@@ -34,10 +35,6 @@ const SCARCE_CHUNK_BYTES: usize = 16 << 10;
 const MAX_CHUNK_BYTES: u64 = 2 << 20;
 /// The chunks of a page up to this memory do not wait for those of larger pages.
 const SMALL_PAGE_BYTES: u64 = 1 << 20;
-/// The history that a large page can keep beyond `limits.max_store_bytes`.
-const EXTRA_HISTORY_BYTES: u64 = 64 << 20;
-/// The history that a large page can keep in a store without a limit.
-const UNLIMITED_HISTORY_BYTES: u64 = 4 << 30;
 /// A large page keeps its revision during a pause of this time, even if `limits.max_stream` is shorter.
 const MIN_PAUSE: Duration = Duration::from_secs(60);
 /// The interval at which a large page checks its pin, or the end of a snapshot installation.
@@ -298,7 +295,7 @@ impl LargePage {
                 page.progress.send_replace(());
                 let to_encode = encode.clone();
                 match in_own_task(page.clone().read_chunk(move |chunk| to_encode(chunk))).await {
-                    Err(failed) if failed.rejection.cause() == Some(Cause::FailedRead) => return Err(failed),
+                    Err(failed) if failed.rejection.is_failed_read() => return Err(failed),
                     // Clients do not retry a response that has begun, and the snapshot usually contains its revision.
                     Err(failed) if matches!(failed.rejection, RequestError::Unavailable(Unavailable::NotReady(_))) => {
                         sleep(CHECK_INTERVAL).await;
@@ -423,13 +420,8 @@ fn hold(mut pin: Pin, shared: Arc<NodeShared>, max_pause: Duration, max_store_by
     let (progress, mut chunks) = watch::channel(());
     tokio::spawn(async move {
         let reader = &shared.reader;
-        let max_retained = || {
-            let in_store = match max_store_bytes {
-                0 => UNLIMITED_HISTORY_BYTES,
-                max => max.saturating_sub(reader.logical_bytes()).saturating_add(EXTRA_HISTORY_BYTES),
-            };
-            in_store.min(shared.quota.memory().for_history.unwrap_or(u64::MAX))
-        };
+        let memory = || *shared.resources.memory.read();
+        let max_retained = || memory().for_list(reader.logical_bytes(), max_store_bytes);
         let mut read_at = Instant::now();
         while read_at.elapsed() < max_pause && reader.bytes_retained_by(&pin) <= max_retained() {
             match timeout(CHECK_INTERVAL, chunks.changed()).await {

@@ -9,18 +9,14 @@ use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
-use super::error::{Cause, FailedRequest, RequestError};
-use crate::listener::{Admission, Charge, ResponseBudget, SMALL_BYTES};
-use crate::replication::raft_loop::Turns;
+use super::error::{FailedRequest, RequestError};
+use crate::listener::{Admission, Charge, ResponseBudget};
+use crate::resources::responses::{self, SMALL_BYTES};
+use crate::resources::turns::Turns;
 use crate::state::command::SortBy;
 use crate::state::outcome::KeyValue;
 use crate::state::reader::{RangeQuery, ReadError, StateReader};
 
-/// The budget is this fraction of `limits.max_store_bytes`.
-const STORE_FRACTION: u64 = 16;
-const MIN_BUDGET_BYTES: u64 = 64 << 20;
-/// The budget of a store without a limit, or of one that is too large for the memory.
-const MAX_BUDGET_BYTES: u64 = 256 << 20;
 /// A scan of this many keys is short.
 const FEW_KEYS: u64 = 256;
 /// A scan of this many keys costs about as much as a chunk.
@@ -116,16 +112,12 @@ impl Scans {
     }
 
     fn with_cores(cores: usize, max_store_bytes: u64, large: Arc<Turns>) -> Scans {
-        let max_bytes = match max_store_bytes {
-            0 => MAX_BUDGET_BYTES,
-            bytes => (bytes / STORE_FRACTION).clamp(MIN_BUDGET_BYTES, MAX_BUDGET_BYTES),
-        };
         Scans {
             threads: Arc::new(Semaphore::new(cores)),
             short_threads: Arc::new(Semaphore::new(SHORT_THREADS_PER_CORE * cores)),
             chunk_threads: Arc::new(Semaphore::new(cores)),
             survey_threads: Arc::new(Semaphore::new(cores)),
-            budget: ResponseBudget::new(max_bytes, large.free_bytes.clone()),
+            budget: ResponseBudget::new(responses::budget(max_store_bytes), large.free_bytes.clone()),
             reading_threads: (SHORT_THREADS_PER_CORE + 2) * cores,
             large,
         }
@@ -237,9 +229,7 @@ impl Scans {
                 match (page.map_err(FailedRequest::from), lacking) {
                     (Ok(page), None) => Ok(Attempt::Encoded(encode(page))),
                     (Ok(_), Some(bytes)) => Ok(Attempt::NeedsBudget(bytes, (read, encode))),
-                    (Err(failed), _) if !is_large && failed.rejection.cause() == Some(Cause::NoMemory) => {
-                        Ok(Attempt::NeedsTurn((read, encode)))
-                    }
+                    (Err(failed), _) if !is_large && failed.rejection.lacks_memory() => Ok(Attempt::NeedsTurn((read, encode))),
                     (Err(failed), _) => Err(failed),
                 }
             });
@@ -316,7 +306,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_list_of_some_keys_does_not_wait_for_long_scans() {
-        let (scans, reader) = (Scans::new(0, Turns::new()), state_with(4 * FEW_KEYS).reader());
+        let (scans, reader) = (Scans::new(0, Arc::default()), state_with(4 * FEW_KEYS).reader());
         scans.threads.forget_permits(usize::MAX);
         let deadline = Some(Instant::now() + Duration::from_secs(30));
         assert!(scans.turn(&reader, Threads::OfRange(&Arc::new(all())), deadline).await.is_ok());
@@ -327,7 +317,7 @@ mod tests {
         const FREE_BYTES: u64 = 1 << 30;
         let reader = state_with(1).reader();
         for cores in [2, 8, 64] {
-            let scans = Scans::with_cores(cores, 0, Turns::new());
+            let scans = Scans::with_cores(cores, 0, Arc::default());
             scans.large.free_bytes.store(FREE_BYTES, std::sync::atomic::Ordering::Relaxed);
             let limit = |reader: &StateReader, _: Admit<'_>| Ok(reader.max_selected_bytes);
             let bytes = scans.page(&reader, Threads::Short, None, limit, |bytes| bytes).await.ok().unwrap();
@@ -341,7 +331,7 @@ mod tests {
     async fn a_read_that_waits_for_the_turn_leaves_the_queue_of_the_budget() {
         const BYTES: u64 = 5 << 20;
         const FREE_BYTES: u64 = 1 << 30;
-        let scans = Scans::new(0, Turns::new());
+        let scans = Scans::new(0, Arc::default());
         scans.large.free_bytes.store(FREE_BYTES, std::sync::atomic::Ordering::Relaxed);
         let reader = state_with(1).reader();
         let read = |reader: &StateReader, admit: Admit<'_>| {

@@ -9,7 +9,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::context::{Caller, Context, IdempotencyKey, Written};
 use super::error::{FailedRequest, RequestError};
-use super::node::{AWAITS_PROMOTION, NOT_CAUGHT_UP, NodeStatus, UNPUBLISHED};
+use super::node::NodeStatus;
+use super::readiness::NotReady;
 use super::request::Request;
 use super::{Api, BackupStatus, TimeoutCause, Unavailable, blocking};
 use crate::replication::consensus::stall_limit;
@@ -56,13 +57,17 @@ impl NodeStatus {
         if let Some(reason) = &self.quarantined {
             return Err(RequestError::Unavailable(Unavailable::Quarantined(reason.clone())));
         }
-        self.fault.as_ref().map_or(Ok(()), |reason| Err(RequestError::not_ready(reason)))
+        match self.not_ready {
+            // The callers check these two themselves, with a read barrier of their own.
+            None | Some(NotReady::AwaitsPromotion | NotReady::NotCaughtUp) => Ok(()),
+            Some(_) => Err(RequestError::not_ready(self.not_ready_reason.clone().unwrap_or_default())),
+        }
     }
 
     /// Fails if the member is to become a voter and does not vote yet.
     pub fn check_promotion(&self) -> Result<(), RequestError> {
         match self.awaits_promotion {
-            true => Err(RequestError::not_ready(AWAITS_PROMOTION)),
+            true => Err(RequestError::not_ready(NotReady::AwaitsPromotion.to_string())),
             false => Ok(()),
         }
     }
@@ -145,7 +150,7 @@ impl Api {
                 .check_faults()?;
             if let Ok(caught_up) = waited {
                 self.0.access.note_barrier(caught_up.is_ok(), limit);
-                return caught_up.map_err(|_| RequestError::not_ready(NOT_CAUGHT_UP));
+                return caught_up.map_err(|_| RequestError::not_ready(NotReady::NotCaughtUp.to_string()));
             }
         }
     }
@@ -156,10 +161,10 @@ impl Api {
         let node = node.map_err(|failed| failed.rejection)?;
         let life = &node.shared().life;
         if life.is_running() && life.is_draining() {
-            return Err(RequestError::not_ready("about to shut down (server.drain)"));
+            return Err(RequestError::not_ready(NotReady::Draining.to_string()));
         }
         if !life.is_running() {
-            return Err(RequestError::not_ready("shutting down"));
+            return Err(RequestError::not_ready(NotReady::Stopping.to_string()));
         }
         if node.shared().is_witness {
             return Ok(());
@@ -174,7 +179,7 @@ impl Api {
         }
         let mut status = self.status(&Caller::Local)?.node;
         // The member already serves requests, so a client expects it to be healthy.
-        while status.fault.as_deref() == Some(UNPUBLISHED) && Instant::now() < deadline {
+        while status.not_ready == Some(NotReady::Unpublished) && status.cluster_conflict.is_none() && Instant::now() < deadline {
             sleep_until(deadline.min(Instant::now() + Duration::from_millis(10))).await;
             status = self.status(&Caller::Local)?.node;
         }

@@ -10,7 +10,7 @@ use super::error::{FailedRequest, RequestError};
 use super::kv::check_key_size;
 use super::request::Request;
 use super::{Api, TimeoutCause, Unavailable, blocking};
-use crate::replication::raft_loop::DISK_TOO_SMALL;
+use crate::resources::disk::{Disk, TOO_SMALL};
 use crate::state::command::{Body, KeySpan, SetQuota};
 use crate::state::outcome::Success;
 use crate::state::quota::QuotaReport;
@@ -50,29 +50,29 @@ impl Api {
         if node.reader().has_failed_read() {
             return Some(Unavailable::of_failed_read().to_string());
         }
-        let nearly_full = node.shared().quota.warning_for(node.reader().logical_bytes());
+        let nearly_full = node.shared().resources.warning(node.reader().logical_bytes());
         if !self.is_disk_too_small() {
             return nearly_full;
         }
-        Some(nearly_full.map_or(DISK_TOO_SMALL.to_owned(), |warning| format!("{DISK_TOO_SMALL}. Also, {warning}")))
+        Some(nearly_full.map_or(TOO_SMALL.to_owned(), |warning| format!("{TOO_SMALL}. Also, {warning}")))
     }
 
     /// Returns whether the next snapshot cannot fit on the disk.
     pub(crate) fn is_disk_too_small(&self) -> bool {
         let node = self.0.access.authorized_node(&Caller::Local, Request::Status);
-        node.is_ok_and(|node| node.shared().quota.is_disk_too_small.load(Ordering::Relaxed))
+        node.is_ok_and(|node| node.shared().resources.is_disk_too_small.load(Ordering::Relaxed))
     }
 
     /// Returns the memory by which the store can grow at most, if this member limits it.
     pub(crate) fn free_memory_bytes(&self) -> Option<u64> {
         let node = self.0.access.authorized_node(&Caller::Local, Request::Status).ok()?;
-        node.shared().quota.memory().for_store
+        node.shared().resources.memory.read().for_store
     }
 
     /// Returns the disk space above `limits.min_free_disk`.
     pub(crate) fn free_disk_bytes(&self) -> Option<u64> {
         let node = self.0.access.authorized_node(&Caller::Local, Request::Status).ok()?;
-        *node.shared().quota.free_disk_bytes.read()
+        node.shared().resources.disk.read().map(Disk::spare_bytes)
     }
 
     /// Fails if the store has failed a read, and clients have a better member.

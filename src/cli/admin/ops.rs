@@ -491,7 +491,7 @@ fn is_failed_read(warning: &str) -> bool {
 }
 
 fn is_small_disk(warning: &str) -> bool {
-    warning.starts_with(crate::replication::raft_loop::DISK_TOO_SMALL)
+    warning.starts_with(crate::resources::disk::TOO_SMALL)
 }
 
 /// Returns the problem that a member reports, if any.

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::batch::{Batch, Change, KeyResult, Write};
 use super::repeats::SeenKeys;
-use super::space::{Shortage, Space};
+use super::space::{Shortfall, Space};
 use super::undo::common_prefix;
 use crate::cli::CliError;
 use crate::cli::client::Session;
@@ -68,7 +68,7 @@ impl Check {
         Ok(())
     }
 
-    pub(super) async fn shortage(&self) -> Option<Shortage> {
+    pub(super) async fn shortage(&self) -> Option<Shortfall> {
         self.space.as_ref()?.shortage(&self.session).await
     }
 

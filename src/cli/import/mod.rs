@@ -43,7 +43,7 @@ use self::lists::{Item, JsonMap, Lists};
 use self::live::LiveArgs;
 use self::preview::{Counts, Preview};
 use self::repeats::{Overridden, Repeats};
-use self::space::Shortage;
+use self::space::Shortfall;
 use self::table::TableArgs;
 use self::undo::Undo;
 use super::CliError;
@@ -476,7 +476,7 @@ impl<'a> Import<'a> {
             Sink::Preview(preview) => preview.space.shortage(self.session).await,
             Sink::Cluster { .. } => None,
         };
-        if let Some(Shortage { cause, remedy, .. }) = shortage {
+        if let Some(Shortfall { cause, remedy, .. }) = shortage {
             faults.push(format!("{cause}. Before the import, {remedy}"));
         }
         if faults.is_empty() {
@@ -649,8 +649,8 @@ impl<'a> Import<'a> {
             None => undo.insert(Undo::begin(self.session).await?),
         };
         undo.write(writer, &batch, count).await.map_err(|BatchError { first, last, error }| {
-            let error = match Shortage::of_error(self.session, &error) {
-                Some(Shortage { cause, remedy, .. }) => CliError::Failed(format!(
+            let error = match Shortfall::of_error(self.session, &error) {
+                Some(Shortfall { cause, remedy, .. }) => CliError::Failed(format!(
                     "{cause}: {remedy}. If the input is an export of an earlier revision, do not compact the history before it is in a file"
                 )),
                 None => error.into(),

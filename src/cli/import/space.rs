@@ -68,7 +68,7 @@ struct Used {
 }
 
 /// The limits that the writes would exceed.
-pub(in crate::cli) struct Shortage {
+pub(in crate::cli) struct Shortfall {
     pub(in crate::cli) cause: String,
     /// An instruction that deletes nothing.
     pub(in crate::cli) remedy: String,
@@ -84,29 +84,29 @@ struct Reported {
     remedy: String,
 }
 
-impl Shortage {
+impl Shortfall {
     /// Recognizes a rejected write, and drops the server's advice to compact the history.
-    pub(in crate::cli) fn of_error(session: &Session, error: &ClientError) -> Option<Shortage> {
+    pub(in crate::cli) fn of_error(session: &Session, error: &ClientError) -> Option<Shortfall> {
         let problem = error.problem()?;
         if problem.code != "quota_exceeded" {
             return None;
         }
         let field = session.client.shortage_of(error).unwrap_or_default();
-        Some(Shortage::of_rejection(&problem.detail, &field, &session.flags))
+        Some(Shortfall::of_rejection(&problem.detail, &field, &session.flags))
     }
 
-    fn of_rejection(detail: &str, field: &Value, flags: &str) -> Shortage {
+    fn of_rejection(detail: &str, field: &Value, flags: &str) -> Shortfall {
         let Ok(Reported { limit, cause, remedy }) = Reported::deserialize(field) else {
-            return Shortage::of_older_server(detail);
+            return Shortfall::of_older_server(detail);
         };
-        Shortage {
+        Shortfall {
             cause: format!("{cause} (quota_exceeded)"),
             remedy: with_flags(remedy, flags),
             can_compaction_help: limit != "disk",
         }
     }
 
-    fn of_older_server(detail: &str) -> Shortage {
+    fn of_older_server(detail: &str) -> Shortfall {
         // Each release before 0.7.0 puts its advice after the last colon. The advice for `limits.min_free_disk` is harmless.
         let (cause, advice) = detail.rsplit_once(": ").unwrap_or((detail, "add space"));
         let can_compaction_help = advice.contains("compact");
@@ -116,15 +116,15 @@ impl Shortage {
             true => "add space or raise the limit (for a prefix, with metcd quota set)",
             false => advice,
         };
-        Shortage {
+        Shortfall {
             cause: format!("{cause} (quota_exceeded)"),
             remedy: remedy.to_owned(),
             can_compaction_help,
         }
     }
 
-    fn and(self, other: Shortage) -> Shortage {
-        Shortage {
+    fn and(self, other: Shortfall) -> Shortfall {
+        Shortfall {
             cause: format!("{}; {}", self.cause, other.cause),
             remedy: format!("{}, {}", self.remedy, other.remedy),
             can_compaction_help: self.can_compaction_help && other.can_compaction_help,
@@ -277,14 +277,14 @@ impl Space {
     }
 
     /// Returns the limits that prevent the writes. Without one, warns of the limits that will reject later puts.
-    pub(in crate::cli) async fn shortage(&self, session: &Session) -> Option<Shortage> {
+    pub(in crate::cli) async fn shortage(&self, session: &Session) -> Option<Shortfall> {
         let mut found = Vec::new();
         for limit in &self.limits {
             found.extend(self.shortage_of(limit, session).await);
         }
         let has_doubt = !found.is_empty();
         if self.is_for_import && !self.limits.iter().any(|limit| self.cannot_fit(limit)) {
-            for Shortage { cause, remedy, .. } in found.drain(..) {
+            for Shortfall { cause, remedy, .. } in found.drain(..) {
                 warn(&format!(
                     "warning: without a compaction, {cause}. The puts of other clients then fail too. If the import stops, {remedy}, and \
                      repeat the import"
@@ -296,12 +296,12 @@ impl Space {
             && !self.is_for_import
             && let Some((reason, field)) = &self.rejection
         {
-            found.push(Shortage::of_rejection(reason, field, &session.flags));
+            found.push(Shortfall::of_rejection(reason, field, &session.flags));
         }
         if self.rejection.is_none() {
             let doubtful_bytes = UNMEASURED_BYTES + self.store_bytes + self.stored_bytes.saturating_sub(self.lasting_bytes);
             let of_memory = self.shortage_of_machine(self.free_memory_bytes, "memory", "add memory", doubtful_bytes);
-            found.extend(of_memory.map(|shortage| Shortage {
+            found.extend(of_memory.map(|shortage| Shortfall {
                 can_compaction_help: true,
                 ..shortage
             }));
@@ -312,7 +312,7 @@ impl Space {
         if found.is_empty() && !has_doubt {
             self.limits.iter().for_each(Limit::warn_if_filled);
         }
-        found.into_iter().reduce(Shortage::and)
+        found.into_iter().reduce(Shortfall::and)
     }
 
     /// Whether the keys of an import alone exceed a limit.
@@ -327,7 +327,7 @@ impl Space {
     }
 
     /// An import gets only a warning if at most `doubtful_bytes` are missing.
-    fn shortage_of_machine(&self, free_bytes: Option<u64>, resource: &str, remedy: &str, doubtful_bytes: u64) -> Option<Shortage> {
+    fn shortage_of_machine(&self, free_bytes: Option<u64>, resource: &str, remedy: &str, doubtful_bytes: u64) -> Option<Shortfall> {
         let free_bytes = free_bytes.filter(|free_bytes| *free_bytes < self.stored_bytes)?;
         let cause = format!(
             "the writes need at least {} of {resource}, and the member has {} for them",
@@ -338,14 +338,14 @@ impl Space {
             warn(&format!("warning: {cause}: {remedy}"));
             return None;
         }
-        Some(Shortage {
+        Some(Shortfall {
             cause: format!("{cause} (quota_exceeded)"),
             remedy: remedy.to_owned(),
             can_compaction_help: false,
         })
     }
 
-    async fn shortage_of(&self, limit: &Limit, session: &Session) -> Option<Shortage> {
+    async fn shortage_of(&self, limit: &Limit, session: &Session) -> Option<Shortfall> {
         let mut suspects = Vec::from_iter(&limit.growth);
         suspects.retain(|(counter, growth)| !limit.admits(limit.used_bytes, growth) && !self.is_exempt(limit, counter));
         // The usage costs a scan.
@@ -359,7 +359,7 @@ impl Space {
         let new_limit =
             |counter: &[u8], growth: &Growth| limit.max_bytes.max(used(counter).bytes + limit.max_bytes / 10) + growth.total_bytes;
         let (counter, growth) = suspects.iter().max_by_key(|(counter, growth)| new_limit(counter, growth))?;
-        Some(Shortage {
+        Some(Shortfall {
             cause: limit.cause(counter, used(counter).bytes, growth),
             remedy: limit.remedy(new_limit(counter, growth), &session.flags),
             can_compaction_help: suspects
@@ -473,7 +473,7 @@ mod tests {
     #[test]
     fn the_fields_decide_and_not_the_wording() {
         let field = serde_json::json!({"limit": "a_new_limit", "cause": "full: very", "remedy": "run `metcd quota list`"});
-        let shortage = Shortage::of_rejection("full: very: compact the history: now", &field, " --local");
+        let shortage = Shortfall::of_rejection("full: very: compact the history: now", &field, " --local");
         assert_eq!(shortage.cause, "full: very (quota_exceeded)");
         assert_eq!(shortage.remedy, "run `metcd --local quota list`");
     }
@@ -496,7 +496,7 @@ mod tests {
                 "free disk space to resume writes",
             ),
         ] {
-            let shortage = Shortage::of_rejection(&format!("{cause}: {advice}"), &Value::Null, "");
+            let shortage = Shortfall::of_rejection(&format!("{cause}: {advice}"), &Value::Null, "");
             assert_eq!(shortage.cause, format!("{cause} (quota_exceeded)"));
             assert_eq!(shortage.remedy, remedy);
         }

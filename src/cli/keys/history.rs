@@ -16,7 +16,7 @@ use crate::cli::backup::online::summary::Summary;
 use crate::cli::client::Session;
 use crate::cli::client::args::{Keys, PrefixFlag, bytes, key, prefix};
 use crate::cli::import::preview::Effect;
-use crate::cli::import::space::{Shortage, Space};
+use crate::cli::import::space::{Shortfall, Space};
 use crate::cli::io::output::{self, Format, Table, visible};
 use crate::cli::{CliError, print};
 use crate::client::{Changes, Condition, GetOptions, HistoryOptions, KeyValue, PastChange, PutOptions};
@@ -307,7 +307,7 @@ pub(crate) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
         ..PutOptions::default()
     };
     let put = session.client.put_with(key, old.value, &options).await;
-    let put = put.map_err(|error| match Shortage::of_error(session, &error) {
+    let put = put.map_err(|error| match Shortfall::of_error(session, &error) {
         Some(shortage) => no_space::for_key(session, &args.online, revision, &shortage),
         None => error.into(),
     })?;

@@ -7,8 +7,6 @@ use std::sync::mpsc::Receiver;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
-
 use super::{Event, NodeShared};
 use crate::replication::replica::{self, Checkpoint, CheckpointJob, Fatal};
 use crate::snapshot::{self, files as snapshot_files};
@@ -22,38 +20,6 @@ pub(super) enum CheckpointWork {
     Job(CheckpointJob<PathBuf>),
     /// Stops the thread.
     Close,
-}
-
-/// The sizes at the start of the snapshot that this thread writes, if any.
-pub(super) type SnapshotInProgress = Mutex<Option<Sizes>>;
-
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Sizes {
-    store_bytes: u64,
-    compacted_bytes: u64,
-}
-
-impl NodeShared {
-    fn sizes(&self) -> Sizes {
-        Sizes {
-            store_bytes: self.store.bytes(),
-            compacted_bytes: self.reader.compacted_bytes(),
-        }
-    }
-
-    /// Returns whether the snapshot in progress has enlarged the memory store by more than its part of the free memory.
-    ///
-    /// A snapshot keeps all history that is compacted after its start. That history takes further memory only if new values arrive.
-    fn snapshot_retains_too_much(&self) -> bool {
-        let Some(start) = *self.snapshot_in_progress.lock() else {
-            return false;
-        };
-        let Some(max_bytes) = self.quota.memory().for_snapshot else {
-            return false;
-        };
-        let now = self.sizes();
-        now.store_bytes > start.store_bytes + max_bytes && now.compacted_bytes > start.compacted_bytes + max_bytes
-    }
 }
 
 pub(super) fn spawn(work: Receiver<CheckpointWork>, shared: Arc<NodeShared>, dir: PathBuf) -> std::io::Result<JoinHandle<()>> {
@@ -79,9 +45,7 @@ fn make(view: SnapshotView, shared: &NodeShared, dir: &Path) {
         }
     } else {
         let file = snapshot_files::path_of(dir, index);
-        *shared.snapshot_in_progress.lock() = Some(shared.sizes());
         let written = snapshot::write_file_paced(view, &file, &mut pacer(shared));
-        *shared.snapshot_in_progress.lock() = None;
         written.map(|meta| meta.bytes).map_err(|error| error.to_string())
     };
     let made = match result {
@@ -114,9 +78,15 @@ fn log_failure(path: &Path, result: std::io::Result<()>) {
 fn pacer(shared: &NodeShared) -> impl FnMut(u64) {
     let log_bytes = || shared.metrics.wal.entry_bytes.load(Ordering::Relaxed);
     let (log_at_start, mut resumed) = (log_bytes(), Instant::now());
+    let sizes = || (shared.store.bytes(), shared.reader.compacted_bytes());
+    let sizes_at_start = sizes();
+    let must_hurry = move || {
+        let memory = *shared.resources.memory.read();
+        memory.snapshot_retains_too_much(sizes_at_start, sizes())
+    };
     move |snapshot_bytes| {
         let appended = log_bytes() - log_at_start;
-        if (1..snapshot_bytes).contains(&appended) && shared.life.is_running() && !shared.snapshot_retains_too_much() {
+        if (1..snapshot_bytes).contains(&appended) && shared.life.is_running() && !must_hurry() {
             #[expect(clippy::disallowed_methods, reason = "the checkpoint thread runs no asynchronous tasks")]
             std::thread::sleep((2 * resumed.elapsed()).min(MAX_PAUSE));
         }

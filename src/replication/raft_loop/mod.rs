@@ -36,9 +36,6 @@ mod stages;
 #[cfg(test)]
 mod tests;
 mod time_of_day;
-mod turns;
-
-pub(crate) use quotas::{FREE_PREFIX, RAISE_QUOTA};
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -59,8 +56,7 @@ use checkpoints::CheckpointWork;
 use load::Load;
 use log::LogWork;
 use renewals::{Renewal, Renewals};
-pub(crate) use shared::{DISK_TOO_SMALL, MemoryUse, Published};
-pub(crate) use turns::{SMALL_READ_BYTES, Turns};
+pub(crate) use shared::Published;
 
 pub use crate::telemetry::{Histogram, HistogramView};
 pub use backlog::{AppliedBatch, Backlog, Dropped, Link, Predecessor};
@@ -417,7 +413,7 @@ impl RaftLoop {
                 round_trips_ms: self.transport.round_trips_ms(),
             },
             is_busy,
-            is_disk_full: self.shared.quota.is_refused(),
+            is_disk_full: self.shared.resources.is_disk_low(),
             reached_by: ids.filter(|&id| self.transport.is_reached_by(id, REACHED_WITHIN)).collect(),
             unreached_by: self.shared.unreached.lasting(self.options.election_timeout),
         }

@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::{NodeShared, ProposeError};
 use crate::config::quoting::quota_arguments;
 use crate::config::units::format_size;
+use crate::resources::Shortage;
 use crate::state::StateError;
 use crate::state::command::Body;
 use crate::state::quota::{Counter, Growth, QuotaMeter, QuotaUsage};
@@ -80,11 +81,6 @@ impl PrefixQuotas {
     }
 }
 
-/// Starts the first remedy of a full prefix.
-pub(crate) const RAISE_QUOTA: &str = "raise the quota with ";
-/// Ends the message of a full prefix. The command line of 0.6.0 expects the word `compact` after the last colon.
-pub(crate) const FREE_PREFIX: &str = ", or delete keys and compact the history with `metcd compact --all`";
-
 /// Omits the usage, because the caller may lack the permission to read the prefix. The advised quota reveals only its magnitude.
 fn message(counter: &Counter, max_bytes: u64, needed_bytes: u64) -> String {
     let (prefix, max) = (visible(&counter.prefix, false), format_size(max_bytes));
@@ -93,8 +89,9 @@ fn message(counter: &Counter, max_bytes: u64, needed_bytes: u64) -> String {
         None => max,
     };
     let enough = max_bytes.saturating_mul(needed_bytes.div_ceil(max_bytes.max(1)).next_power_of_two());
-    let set = quota_arguments(counter.parent().unwrap_or(&counter.prefix), counter.parent().is_some(), enough);
-    format!("the prefix `{prefix}` would exceed its quota of {quota}: {RAISE_QUOTA}`metcd quota set {set}`{FREE_PREFIX}")
+    let arguments = quota_arguments(counter.parent().unwrap_or(&counter.prefix), counter.parent().is_some(), enough);
+    let cause = format!("the prefix `{prefix}` would exceed its quota of {quota}");
+    Shortage::Prefix { cause, arguments }.to_string()
 }
 
 impl NodeShared {

@@ -12,7 +12,6 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use super::auth_gate::AuthGate;
-use super::checkpoints::SnapshotInProgress;
 use super::clock::Clock;
 use super::cluster_check::ClusterCheck;
 use super::data_age::DataAge;
@@ -21,12 +20,13 @@ use super::progress::ProgressCounter;
 use super::quotas::PrefixQuotas;
 use super::reach::Unreached;
 use super::stages::ProposalResult;
-use super::{BackupShared, Event, Histogram, ProposeError, ReadGate, TimeoutCause, Turns, Unavailable, WalMetrics};
+use super::{BackupShared, Event, Histogram, ReadGate, TimeoutCause, Unavailable, WalMetrics};
 use crate::datadir;
 use crate::replication::consensus::proposals::{Gate, Proposal};
 use crate::replication::consensus::{HealthVerdict, PeerProgress, View};
 use crate::replication::replica::Fatal;
 use crate::replication::replica::admission::Admissions;
+use crate::resources::Verdicts;
 use crate::state::StateReader;
 use crate::state::command::{Body, Command};
 use crate::storage::store::KvStore;
@@ -36,14 +36,6 @@ const UNATTENDED_TICKS: u64 = 200;
 
 /// Time in which a member that is cut off can disprove that with a read barrier.
 const CONFIRM_CUT_OFF: Duration = Duration::from_millis(500);
-
-/// The threshold of the warning, equal to that of the alert in `config/prometheus`.
-const NEARLY_FULL_PERCENT: u64 = 80;
-/// The remedy for a full store.
-const FREE_SPACE: &str = "find the largest prefixes with `metcd du`, then delete keys and compact the history with `metcd compact --all`";
-
-/// The warning for [`StorageQuota::is_disk_too_small`].
-pub(crate) const DISK_TOO_SMALL: &str = "the disk is too small for a snapshot of the keys, so the Raft log will fill it: enlarge the disk";
 
 /// State shared by the threads of a member.
 pub struct NodeShared {
@@ -71,7 +63,6 @@ pub struct NodeShared {
     pub(crate) reads: ReadGate,
     pub(super) auth_gate: AuthGate,
     pub(super) data_age: DataAge,
-    pub(super) snapshot_in_progress: SnapshotInProgress,
     /// Updated on each tick and on a change of leader or configuration.
     published: RwLock<Arc<Published>>,
     /// (term, leader ID), with ID 0 if no leader is known.
@@ -79,7 +70,7 @@ pub struct NodeShared {
     /// See [`HealthVerdict::is_cut_off`].
     is_cut_off: watch::Sender<bool>,
     readiness: Readiness,
-    pub(crate) quota: StorageQuota,
+    pub(crate) resources: Verdicts,
     pub(crate) prefix_quotas: PrefixQuotas,
     /// Set before the first apply if the member has a continuous backup.
     pub(crate) backup: OnceLock<Arc<BackupShared>>,
@@ -101,39 +92,6 @@ struct Readiness {
     /// Requests are served only from this applied index, after the entries committed before the last stop are replayed (rule 19).
     serve_from_index: u64,
     installing: AtomicBool,
-}
-
-/// Quota, memory and disk space checks for commands that grow the store.
-pub(crate) struct StorageQuota {
-    /// `limits.max_store_bytes`; 0 is no limit.
-    pub(crate) max_store_bytes: u64,
-    /// Error message while disk space is low.
-    rejection: RwLock<Option<String>>,
-    /// The disk space above `limits.min_free_disk`, once it is measured.
-    pub(crate) free_disk_bytes: RwLock<Option<u64>>,
-    /// Whether the next snapshot cannot fit on the disk.
-    pub(crate) is_disk_too_small: AtomicBool,
-    memory: RwLock<MemoryUse>,
-    pub(crate) turns: Arc<Turns>,
-}
-
-/// The last measurement of the memory of this member. A limit that is `None` does not apply.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct MemoryUse {
-    /// 100 if the store has filled the memory.
-    pub(crate) percent: u64,
-    pub(crate) limit_bytes: u64,
-    pub(crate) rejects_writes: bool,
-    /// So little memory is free that even small deletions must fit into `for_commands`.
-    pub(crate) is_critical: bool,
-    pub(crate) for_reads: Option<u64>,
-    pub(crate) for_commands: Option<u64>,
-    /// The compacted history that a list can retain.
-    pub(crate) for_history: Option<u64>,
-    /// The same for the snapshot of a checkpoint.
-    pub(crate) for_snapshot: Option<u64>,
-    /// The growth of the store after which writes are rejected at the latest.
-    pub(crate) for_store: Option<u64>,
 }
 
 /// Metrics and progress counters of the worker threads.
@@ -227,7 +185,6 @@ impl NodeShared {
             reads: ReadGate::default(),
             auth_gate: AuthGate::default(),
             data_age: DataAge::default(),
-            snapshot_in_progress: Mutex::default(),
             published: RwLock::new(Arc::new(published)),
             leadership: watch::Sender::new(leadership),
             is_cut_off: watch::Sender::new(false),
@@ -235,13 +192,9 @@ impl NodeShared {
                 serve_from_index: parts.serve_from_index,
                 installing: AtomicBool::new(false),
             },
-            quota: StorageQuota {
+            resources: Verdicts {
                 max_store_bytes: parts.max_store_bytes,
-                rejection: RwLock::new(None),
-                memory: RwLock::default(),
-                turns: Turns::new(),
-                free_disk_bytes: RwLock::default(),
-                is_disk_too_small: AtomicBool::new(false),
+                ..Verdicts::default()
             },
             prefix_quotas: PrefixQuotas::default(),
             backup: OnceLock::new(),
@@ -402,82 +355,6 @@ impl NodeShared {
     /// Returns the current term.
     pub fn term(&self) -> u64 {
         self.leadership.borrow().0
-    }
-}
-
-// ---- quota
-
-impl StorageQuota {
-    /// Sets or clears the error for writes on a nearly full disk (507).
-    pub(crate) fn set_disk_error(&self, reason: Option<String>) {
-        *self.rejection.write() = reason;
-    }
-
-    pub(crate) fn set_memory(&self, memory: MemoryUse) {
-        *self.memory.write() = memory;
-        self.turns.free_bytes.store(memory.for_reads.unwrap_or(u64::MAX), Ordering::Relaxed);
-    }
-
-    pub(crate) fn memory(&self) -> MemoryUse {
-        *self.memory.read()
-    }
-
-    pub(crate) fn rejection(&self) -> Option<String> {
-        self.rejection.read().clone()
-    }
-
-    pub(crate) fn is_refused(&self) -> bool {
-        self.rejection.read().is_some()
-    }
-
-    /// Returns the reason why a store of size `bytes` must not grow, if any.
-    pub(crate) fn error_for(&self, bytes: u64) -> Option<String> {
-        self.size_error(bytes).or_else(|| self.rejection())
-    }
-
-    /// Returns the error if a store of size `bytes` is full.
-    pub(crate) fn size_error(&self, bytes: u64) -> Option<String> {
-        let max = self.max_store_bytes;
-        if max > 0 && bytes >= max {
-            return Some(format!(
-                "the store holds {bytes} bytes and limits.max_store_bytes is {max}: raise the limit, or {FREE_SPACE}"
-            ));
-        }
-        let memory = self.memory();
-        if memory.rejects_writes {
-            return Some(format!(
-                "the store has filled this member's {} MiB of memory before it reached limits.max_store_bytes: {FREE_SPACE}, or add memory",
-                memory.limit_bytes >> 20
-            ));
-        }
-        None
-    }
-
-    /// Returns the warning if a store of size `bytes` is nearly full, but not full.
-    pub(crate) fn warning_for(&self, bytes: u64) -> Option<String> {
-        if self.size_error(bytes).is_some() {
-            return None;
-        }
-        let of_quota = bytes.saturating_mul(100).checked_div(self.max_store_bytes).unwrap_or(0);
-        let memory = self.memory();
-        let percent = of_quota.max(memory.percent);
-        if percent < NEARLY_FULL_PERCENT {
-            return None;
-        }
-        if percent == of_quota {
-            return Some(format!(
-                "the store is nearly full, it uses {percent} % of limits.max_store_bytes: raise the limit, or {FREE_SPACE}"
-            ));
-        }
-        Some(format!(
-            "the store is nearly full, it uses {percent} % of its space in this member's {} MiB of memory: {FREE_SPACE}, or add memory",
-            memory.limit_bytes >> 20
-        ))
-    }
-
-    /// Fails if a store of size `bytes` must not grow.
-    pub(crate) fn check(&self, bytes: u64) -> Result<(), ProposeError> {
-        self.error_for(bytes).map_or(Ok(()), |reason| Err(ProposeError::Quota(reason)))
     }
 }
 

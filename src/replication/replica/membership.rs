@@ -12,7 +12,7 @@ use super::change::PendingConfChange;
 use super::copies::Objection;
 use super::reconcile::{Unfit, check_learner, sound_successor};
 use super::request::conflict;
-use super::transfer::{ANSWERS_WITHIN_MS, Transfer};
+use super::transfer::{TARGET_RESPONSE_MS, Transfer};
 use super::{LeaderError, LeaderReply, LeaderRequest, NewMember, Replica};
 use crate::config::MAX_MEMBER_ID;
 use crate::state::StateReader;
@@ -20,7 +20,7 @@ use crate::state::command::{MemberRecord, MemberRole, MembershipChange};
 use crate::state::outcome::ConflictCode;
 
 /// Time without a response after which a voter counts as unreachable. A live voter responds within one heartbeat interval.
-const ANSWER_WITHIN_MS: u64 = 1_000;
+const UNREACHABLE_AFTER_MS: u64 = 1_000;
 /// Time to wait for a request from a learner, which checks its membership with the leader every second.
 const HEARD_WITHIN_MS: u64 = 2_500;
 /// Time before the deadline at which an unfinished replacement is reported as in progress.
@@ -369,7 +369,7 @@ impl<F> Replica<F> {
             return Poll::Ready(Ok(()));
         };
         let timeout_ms = match unfit {
-            Unfit::Behind | Unfit::Silent => ANSWERS_WITHIN_MS,
+            Unfit::Behind | Unfit::Silent => TARGET_RESPONSE_MS,
             Unfit::CutOff => HEARD_WITHIN_MS,
         };
         if self.now_ms < deadline_ms.min(since_ms + timeout_ms) {
@@ -489,7 +489,7 @@ impl<F> Replica<F> {
         if alive >= needed {
             return Poll::Ready(Ok(rest));
         }
-        if self.now_ms < deadline_ms.min(since_ms + ANSWER_WITHIN_MS) {
+        if self.now_ms < deadline_ms.min(since_ms + UNREACHABLE_AFTER_MS) {
             return Poll::Pending;
         }
         let detail = format!(

@@ -8,7 +8,7 @@ use crate::replication::consensus::Input;
 use crate::state::outcome::ConflictCode;
 
 /// Time to wait for a response from the target. It covers the first heartbeats of a new leader.
-pub(super) const ANSWERS_WITHIN_MS: u64 = 500;
+pub(super) const TARGET_RESPONSE_MS: u64 = 500;
 /// Retry interval, because Raft aborts a transfer within two election timeouts.
 const RETRY_INTERVAL_MS: u64 = 500;
 
@@ -48,7 +48,7 @@ impl<F> Replica<F> {
             return Poll::Ready(Ok(LeaderReply::Transferred { id: to, term }));
         }
         if transfer.asked_ms.is_none() && !self.is_active(to) {
-            if now_ms < deadline_ms.min(transfer.since_ms + ANSWERS_WITHIN_MS) {
+            if now_ms < deadline_ms.min(transfer.since_ms + TARGET_RESPONSE_MS) {
                 return Poll::Pending;
             }
             let detail = format!("member {to} has not responded within the last election timeout");

@@ -162,7 +162,7 @@ impl Transport {
 
     /// Whether requests with entries or proposals for the peer fail. Probes detect the recovery.
     pub fn is_append_stream_down(&self, peer: u64) -> bool {
-        self.link(peer).is_some_and(|link| link.append.backlog.lock().is_down())
+        self.link(peer).is_some_and(|link| link.append.outbox.lock().is_down())
     }
 
     /// Whether a request with entries or proposals for the peer has timed out, and its repetition would not have timed out yet. Probes pass
@@ -267,7 +267,7 @@ impl Transport {
             };
             // Only Raft responses qualify. Piggybacked requests would make an unreachable peer appear reachable.
             let can_ride = is_response(&message) && peer.link.rides.is_any();
-            let stream = peer.link.append.backlog.lock().stream_for(&message);
+            let stream = peer.link.append.outbox.lock().stream_for(&message);
             let queue = peer.link.queue(stream);
             match queue.push(message, can_ride) {
                 Pushed::First => match wake.get_mut(waiting) {
@@ -285,7 +285,7 @@ impl Transport {
     /// requests to an idle leader, and would not notice that its port is closed.
     pub fn probe(&self, peer: u64) {
         if let Some(handle) = self.0.peers.read().get(&peer) {
-            handle.link.control.backlog.lock().wants_probe = true;
+            handle.link.control.outbox.lock().wants_probe = true;
             handle.link.control.wake();
         }
     }

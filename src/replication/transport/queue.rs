@@ -1,4 +1,4 @@
-//! The part of a stream that other threads use: its backlog, its clock and its counters.
+//! The part of a stream that other threads use: its outbox, its clock and its counters.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
@@ -11,7 +11,7 @@ use raft::eraftpb::Message;
 use tokio::{sync::Notify, time::Instant};
 
 use super::TransportLimits;
-use super::sender::{Backlog, Pushed, StreamKind};
+use super::sender::{Outbox, Pushed, StreamKind};
 
 /// Counters of a stream.
 #[derive(Debug, Default)]
@@ -47,10 +47,10 @@ pub struct StreamMetrics {
 
 pub(super) struct Queue {
     pub(super) kind: StreamKind,
-    pub(super) backlog: Mutex<Backlog>,
+    pub(super) outbox: Mutex<Outbox>,
     pub(super) arrived: Notify,
     pub(super) counters: Counters,
-    /// The times of the backlog and the sender count from this instant.
+    /// The times of the outbox and the sender count from this instant.
     pub(super) origin: Instant,
     is_closed: AtomicBool,
 }
@@ -59,7 +59,7 @@ impl Queue {
     pub(super) fn new(kind: StreamKind, limits: &TransportLimits) -> Queue {
         Queue {
             kind,
-            backlog: Mutex::new(Backlog::new(kind, limits)),
+            outbox: Mutex::new(Outbox::new(kind, limits)),
             arrived: Notify::new(),
             counters: Counters::default(),
             origin: Instant::now(),
@@ -71,10 +71,10 @@ impl Queue {
         self.origin.elapsed()
     }
 
-    /// See [`Backlog::push`].
+    /// See [`Outbox::push`].
     pub(super) fn push(&self, message: Message, can_ride: bool) -> Pushed {
         let bytes = message.compute_size() as usize;
-        self.backlog.lock().push(message, bytes, can_ride, || self.now())
+        self.outbox.lock().push(message, bytes, can_ride, || self.now())
     }
 
     pub(super) fn wake(&self) {
@@ -92,23 +92,23 @@ impl Queue {
     }
 
     pub(super) fn metrics(&self) -> StreamMetrics {
-        let backlog = self.backlog.lock();
+        let outbox = self.outbox.lock();
         StreamMetrics {
             posts: self.counters.posts.load(Relaxed),
             duplex: self.counters.duplex.load(Relaxed),
             rides: self.counters.rides.load(Relaxed),
             messages: self.counters.messages.load(Relaxed),
             bytes: self.counters.bytes.load(Relaxed),
-            dropped: backlog.dropped,
-            failures: backlog.failures,
-            queued: backlog.messages(),
-            down: backlog.is_down(),
+            dropped: outbox.dropped,
+            failures: outbox.failures,
+            queued: outbox.messages(),
+            down: outbox.is_down(),
         }
     }
 
     /// Returns the duration for which requests have been failing or pending.
     pub(super) fn fails_for(&self) -> Option<Duration> {
         let now = self.now();
-        self.backlog.lock().fails_for(now)
+        self.outbox.lock().fails_for(now)
     }
 }

@@ -84,7 +84,7 @@ impl PeerStream {
         while !self.queue.is_closed() {
             let moment = self.moment();
             let can_ride = self.queue.kind == StreamKind::Control && self.link.rides.is_any();
-            let next = self.sender.poll(&mut self.queue.backlog.lock(), can_ride, moment);
+            let next = self.sender.poll(&mut self.queue.outbox.lock(), can_ride, moment);
             self.run_effects();
             let wake_at = match next {
                 Next::Batch(batch) => {
@@ -139,7 +139,7 @@ impl PeerStream {
 
     fn step(&mut self, event: Event) {
         let moment = self.moment();
-        self.sender.step(event, &mut self.queue.backlog.lock(), moment);
+        self.sender.step(event, &mut self.queue.outbox.lock(), moment);
         self.run_effects();
     }
 
@@ -185,7 +185,7 @@ impl PeerStream {
                 Effect::ConnectionRefused => self.events.connection_refused(peer),
                 Effect::Unreachable => self.events.unreachable(peer),
                 Effect::UnreachableUnlessAppending => {
-                    let is_appending = self.link.append.backlog.lock().is_busy();
+                    let is_appending = self.link.append.outbox.lock().is_busy();
                     if !is_appending {
                         self.events.unreachable(peer);
                     }
@@ -240,7 +240,7 @@ impl PeerStream {
             now: self.queue.now(),
             route,
         };
-        let started = self.sender.start(body.len(), &mut self.queue.backlog.lock(), moment);
+        let started = self.sender.start(body.len(), &mut self.queue.outbox.lock(), moment);
         let number = started.number;
         if started.is_duplex
             && let Some(duplex) = &mut self.duplex
@@ -283,7 +283,7 @@ impl PeerStream {
         let outcome = match result {
             SendResult::Queued { answer, unreached } => {
                 self.note_round_trip(self.queue.now().saturating_sub(started_at));
-                // The outage must end first, or the backlog would drop Raft's reaction to the piggybacked messages.
+                // The outage must end first, or the outbox would drop Raft's reaction to the piggybacked messages.
                 let outcome = BatchResult::Queued;
                 self.step(Event::Result { number, outcome });
                 return self.take_response(answer, unreached);
@@ -354,7 +354,7 @@ impl PeerStream {
             Some(turn) => {
                 if self.link.destination.addresses.leave(turn) {
                     let moment = self.moment();
-                    self.sender.step(Event::UntriedAddress, &mut self.queue.backlog.lock(), moment);
+                    self.sender.step(Event::UntriedAddress, &mut self.queue.outbox.lock(), moment);
                 }
             }
         }

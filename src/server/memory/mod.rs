@@ -1,8 +1,5 @@
 //! Measures the memory, so that a member rejects requests (507) before the kernel kills it. Warns of a quota that does not fit into memory.
-//!
-//! Like the quota, the checks apply only to the requests that this member receives. Apply never depends on them.
 
-mod headroom;
 mod system;
 
 use std::path::Path;
@@ -10,9 +7,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::config::{Config, RaftConfig, StoreBackend};
-use crate::replication::raft_loop::{MemoryUse, NodeShared};
+use crate::replication::raft_loop::NodeShared;
+use crate::resources::memory::{Member, MemoryRule, MemoryUse, Usage, reserve};
 use crate::storage::store::MemberStore;
-use headroom::{Headroom, Usage};
 use system::Limit;
 
 /// Memory per byte of the store, as in docs/sizing.md.
@@ -21,13 +18,6 @@ const SMALL_MEMORY: u64 = 1 << 30;
 const DEFAULT_QUOTA: u64 = 4 << 30;
 /// The limit of a running container can change.
 const READ_LIMIT_AFTER: Duration = Duration::from_secs(1);
-/// The time for which the allocator can keep the memory of a large request.
-const RELEASED_AFTER: Duration = Duration::from_secs(3);
-
-/// Returns the memory of this member.
-fn own_limit() -> u64 {
-    system::limit(Path::new("/")).map_or(u64::MAX, |limit| limit.memory)
-}
 
 fn index_cache_bytes(memory: u64) -> u64 {
     (memory / 16).clamp(8 << 20, 512 << 20)
@@ -48,7 +38,7 @@ pub(super) fn warn_of_large_quota(config: &Config) {
 
 /// Returns the settings of Raft for the memory of this member.
 pub(super) fn raft_settings(config: &Config) -> RaftConfig {
-    raft_settings_within(config, own_limit())
+    raft_settings_within(config, system::limit(Path::new("/")).map_or(u64::MAX, |limit| limit.memory))
 }
 
 /// Without counts, a log of small entries takes up to 80 MB more, which a small member needs for its store.
@@ -100,7 +90,7 @@ pub(super) fn check_reserve() -> std::io::Result<()> {
     let (Some(limit), Some(used)) = (system::limit(root), system::used(root)) else {
         return Ok(());
     };
-    if used + headroom::reserve(limit.with_swap) > limit.with_swap {
+    if used + reserve(limit.with_swap) > limit.with_swap {
         let problem = format!("the new store does not fit into {} MiB of memory", limit.with_swap >> 20);
         return Err(std::io::Error::other(problem));
     }
@@ -112,16 +102,11 @@ pub(super) async fn watch(config: Arc<Config>, store: Arc<dyn MemberStore>, shar
     if config.node.witness {
         return;
     }
-    // etcd accepts writes up to its quota with any memory, and a quota of 0 asks for no limit. Such a member only warns.
-    let can_reject = config.as_etcd.is_none() && config.limits.max_store_bytes != 0;
-    let is_in_memory = has_keys_in_memory(&config);
     let root = Path::new("/");
-    let mut headroom = Headroom::default();
+    let mut rule = MemoryRule::default();
     let mut limit = system::limit(root);
     let mut limit_read_at = Instant::now();
-    // The size of the store when it became full, or at its last compaction.
-    let (mut full_bytes, mut compacted_revision) = (0, 0);
-    let (mut without_turn, mut turn_at) = (None, None);
+    let mut turn_at = None;
     loop {
         if limit_read_at.elapsed() >= READ_LIMIT_AFTER {
             limit = system::limit(root);
@@ -133,52 +118,30 @@ pub(super) async fn watch(config: Arc<Config>, store: Arc<dyn MemberStore>, shar
         }
         let (Some(limit), Some(used)) = (limit, system::used(root)) else {
             // An old verdict must not outlast its measurement.
-            shared.quota.set_memory(MemoryUse::default());
+            shared.resources.set_memory(MemoryUse::default());
             tokio::time::sleep(READ_LIMIT_AFTER).await;
             continue;
         };
-        // The replay of the log and the installation of a snapshot pass through earlier sizes.
-        if shared.serving().is_err() {
-            headroom = Headroom::default();
-        }
         let usage = Usage {
             limit: limit.with_swap,
             used,
             store: shared.store.bytes(),
         };
-        let usage = if is_in_memory {
-            usage
-        } else {
-            usage.with_store_on_disk(store.index_cache_bytes())
-        };
-        let percent = if is_in_memory { headroom.percent_used(usage) } else { 0 };
-        let is_full = percent == headroom::FULL;
-        if !is_full || compacted_revision != shared.reader.compacted_revision() {
-            (full_bytes, compacted_revision) = (usage.store, shared.reader.compacted_revision());
-        }
-        let growth = is_full.then(|| usage.store.saturating_sub(full_bytes));
-        if shared.quota.turns.is_taken() {
+        if shared.resources.turns.is_taken() {
             turn_at = Some(Instant::now());
         }
-        // A large request reuses the memory of the previous one, which must not count against it.
-        // Deletions on a full member are the exception, because a part of their memory stays and nothing else limits it.
-        let is_deleting = is_full && without_turn.is_some_and(|earlier: Usage| earlier.store < usage.store);
-        if is_deleting || turn_at.is_none_or(|at| at.elapsed() > RELEASED_AFTER) {
-            without_turn = Some(usage);
-        }
-        let of_member = usage.without_requests_since(without_turn.unwrap_or(usage));
-        shared.quota.set_memory(MemoryUse {
-            is_critical: usage.is_critical(),
-            for_reads: can_reject.then(|| of_member.free()),
-            for_commands: can_reject.then(|| of_member.for_commands(growth)),
-            for_history: is_in_memory.then(|| of_member.for_history()),
-            for_snapshot: is_in_memory.then(|| of_member.for_snapshot()),
-            for_store: (can_reject && is_in_memory).then(|| headroom.max_growth(usage)),
-            percent,
-            limit_bytes: limit.with_swap,
-            rejects_writes: can_reject && is_full,
-        });
-        tokio::time::sleep(usage.next_check()).await;
+        let member = Member {
+            // etcd accepts writes up to its quota with any memory, and a quota of 0 asks for no limit. Such a member only warns.
+            can_reject: config.as_etcd.is_none() && config.limits.max_store_bytes != 0,
+            has_keys_in_memory: has_keys_in_memory(&config),
+            is_serving: shared.serving().is_ok(),
+            index_cache_bytes: store.index_cache_bytes(),
+            compacted_revision: shared.reader.compacted_revision(),
+            since_turn: turn_at.map(|at| at.elapsed()),
+        };
+        let (verdict, valid_for) = rule.judge(usage, member);
+        shared.resources.set_memory(verdict);
+        tokio::time::sleep(valid_for).await;
     }
 }
 

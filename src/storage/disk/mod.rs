@@ -4,7 +4,7 @@
 
 mod exchange;
 mod gradual;
-mod shortage;
+mod space_wait;
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use super::linux;
 pub(crate) use exchange::Exchanger;
 pub use gradual::{GradualWriter, Unflushed, remove_gradually};
-pub(crate) use shortage::{Reservation, SpaceWait, is_full, is_space_awaited};
+pub(crate) use space_wait::{Reservation, SpaceWait, is_full, is_space_awaited};
 
 /// Disk space that snapshots leave free for the log.
 const HEADROOM_BYTES: u64 = 8 << 20;
@@ -40,7 +40,7 @@ pub fn create_dir_durably(path: &Path) -> io::Result<()> {
 
 /// Syncs a directory, which makes its entries durable.
 pub fn sync_dir(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all().map_err(shortage::without_retry)
+    File::open(path)?.sync_all().map_err(space_wait::without_retry)
 }
 
 /// The directory that holds `path`.
@@ -156,9 +156,7 @@ pub struct Space {
 impl Space {
     /// Returns `limits.min_free_disk`. The default is capped at a fraction of the disk, so that small volumes accept writes.
     pub fn min_free(self, configured: Option<u64>) -> u64 {
-        const DEFAULT: u64 = 256 << 20;
-        const SHARE: u64 = 8;
-        configured.unwrap_or_else(|| DEFAULT.min(self.total / SHARE))
+        configured.unwrap_or_else(|| crate::resources::disk::default_min_free(self.total))
     }
 }
 

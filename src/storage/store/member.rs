@@ -4,7 +4,7 @@ use super::{KvStore, MemoryStore, StoreError};
 
 /// The situation of a member that needs disk space.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Shortage {
+pub(crate) struct SpaceNeed {
     /// The size of the keys and their history.
     pub(crate) live_bytes: u64,
     /// Whether the log outlasts a disk that is completely full for a moment.
@@ -41,7 +41,7 @@ pub(crate) trait MemberStore: KvStore {
     /// Returns the disk space of deleted records to the file system. This can take long.
     ///
     /// After an error that [lacks space](StoreError::is_disk_full), the store works as before. Each other error is fatal.
-    fn reclaim_space(&self, _shortage: Shortage) -> Result<(), StoreError> {
+    fn reclaim_space(&self, _need: SpaceNeed) -> Result<(), StoreError> {
         Ok(())
     }
 }

@@ -26,7 +26,7 @@ mod conformance;
 use std::{ops::Bound, ops::ControlFlow, sync::Arc};
 
 pub(crate) use files::{adopt, discard_at_next_open, has_failed_read, remove_other_engines, stored_backend};
-pub(crate) use member::{MemberStore, Shortage};
+pub(crate) use member::{MemberStore, SpaceNeed};
 pub use memory::MemoryStore;
 pub(crate) use monitored::Monitored;
 pub(crate) use open::open_unchecked;

@@ -32,7 +32,7 @@ use self::space::{Compactions, Sizes, require_writable};
 use self::sweeper::{FEW_TOMBSTONES, Sweeper, passed_tombstones};
 use super::files::{StoreDir, io_error};
 use super::tagged::{lower_bound, set_tagged, tagged, upper_bound};
-use super::{KeyRange, KvStore, MemberStore, Op, Order, RowKeys, Shortage, StoreError, Table, Visitor, WriteBatch, check_keys};
+use super::{KeyRange, KvStore, MemberStore, Op, Order, RowKeys, SpaceNeed, StoreError, Table, Visitor, WriteBatch, check_keys};
 use crate::storage::disk::SpaceWait;
 
 /// With the [`RangeCache`] of the smallest member, the caches have 64 MiB.
@@ -477,8 +477,8 @@ impl MemberStore for RocksDbStore {
         self.pause_or_resume_compactions();
     }
 
-    fn reclaim_space(&self, shortage: Shortage) -> Result<(), StoreError> {
-        self.compact_deletions(shortage)
+    fn reclaim_space(&self, need: SpaceNeed) -> Result<(), StoreError> {
+        self.compact_deletions(need)
     }
 }
 

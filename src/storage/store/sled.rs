@@ -40,7 +40,9 @@ use self::escape::{escape, unescape};
 use self::write::Writer;
 use super::files::{CleanClose, StoreDir, io_error, require_space, sync_dir};
 use super::tagged::{lower_bound, tagged, upper_bound};
-use super::{ATOMIC_SCAN_RECORDS, KeyRange, KvStore, MemberStore, Op, Order, Shortage, StoreError, Table, Visitor, WriteBatch, check_keys};
+use super::{
+    ATOMIC_SCAN_RECORDS, KeyRange, KvStore, MemberStore, Op, Order, SpaceNeed, StoreError, Table, Visitor, WriteBatch, check_keys,
+};
 use crate::storage::disk::{self, SpaceWait};
 use crate::storage::engines;
 use crate::telemetry::Progress;
@@ -464,8 +466,8 @@ impl MemberStore for SledStore {
         engine.space.set_enabled(true);
     }
 
-    fn reclaim_space(&self, shortage: Shortage) -> Result<(), StoreError> {
-        self.shrink(shortage.live_bytes)
+    fn reclaim_space(&self, need: SpaceNeed) -> Result<(), StoreError> {
+        self.shrink(need.live_bytes)
     }
 }
 

@@ -1,6 +1,6 @@
 //! The `LeaseKeepAlive` stream: one response per request. The renewal of one lease does not delay that of another.
 
-mod backlog;
+mod pending;
 
 use std::pin::pin;
 
@@ -9,7 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use tokio::time::{Instant, sleep_until};
 
-use self::backlog::{Backlog, Completed};
+use self::pending::{Completed, PendingRenewals};
 use crate::api::etcd::header::signed;
 use crate::api::etcd::message::Stream;
 use crate::api::etcd::proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
@@ -43,7 +43,7 @@ struct Session {
     requests: Stream<LeaseKeepAliveRequest>,
     /// Final status of `requests`. It is reported after all responses.
     end: Option<Result<(), Status>>,
-    backlog: Backlog<Result<Renewal, Status>>,
+    backlog: PendingRenewals<Result<Renewal, Status>>,
     attempts: FuturesUnordered<BoxFuture<'static, Attempt>>,
     /// The end of the last attempt that has renewed a lease.
     renewed_at: Option<Instant>,
@@ -55,7 +55,7 @@ impl Handlers {
             handlers: self.clone(),
             requests,
             end: None,
-            backlog: Backlog::new(),
+            backlog: PendingRenewals::new(),
             attempts: FuturesUnordered::new(),
             renewed_at: None,
         };
@@ -102,7 +102,7 @@ impl Session {
                     return end.map(|()| None);
                 }
                 // Free the buffers.
-                self.backlog = Backlog::new();
+                self.backlog = PendingRenewals::new();
             }
             while self.attempts.len() < MAX_RENEWALS
                 && let Some(id) = self.backlog.start()

@@ -24,7 +24,6 @@ pub use self::acquire::{Claim, Tenure};
 pub use self::fence::Fence;
 pub use self::list::LockPage;
 use super::context::{Caller, Consistency, Context, IdempotencyKey, WriteResult, Written};
-use super::error::Cause;
 use super::error::{FailedRequest, RequestError};
 use super::request::Request;
 use super::{Api, CommandError, GetResult, Stages, Unavailable, Watch};
@@ -303,7 +302,7 @@ impl Lock {
 }
 
 fn is_transient(failed: &FailedRequest) -> bool {
-    failed.rejection.cause() != Some(Cause::FailedRead)
+    !failed.rejection.is_failed_read()
         && matches!(
             failed.rejection,
             RequestError::Unavailable(Unavailable::NoLeader | Unavailable::Timeout(_) | Unavailable::NotReady(_)) | RequestError::QueueFull

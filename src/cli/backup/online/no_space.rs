@@ -8,7 +8,7 @@ use super::plan::OldKeys;
 use crate::cli::CliError;
 use crate::cli::client::Session;
 use crate::cli::client::args::prefix_flag;
-use crate::cli::import::space::Shortage;
+use crate::cli::import::space::Shortfall;
 use crate::cli::io::output::argument;
 
 pub(super) const NOTHING_WRITTEN: &str = "Nothing was written";
@@ -22,7 +22,7 @@ fn keep_history(session: &Session, revision: u64) -> String {
     )
 }
 
-fn make_space(shortage: &Shortage, args: &OnlineArgs, revision: u64) -> String {
+fn make_space(shortage: &Shortfall, args: &OnlineArgs, revision: u64) -> String {
     format!(
         "To make space for the restore, {}, then {}",
         shortage.remedy,
@@ -30,7 +30,7 @@ fn make_space(shortage: &Shortage, args: &OnlineArgs, revision: u64) -> String {
     )
 }
 
-pub(in crate::cli) fn for_key(session: &Session, args: &OnlineArgs, revision: u64, shortage: &Shortage) -> CliError {
+pub(in crate::cli) fn for_key(session: &Session, args: &OnlineArgs, revision: u64, shortage: &Shortfall) -> CliError {
     CliError::Failed(format!(
         "{}. {NOTHING_WRITTEN}. {}. {}",
         shortage.cause,
@@ -40,7 +40,7 @@ pub(in crate::cli) fn for_key(session: &Session, args: &OnlineArgs, revision: u6
 }
 
 /// `so_far` is a sentence about the earlier writes.
-pub(super) fn for_prefix(cluster: &Cluster<'_>, old: &OldKeys, shortage: &Shortage, so_far: &str) -> CliError {
+pub(super) fn for_prefix(cluster: &Cluster<'_>, old: &OldKeys, shortage: &Shortfall, so_far: &str) -> CliError {
     let mut sentences = vec![
         shortage.cause.clone(),
         so_far.to_owned(),

@@ -10,7 +10,7 @@ use super::summary::Summary;
 use crate::cli::CliError;
 use crate::cli::client::args::{prefix_flag, warn_of_wildcard};
 use crate::cli::import::batch::{BatchWriter, KeyResult};
-use crate::cli::import::space::{Shortage, Space};
+use crate::cli::import::space::{Shortfall, Space};
 use crate::cli::io::output::{argument, warn};
 use crate::cli::keys::undo;
 use crate::client::Range;
@@ -125,7 +125,7 @@ fn write(cluster: &Cluster<'_>, plan: &mut Plan<'_>) -> Result<(), CliError> {
             argument(&failure.first.key),
             plan.summary.so_far()
         );
-        if let Some(shortage) = Shortage::of_error(&cluster.session, &failure.error) {
+        if let Some(shortage) = Shortfall::of_error(&cluster.session, &failure.error) {
             return Err(no_space::for_prefix(cluster, plan.old, &shortage, &format!("The {stopped}")));
         }
         let error = CliError::from(failure.error);

@@ -1,4 +1,5 @@
-//! One verdict on the health of a member. It decides readiness, the end of watches, the resignation of a leader and the diagnosis.
+//! One verdict on the health of a member. It decides the end of watches, the resignation of a leader and the diagnosis, and is one
+//! input of readiness.
 //!
 //! Each member measures its waits for the CPU, the disk and the store ([`meter`]), and reports them with heartbeats ([`report`]). The leader
 //! also measures its wait for each peer. If the report of that peer does not explain the wait, the link is the cause.

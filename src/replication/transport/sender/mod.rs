@@ -5,21 +5,21 @@
 //!
 //! *Invariants*
 //! - Appends are in flight on only one connection, so they arrive in order.
-//! - A message leaves the [`Backlog`] once (rule 17). Only Raft repeats it, after the report of a loss.
+//! - A message leaves the [`Outbox`] once (rule 17). Only Raft repeats it, after the report of a loss.
 //! - While a batch is in flight or the peer is down, a timer is set.
 //! - While the peer is down, empty batches probe it. A follower can piggyback all its messages indefinitely, so without probes neither side
 //!   would detect the failure or recovery of this direction.
 
-mod backlog;
 mod mode;
+mod outbox;
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::TransportLimits;
-pub(crate) use backlog::{Backlog, Batch, Pushed, StreamKind};
 use mode::Mode;
 pub(crate) use mode::{Moment, Route, Turn};
+pub(crate) use outbox::{Batch, Outbox, Pushed, StreamKind};
 
 const FIRST_BACKOFF: Duration = Duration::from_millis(50);
 const MAX_BACKOFF: Duration = Duration::from_millis(500);
@@ -102,7 +102,7 @@ pub(crate) enum Effect {
     ConnectionRefused,
     /// Report a loss to Raft, which then repeats all appends in flight.
     Unreachable,
-    /// Report it unless the append stream [is busy](Backlog::is_busy). Only that stream knows whether its appends are lost.
+    /// Report it unless the append stream [is busy](Outbox::is_busy). Only that stream knows whether its appends are lost.
     UnreachableUnlessAppending,
 }
 
@@ -112,7 +112,7 @@ pub(crate) enum Next {
     Batch(Batch),
     /// Start an empty batch.
     Probe,
-    /// Wait for an event, a message in the empty backlog, or this time.
+    /// Wait for an event, a message in the empty outbox, or this time.
     Wait(Option<Duration>),
 }
 
@@ -183,28 +183,28 @@ impl Sender {
     // ---- sending
 
     /// Returns the next action. With `can_ride`, a response to the peer waits for a batch to piggyback.
-    pub(crate) fn poll(&mut self, backlog: &mut Backlog, can_ride: bool, moment: Moment) -> Next {
-        self.maybe_replace_duplex(backlog, moment);
-        backlog.has_single_requests = !self.mode.is_tested();
-        if let Some(size) = self.next_batch_size(backlog, can_ride, moment.now)
-            && let Some(batch) = backlog.take(size)
+    pub(crate) fn poll(&mut self, outbox: &mut Outbox, can_ride: bool, moment: Moment) -> Next {
+        self.maybe_replace_duplex(outbox, moment);
+        outbox.has_single_requests = !self.mode.is_tested();
+        if let Some(size) = self.next_batch_size(outbox, can_ride, moment.now)
+            && let Some(batch) = outbox.take(size)
         {
             return Next::Batch(batch);
         }
-        backlog.note_in_flight(self.in_flight.front().map(|oldest| oldest.at));
+        outbox.note_in_flight(self.in_flight.front().map(|oldest| oldest.at));
         // A batch in flight makes a probe unnecessary.
         if !self.in_flight.is_empty() {
             return Next::Wait(Some(self.check_at));
         }
-        match backlog.next_probe(moment.now) {
+        match outbox.next_probe(moment.now) {
             Some(at) if at <= moment.now => Next::Probe,
             probe_at => Next::Wait(probe_at),
         }
     }
 
     /// Records that the batch of the last poll is sent in a request, with a body of size `bytes`.
-    pub(crate) fn start(&mut self, bytes: usize, backlog: &mut Backlog, moment: Moment) -> Started {
-        backlog.wants_probe = false;
+    pub(crate) fn start(&mut self, bytes: usize, outbox: &mut Outbox, moment: Moment) -> Started {
+        outbox.wants_probe = false;
         self.last_number += 1;
         let started = Started {
             number: self.last_number,
@@ -218,7 +218,7 @@ impl Sender {
     }
 
     /// Returns the maximum size of the next batch, or `None` if it must wait for a result or a handshake.
-    fn next_batch_size(&self, backlog: &Backlog, can_ride: bool, now: Duration) -> Option<usize> {
+    fn next_batch_size(&self, outbox: &Outbox, can_ride: bool, now: Duration) -> Option<usize> {
         let is_duplex = matches!(self.mode, Mode::Duplex { .. });
         match self.kind {
             StreamKind::Control => {
@@ -249,7 +249,7 @@ impl Sender {
             }
             StreamKind::Append => {
                 // Each request can use another connection, so only one is in flight. It carries the entire window.
-                if !self.in_flight.is_empty() || self.awaits_duplex(backlog, now) {
+                if !self.in_flight.is_empty() || self.awaits_duplex(outbox, now) {
                     return None;
                 }
                 Some(self.limits.window_bytes)
@@ -258,14 +258,14 @@ impl Sender {
     }
 
     /// Whether appends wait for the next duplex request. A single request reports no progress, so a large one needs a long timeout.
-    fn awaits_duplex(&self, backlog: &Backlog, now: Duration) -> bool {
+    fn awaits_duplex(&self, outbox: &Outbox, now: Duration) -> bool {
         // A link that has just carried a large batch continues during the routine replacement of its request.
         let is_proven = self.large_batch_at.is_some_and(|at| now < at + self.limits.control_timeout);
-        self.mode.is_tested() && backlog.bytes() > SMALL_BATCH_BYTES && !is_proven
+        self.mode.is_tested() && outbox.bytes() > SMALL_BATCH_BYTES && !is_proven
     }
 
     /// Closes an outdated request after its last result, and begins the next one if messages need it.
-    fn maybe_replace_duplex(&mut self, backlog: &Backlog, moment: Moment) {
+    fn maybe_replace_duplex(&mut self, outbox: &Outbox, moment: Moment) {
         if self.mode.is_outdated(moment) {
             if !self.in_flight.iter().any(|batch| batch.is_duplex) {
                 self.mode = self.mode.closed();
@@ -275,8 +275,8 @@ impl Sender {
             }
         }
         if let Mode::Closed { settled_at } = self.mode
-            && !backlog.is_down()
-            && backlog.bytes() > 0
+            && !outbox.is_down()
+            && outbox.bytes() > 0
         {
             self.open_duplex(Mode::Reopening { began: moment, settled_at });
         }
@@ -291,7 +291,7 @@ impl Sender {
 
     // ---- results
 
-    pub(crate) fn step(&mut self, event: Event, backlog: &mut Backlog, moment: Moment) {
+    pub(crate) fn step(&mut self, event: Event, outbox: &mut Outbox, moment: Moment) {
         let now = moment.now;
         match event {
             Event::DuplexOpened => self.mode = self.mode.opened(now),
@@ -299,7 +299,7 @@ impl Sender {
                 self.mode = self.mode.ended(now);
                 self.effects.push_back(Effect::CloseDuplex);
                 if let Some(&lost) = self.in_flight.iter().find(|batch| batch.is_duplex) {
-                    self.handle_outcome(lost, BatchResult::Failed(reason), backlog, moment);
+                    self.handle_outcome(lost, BatchResult::Failed(reason), outbox, moment);
                 }
             }
             Event::Progress => {
@@ -313,47 +313,47 @@ impl Sender {
                     self.silence = None;
                 }
                 if let Some(batch) = position.and_then(|position| self.in_flight.remove(position)) {
-                    self.handle_outcome(batch, outcome, backlog, moment);
+                    self.handle_outcome(batch, outcome, outbox, moment);
                 }
             }
-            Event::Timer(link) => self.check_progress(link, backlog, moment),
+            Event::Timer(link) => self.check_progress(link, outbox, moment),
             Event::UntriedAddress => {
                 self.backoffs = self.backoffs.saturating_sub(1);
-                backlog.go_down(now, now);
+                outbox.go_down(now, now);
             }
         }
     }
 
-    fn handle_outcome(&mut self, batch: Started, outcome: BatchResult, backlog: &mut Backlog, moment: Moment) {
+    fn handle_outcome(&mut self, batch: Started, outcome: BatchResult, outbox: &mut Outbox, moment: Moment) {
         let now = moment.now;
         match outcome {
-            BatchResult::Queued => return self.handle_delivery(batch, backlog, moment),
+            BatchResult::Queued => return self.handle_delivery(batch, outbox, moment),
             // A busy peer is reachable.
-            BatchResult::Busy => self.come_up(backlog, now),
+            BatchResult::Busy => self.come_up(outbox, now),
             BatchResult::Refused { code, detail } => {
                 self.abort();
-                backlog.go_down(now, now + MAX_BACKOFF);
+                outbox.go_down(now, now + MAX_BACKOFF);
                 self.effects.push_back(Effect::Refused { code, detail });
             }
             BatchResult::PortClosed(reason) => {
-                self.fail(batch.turn, reason, now, backlog, moment);
+                self.fail(batch.turn, reason, now, outbox, moment);
                 self.mode = self.mode.port_closed(now);
                 // A port that has been closed for longer is no sign of a crash.
-                if backlog.fails_for(now).is_some_and(|outage| outage < self.limits.control_timeout) {
+                if outbox.fails_for(now).is_some_and(|outage| outage < self.limits.control_timeout) {
                     self.effects.push_back(Effect::ConnectionRefused);
                 }
             }
-            BatchResult::Failed(reason) => self.fail(batch.turn, reason, now, backlog, moment),
+            BatchResult::Failed(reason) => self.fail(batch.turn, reason, now, outbox, moment),
         }
-        self.report_loss(backlog);
+        self.report_loss(outbox);
     }
 
-    fn handle_delivery(&mut self, batch: Started, backlog: &mut Backlog, moment: Moment) {
+    fn handle_delivery(&mut self, batch: Started, outbox: &mut Outbox, moment: Moment) {
         if batch.bytes >= SMALL_BATCH_BYTES {
             self.large_batch_at = Some(moment.now);
         }
         self.backoffs = 0;
-        self.come_up(backlog, moment.now);
+        self.come_up(outbox, moment.now);
         if let Mode::Single { test_at } = self.mode
             && moment.now >= test_at
         {
@@ -365,20 +365,20 @@ impl Sender {
         }
     }
 
-    fn come_up(&mut self, backlog: &mut Backlog, now: Duration) {
-        if let Some(was_down) = backlog.come_up(now) {
+    fn come_up(&mut self, outbox: &mut Outbox, now: Duration) {
+        if let Some(was_down) = outbox.come_up(now) {
             self.effects.push_back(Effect::CameUp { was_down });
         }
     }
 
     /// Handles a request that has been failing `since`. The first failure may be transient, so the address is retried once. The other
     /// addresses are then tried immediately, and the cycle repeats after a backoff.
-    fn fail(&mut self, turn: Turn, reason: String, since: Duration, backlog: &mut Backlog, moment: Moment) {
+    fn fail(&mut self, turn: Turn, reason: String, since: Duration, outbox: &mut Outbox, moment: Moment) {
         self.abort();
-        let leave = if backlog.is_down() { Some(turn) } else { None };
+        let leave = if outbox.is_down() { Some(turn) } else { None };
         let backoff = FIRST_BACKOFF.saturating_mul(2_u32.saturating_pow(self.backoffs)).min(MAX_BACKOFF);
         self.backoffs = self.backoffs.saturating_add(1);
-        backlog.go_down(since, moment.now + backoff);
+        outbox.go_down(since, moment.now + backoff);
         self.effects.push_back(Effect::Failed { reason, leave });
     }
 
@@ -390,8 +390,8 @@ impl Sender {
         self.effects.push_back(Effect::Abort);
     }
 
-    fn report_loss(&mut self, backlog: &mut Backlog) {
-        backlog.failures += 1;
+    fn report_loss(&mut self, outbox: &mut Outbox) {
+        outbox.failures += 1;
         self.effects.push_back(match self.kind {
             StreamKind::Append => Effect::Unreachable,
             StreamKind::Control => Effect::UnreachableUnlessAppending,
@@ -400,7 +400,7 @@ impl Sender {
 
     // ---- timeouts
 
-    fn check_progress(&mut self, link: LinkFacts, backlog: &mut Backlog, moment: Moment) {
+    fn check_progress(&mut self, link: LinkFacts, outbox: &mut Outbox, moment: Moment) {
         let Some(&oldest) = self.in_flight.front() else { return };
         let interval = self.limits.control_timeout / CHECKS_PER_TIMEOUT;
         self.check_at = moment.now + interval;
@@ -417,8 +417,8 @@ impl Sender {
         let allowed = self.allowed_silence(oldest, silence, link);
         if silence.lasted > allowed {
             self.effects.push_back(Effect::TimedOut);
-            self.fail(oldest.turn, format!("no response within {allowed:.1?}"), oldest.at, backlog, moment);
-            self.report_loss(backlog);
+            self.fail(oldest.turn, format!("no response within {allowed:.1?}"), oldest.at, outbox, moment);
+            self.report_loss(outbox);
         }
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use raft::eraftpb::{Entry, Message, MessageType};
 
-use super::{Backlog, Batch, BatchResult, Effect, Event, LinkFacts, MAX_BACKOFF, Mode, Moment, Next, Pushed, Route, Sender, StreamKind};
+use super::{Batch, BatchResult, Effect, Event, LinkFacts, MAX_BACKOFF, Mode, Moment, Next, Outbox, Pushed, Route, Sender, StreamKind};
 use super::{MAX_IN_FLIGHT, MAX_SINGLE_IN_FLIGHT, TransportLimits, longest_transfer};
 use crate::testing::random::Random;
 
@@ -32,7 +32,7 @@ struct Run {
     seed: u64,
     random: Random,
     sender: Sender,
-    backlog: Backlog,
+    outbox: Outbox,
     now: Duration,
     route: Route,
     timer: Option<Duration>,
@@ -44,7 +44,7 @@ struct Run {
     duplex: Option<(u64, Duration)>,
     /// The connection of each batch without a result.
     in_flight: BTreeMap<u64, u64>,
-    /// Each message has the next index. These are the messages that the backlog has accepted.
+    /// Each message has the next index. These are the messages that the outbox has accepted.
     accepted: Vec<u64>,
     sent: Vec<u64>,
     arrived: Vec<u64>,
@@ -67,7 +67,7 @@ impl Run {
             seed,
             random: Random(seed),
             sender: Sender::new(kind, &limits),
-            backlog: Backlog::new(kind, &limits),
+            outbox: Outbox::new(kind, &limits),
             now: Duration::ZERO,
             route: Route::default(),
             timer: None,
@@ -121,7 +121,7 @@ impl Run {
             match self.random.below(50) {
                 0 => self.route.known_boot += 1,
                 1 => self.now += 5 * SECOND,
-                2 => self.backlog.wants_probe = true,
+                2 => self.outbox.wants_probe = true,
                 _ => {}
             }
             let gaps_ms = [0, 0, 0, 5, 50, 2_000];
@@ -140,7 +140,7 @@ impl Run {
             message.set_msg_type(MessageType::MsgAppend);
             message.entries.push(Entry::default());
         }
-        let pushed = self.backlog.push(message, bytes, false, || self.now);
+        let pushed = self.outbox.push(message, bytes, false, || self.now);
         if matches!(pushed, Pushed::First | Pushed::Behind) {
             self.accepted.push(index);
             self.owed.insert(index);
@@ -185,7 +185,7 @@ impl Run {
             self.in_flight.remove(number);
         }
         let moment = self.moment();
-        self.sender.step(event, &mut self.backlog, moment);
+        self.sender.step(event, &mut self.outbox, moment);
         self.run_effects();
         self.poll();
     }
@@ -193,7 +193,7 @@ impl Run {
     fn poll(&mut self) {
         self.timer = loop {
             let moment = self.moment();
-            let next = self.sender.poll(&mut self.backlog, false, moment);
+            let next = self.sender.poll(&mut self.outbox, false, moment);
             self.run_effects();
             match next {
                 Next::Batch(batch) => self.start(batch),
@@ -201,7 +201,7 @@ impl Run {
                 Next::Wait(timer) => break timer,
             }
         };
-        let is_waiting = !self.in_flight.is_empty() || self.backlog.is_down();
+        let is_waiting = !self.in_flight.is_empty() || self.outbox.is_down();
         assert!(!is_waiting || self.timer.is_some(), "seed {}: a wait without a timer", self.seed);
         self.modes.insert(match self.sender.mode {
             Mode::Single { .. } => "single",
@@ -259,7 +259,7 @@ impl Run {
 
     fn start(&mut self, batch: Batch) {
         let moment = self.moment();
-        let started = self.sender.start(batch.bytes, &mut self.backlog, moment);
+        let started = self.sender.start(batch.bytes, &mut self.outbox, moment);
         let number = started.number;
         let indexes: Vec<u64> = batch.messages.iter().map(|(message, _)| message.index).collect();
         self.sent.extend(&indexes);
@@ -317,7 +317,7 @@ impl Run {
     fn settle(&mut self) {
         self.network = Network::Healthy;
         self.pass(300 * SECOND);
-        assert!(!self.backlog.is_down() && !self.backlog.is_busy(), "seed {}", self.seed);
+        assert!(!self.outbox.is_down() && !self.outbox.is_busy(), "seed {}", self.seed);
         assert!(self.owed.is_empty(), "seed {}: lost without a report: {:?}", self.seed, self.owed);
     }
 }
@@ -383,15 +383,12 @@ fn each_silence_ends_in_a_timeout_and_probes_end_the_outage() {
         run.pass(limits.control_timeout - 100 * MS);
         assert_eq!(run.timeouts, earlier, "seed {seed}");
         run.pass(allowed - limits.control_timeout + 300 * MS);
-        assert!(
-            run.timeouts > earlier && run.backlog.is_down() && run.owed.is_empty(),
-            "seed {seed}"
-        );
+        assert!(run.timeouts > earlier && run.outbox.is_down() && run.owed.is_empty(), "seed {seed}");
 
         run.pass(SECOND * seed as u32);
         run.network = Network::Healthy;
         run.pass(limits.append_timeout + MAX_BACKOFF + SECOND);
-        assert!(!run.backlog.is_down(), "seed {seed}");
+        assert!(!run.outbox.is_down(), "seed {seed}");
     }
 }
 
@@ -405,7 +402,7 @@ fn batches_wait_for_a_result_only_at_the_limit() {
         }
         (0..MAX_IN_FLIGHT + 10).for_each(|_| run.push(1));
         assert_eq!(run.in_flight.len(), MAX_IN_FLIGHT);
-        assert_eq!(run.backlog.messages(), 10);
+        assert_eq!(run.outbox.messages(), 10);
     }
 }
 
@@ -421,8 +418,8 @@ fn control_messages_pass_an_outdated_duplex_request_up_to_a_limit() {
     (0..10).for_each(|_| run.push(100));
     assert_eq!(run.in_flight.len(), 10 + MAX_SINGLE_IN_FLIGHT);
     let moment = run.moment();
-    while run.sender.next_batch_size(&run.backlog, true, run.now).is_some() {
-        run.sender.start(100, &mut run.backlog, moment);
+    while run.sender.next_batch_size(&run.outbox, true, run.now).is_some() {
+        run.sender.start(100, &mut run.outbox, moment);
         assert!(run.sender.in_flight.len() < 20, "a waiting response lifts the limit");
     }
 }
@@ -431,20 +428,20 @@ fn control_messages_pass_an_outdated_duplex_request_up_to_a_limit() {
 fn backoff_doubles_and_an_untried_address_needs_none() {
     let limits = TransportLimits::default();
     let mut sender = Sender::new(StreamKind::Control, &limits);
-    let mut backlog = Backlog::new(StreamKind::Control, &limits);
+    let mut outbox = Outbox::new(StreamKind::Control, &limits);
     let mut moment = Moment {
         now: Duration::ZERO,
         route: Route::default(),
     };
     for (is_untried, backoff_ms) in [(false, 50), (true, 0), (false, 100), (false, 200), (false, 400), (false, 500)] {
-        let number = sender.start(0, &mut backlog, moment).number;
+        let number = sender.start(0, &mut outbox, moment).number;
         let outcome = BatchResult::Failed(String::new());
-        sender.step(Event::Result { number, outcome }, &mut backlog, moment);
+        sender.step(Event::Result { number, outcome }, &mut outbox, moment);
         if is_untried {
-            sender.step(Event::UntriedAddress, &mut backlog, moment);
+            sender.step(Event::UntriedAddress, &mut outbox, moment);
         }
         moment.now += MS * backoff_ms;
-        assert_eq!(backlog.next_probe(moment.now), Some(moment.now));
+        assert_eq!(outbox.next_probe(moment.now), Some(moment.now));
     }
 }
 

@@ -15,7 +15,7 @@ use rocksdb::{DB, DEFAULT_COLUMN_FAMILY_NAME, Options};
 use super::{RocksDbStore, failed, flush_memtables, open_db, options};
 use crate::storage::disk::{self, Space};
 use crate::storage::store::files::io_error;
-use crate::storage::store::{Shortage, StoreError};
+use crate::storage::store::{SpaceNeed, StoreError};
 
 const MIN_FILE_BYTES: u64 = 1 << 20;
 const MAX_FILE_BYTES: u64 = 16 << 20;
@@ -111,10 +111,10 @@ impl RocksDbStore {
     }
 
     /// Moves all tombstones to the records that they delete.
-    pub(super) fn compact_deletions(&self, shortage: Shortage) -> Result<(), StoreError> {
+    pub(super) fn compact_deletions(&self, need: SpaceNeed) -> Result<(), StoreError> {
         self.flush_if_it_fits()?;
-        if !shortage.can_log_wait {
-            let output_bytes = self.next_compaction_bytes().min(2 * shortage.live_bytes + self.sizes.file_bytes);
+        if !need.can_log_wait {
+            let output_bytes = self.next_compaction_bytes().min(2 * need.live_bytes + self.sizes.file_bytes);
             require_writable("compacting", self.files.root(), output_bytes + BYTES_FOR_LOG)?;
         }
         if self.has_failed_in_background() {

@@ -13,6 +13,17 @@ const SMALL_FRACTION: u64 = 16;
 pub(crate) const SMALL_READ_BYTES: u64 = 2 << 20;
 /// The parts of the free memory. Small commands get a quarter of them, because no number of threads bounds these commands.
 const PARTS: u64 = 1 << 18;
+/// The memory of a deleted key during apply, without its five copies.
+pub(crate) const DELETED_KEY_BYTES: u64 = 700;
+/// The part that stays until the compaction.
+pub(crate) const TOMBSTONE_BYTES: u64 = 100;
+/// Locks and leases need deletions up to this size, so these never wait, and are rejected last.
+pub(crate) const SMALL_DELETION_BYTES: u64 = 32 * DELETED_KEY_BYTES;
+
+/// Estimates the memory of a deletion, which needs all its keys at once.
+pub(crate) fn deletion_bytes(keys: u64, mean_length: u64) -> u64 {
+    keys * (DELETED_KEY_BYTES + 5 * mean_length)
+}
 
 pub(crate) struct Turns {
     /// The result of the last measurement, or `u64::MAX` if this member rejects nothing.
@@ -23,16 +34,18 @@ pub(crate) struct Turns {
     small_commands: Arc<Semaphore>,
 }
 
-impl Turns {
-    pub(crate) fn new() -> Arc<Turns> {
-        Arc::new(Turns {
+impl Default for Turns {
+    fn default() -> Turns {
+        Turns {
             free_bytes: Arc::new(AtomicU64::new(u64::MAX)),
             turn: Arc::new(Semaphore::new(1)),
             next_read: Mutex::new(()),
             small_commands: Arc::new(Semaphore::new(PARTS as usize / 4)),
-        })
+        }
     }
+}
 
+impl Turns {
     /// Returns the memory of a read with the turn, or of each of `threads` reads without it. Their sum fits into the free memory,
     /// unless that has less than [`SMALL_READ_BYTES`] for each thread.
     pub(crate) fn read_bytes(&self, has_turn: bool, threads: usize) -> u64 {
@@ -87,7 +100,7 @@ mod tests {
 
     #[test]
     fn deletion_waits_for_two_reads_at_most_and_starves_none() {
-        let turns = Turns::new();
+        let turns = Turns::default();
         let mut turn = turns.wait(true).now_or_never().unwrap();
         let kinds = [true, true, true, false, false];
         let mut waiting = Vec::from_iter(kinds.into_iter().enumerate().map(|(n, is_read)| (n, Box::pin(turns.wait(is_read)))));
@@ -106,7 +119,7 @@ mod tests {
 
     #[test]
     fn cancelled_wait_blocks_no_request() {
-        let turns = Turns::new();
+        let turns = Turns::default();
         let turn = turns.wait(false).now_or_never().unwrap();
         assert!(turns.wait(true).now_or_never().is_none() && turns.is_taken());
         drop(turn);
@@ -116,7 +129,7 @@ mod tests {
 
     #[test]
     fn small_commands_are_concurrent_until_their_sum_is_large() {
-        let (turns, free_bytes) = (Turns::new(), 1 << 30);
+        let (turns, free_bytes) = (Turns::default(), 1 << 30);
         let _turn = turns.wait(true).now_or_never().unwrap();
         assert!(turns.try_small_command(free_bytes / 16, free_bytes).is_none());
         assert!(turns.try_small_command(1, 0).is_none());
@@ -131,7 +144,7 @@ mod tests {
 
     #[test]
     fn share_of_a_small_command_does_not_cover_its_growth() {
-        let (turns, free_bytes) = (Turns::new(), 1 << 30);
+        let (turns, free_bytes) = (Turns::default(), 1 << 30);
         let share = turns.try_small_command(1 << 20, free_bytes).unwrap();
         assert!(turns.covers(&share, 1 << 20, free_bytes / 4 * 3));
         assert!(!turns.covers(&share, 1 << 20, free_bytes / 3) && !turns.covers(&share, 3 << 20, free_bytes));

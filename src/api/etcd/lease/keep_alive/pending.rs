@@ -22,7 +22,7 @@ pub(super) struct Completed<T> {
 
 /// Requests are identified by their position in the stream.
 #[derive(Debug)]
-pub(super) struct Backlog<T> {
+pub(super) struct PendingRenewals<T> {
     received: usize,
     responded: usize,
     /// The position after the latest request that has a response.
@@ -35,9 +35,9 @@ pub(super) struct Backlog<T> {
     completed: BTreeMap<usize, Completed<T>>,
 }
 
-impl<T: Clone> Backlog<T> {
-    pub(super) fn new() -> Backlog<T> {
-        Backlog {
+impl<T: Clone> PendingRenewals<T> {
+    pub(super) fn new() -> PendingRenewals<T> {
+        PendingRenewals {
             received: 0,
             responded: 0,
             next_in_order: 0,
@@ -102,12 +102,12 @@ impl<T: Clone> Backlog<T> {
 mod tests {
     use super::*;
 
-    fn started(backlog: &mut Backlog<i64>, leases: &[i64]) -> Vec<i64> {
+    fn started(backlog: &mut PendingRenewals<i64>, leases: &[i64]) -> Vec<i64> {
         leases.iter().for_each(|&lease| backlog.add(lease));
         std::iter::from_fn(|| backlog.start()).collect()
     }
 
-    fn responses(backlog: &mut Backlog<i64>, renewed: &[i64], at: Instant) -> Vec<i64> {
+    fn responses(backlog: &mut PendingRenewals<i64>, renewed: &[i64], at: Instant) -> Vec<i64> {
         for &lease in renewed {
             backlog.complete(lease, &Completed { result: lease, at });
         }
@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn requests_share_a_later_renewal_of_their_lease_and_keep_their_order() {
-        let (mut backlog, now) = (Backlog::new(), Instant::now());
+        let (mut backlog, now) = (PendingRenewals::new(), Instant::now());
         assert_eq!(started(&mut backlog, &[1, 2, 1]), [1, 2]);
         assert!(started(&mut backlog, &[1, 1]).is_empty());
         assert!(responses(&mut backlog, &[2], now).is_empty());
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn slow_renewal_does_not_block_other_leases() {
-        let (mut backlog, now) = (Backlog::new(), Instant::now());
+        let (mut backlog, now) = (PendingRenewals::new(), Instant::now());
         started(&mut backlog, &[1, 2]);
         assert!(responses(&mut backlog, &[2], now).is_empty());
         let later = backlog.overtakes_at().unwrap();

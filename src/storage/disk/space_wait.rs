@@ -10,10 +10,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::resources::disk::MAX_WAIT;
 use crate::storage::linux;
 
-/// The wait ends before the watchdog reports a hung thread, so that the error names the cause.
-const MAX_WAIT: Duration = Duration::from_secs(45);
 const INTERVAL: Duration = Duration::from_millis(50);
 
 /// The number of threads of this process that wait.

@@ -70,7 +70,7 @@ struct Outage {
 }
 
 /// A bounded send queue. New messages are dropped if it is full or the peer is down.
-pub(crate) struct Backlog {
+pub(crate) struct Outbox {
     queued: Batch,
     max_messages: usize,
     max_bytes: usize,
@@ -89,9 +89,9 @@ pub(crate) struct Backlog {
     pub(crate) failures: u64,
 }
 
-impl Backlog {
-    pub(crate) fn new(kind: StreamKind, limits: &TransportLimits) -> Backlog {
-        Backlog {
+impl Outbox {
+    pub(crate) fn new(kind: StreamKind, limits: &TransportLimits) -> Outbox {
+        Outbox {
             queued: Batch::default(),
             max_messages: limits.queue_messages,
             max_bytes: match kind {
@@ -130,7 +130,7 @@ impl Backlog {
         if first { Pushed::First } else { Pushed::Behind }
     }
 
-    /// Selects the stream of a message. This must be the backlog of the append stream.
+    /// Selects the stream of a message. This must be the outbox of the append stream.
     pub(crate) fn stream_for(&self, message: &Message) -> StreamKind {
         let is_empty_append = message.get_msg_type() == MessageType::MsgAppend && message.entries.is_empty();
         // A new commit index would occupy the only request for appends, and delay the client's next write by a round trip. While that

@@ -1,0 +1,64 @@
+//! The latest verdicts of a member, and what follows from them for a store of a given size.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::RwLock;
+
+use super::disk::Disk;
+use super::memory::MemoryUse;
+use super::shortage::{FREE_STORE, Shortage};
+use super::turns::Turns;
+
+/// The threshold of the warning, equal to that of the alert in `config/prometheus`.
+const NEARLY_FULL_PERCENT: u64 = 80;
+
+#[derive(Default)]
+pub(crate) struct Verdicts {
+    /// `limits.max_store_bytes`; 0 is no limit.
+    pub(crate) max_store_bytes: u64,
+    pub(crate) disk: RwLock<Option<Disk>>,
+    /// Whether the next snapshot cannot fit on the disk.
+    pub(crate) is_disk_too_small: AtomicBool,
+    pub(crate) memory: RwLock<MemoryUse>,
+    pub(crate) turns: Arc<Turns>,
+}
+
+impl Verdicts {
+    pub(crate) fn set_memory(&self, memory: MemoryUse) {
+        *self.memory.write() = memory;
+        self.turns.free_bytes.store(memory.for_reads.unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_disk_low(&self) -> bool {
+        self.disk.read().and_then(Disk::shortage).is_some()
+    }
+
+    /// Returns the reason why a store of size `bytes` must not grow.
+    pub(crate) fn shortage(&self, bytes: u64) -> Option<Shortage> {
+        self.full_store(bytes).or_else(|| self.disk.read().and_then(Disk::shortage))
+    }
+
+    pub(crate) fn full_store(&self, bytes: u64) -> Option<Shortage> {
+        if self.max_store_bytes > 0 && bytes >= self.max_store_bytes {
+            return Some(Shortage::Store(bytes, self.max_store_bytes));
+        }
+        let memory = self.memory.read();
+        memory.rejects_writes.then(|| Shortage::StoreInMemory(memory.limit_bytes >> 20))
+    }
+
+    /// Returns the warning if a store of size `bytes` is nearly full, but not full.
+    pub(crate) fn warning(&self, bytes: u64) -> Option<String> {
+        let of_quota = bytes.saturating_mul(100).checked_div(self.max_store_bytes).unwrap_or(0);
+        let memory = *self.memory.read();
+        let (percent, mebibytes) = (of_quota.max(memory.percent), memory.limit_bytes >> 20);
+        if percent < NEARLY_FULL_PERCENT || self.full_store(bytes).is_some() {
+            return None;
+        }
+        let limit_and_advice = match percent == of_quota {
+            true => format!("limits.max_store_bytes: raise the limit, or {FREE_STORE}"),
+            false => format!("its space in this member's {mebibytes} MiB of memory: {FREE_STORE}, or add memory"),
+        };
+        Some(format!("the store is nearly full, it uses {percent} % of {limit_and_advice}"))
+    }
+}

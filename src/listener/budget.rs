@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::resources::responses::{LARGE_BYTES, Limits, SMALL_BYTES};
+use crate::resources::responses::{LARGE_BYTES, ResponseLimits, SMALL_BYTES};
 
 /// The state of gzip for one response.
 const COMPRESSOR_BYTES: u64 = 384 << 10;
@@ -98,12 +98,12 @@ impl Totals {
         }
     }
 
-    fn has_room(&self, bytes: u64, limits: Limits) -> bool {
+    fn has_room(&self, bytes: u64, limits: ResponseLimits) -> bool {
         // Without data on its way to a client, a wait would never end.
         self.used_bytes() == self.kept_bytes || limits.admit(bytes, self.large_bytes, self.other_bytes)
     }
 
-    fn wake_first(&self, limits: Limits) {
+    fn wake_first(&self, limits: ResponseLimits) {
         if let Some((rank, waiter)) = self.waiting.first_key_value()
             && self.has_room(rank.bytes, limits)
         {
@@ -129,8 +129,8 @@ impl ResponseBudget {
         })
     }
 
-    fn limits(&self) -> Limits {
-        Limits::within(self.max_bytes, self.free_bytes.load(Ordering::Relaxed))
+    fn limits(&self) -> ResponseLimits {
+        ResponseLimits::within(self.max_bytes, self.free_bytes.load(Ordering::Relaxed))
     }
 
     /// Returns whether a response can allocate `bytes` now. Each thread that allocates can exceed the limit once.

@@ -5,8 +5,9 @@
 //!
 //! # Departures from plain Raft
 //!
-//! Elections, replication, joint configurations, pre-votes and ReadIndex are those of raft-rs. metcd adds four things. The first three only
-//! change when a message is sent, which Raft tolerates, because a network can do the same. The fourth needs an argument of its own.
+//! Elections, replication, joint configurations, pre-votes and ReadIndex are those of raft-rs. These are the four main departures. The
+//! first three select messages and the time of an election, and leave the rules for votes and commits alone. Only the fourth needs its own
+//! argument for safety.
 //!
 //! In the examples, L is the leader of term 4, A and B are followers, and W is a witness. The named tests are in `tests/`.
 //!
@@ -16,7 +17,7 @@
 //! never as a copy of the data. It gets entries only while a quorum needs it, so a small machine suffices.
 //!
 //! ```text
-//! L → A  append 90                 L and A are a quorum, so W is on standby and gets only heartbeats
+//! L → A  append 90                 L and A are a quorum, so W is on standby and gets no entries
 //! L → A  append 91                 A has failed, and does not respond within a quarter of an election timeout
 //! L → W  snapshot 90, no keys      it skips only entries that a quorum of data members has
 //! L → W  append 91
@@ -70,9 +71,9 @@
 //! L → A  index 90                  without heartbeats. A serves the read when it has applied 90
 //! ```
 //!
-//! If L and A are no quorum, as among four or five voters, L sends the heartbeats.
+//! As in plain Raft, L must have committed an entry of its term. Among four or five voters, L and A are no quorum, and L sends heartbeats.
 //!
-//! Code: `is_confirmed_by` in `consensus/mod.rs`. Test: `rule_16_the_follower_that_reads_confirms_the_leader_only_if_both_are_a_quorum`.
+//! Code: `Consensus::is_confirmed_by` in `consensus/mod.rs`. Test: `rule_16_the_follower_that_reads_confirms_the_leader_only_if_both_are_a_quorum`.
 
 pub mod consensus;
 pub mod raft_loop;

@@ -8,8 +8,6 @@ use super::Shortage;
 pub(crate) const MAX_WAIT: Duration = Duration::from_secs(45);
 /// Disk space of a witness: up to 96 MiB of log, the copies that raft-engine makes to free old files, and the reserve file.
 pub(crate) const WITNESS_BYTES: u64 = 240 << 20;
-/// The log and the store together take disk space no faster.
-const MAX_BYTES_PER_MS: u64 = 1 << 20;
 /// Less freed data is not worth a copy or a compaction of the store.
 const MIN_FREED_BYTES: u64 = 1 << 20;
 /// The further disk space with which a failed attempt is repeated. The log alone varies by less.
@@ -21,47 +19,22 @@ pub(crate) fn default_min_free(total: u64) -> u64 {
     (total / 8).min(256 << 20)
 }
 
-/// One measurement, in bytes.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Disk {
-    pub free: u64,
-    pub total: u64,
-    pub min_free: u64,
-    /// Whether the store frees space only through a copy of its remaining keys.
-    pub needs_copy: bool,
+/// Returns the reason why the store must not grow.
+pub(crate) fn shortage(free: u64, total: u64, min_free: u64, frees_in_place: bool) -> Option<Shortage> {
+    (free < min_free).then_some(match frees_in_place {
+        _ if total <= min_free => Shortage::DiskSize(free, min_free, total),
+        true => Shortage::Disk(free, min_free),
+        false => Shortage::DiskForCopy(free, min_free),
+    })
 }
 
-impl Disk {
-    pub(crate) fn shortage(self) -> Option<Shortage> {
-        let Disk {
-            free,
-            total,
-            min_free,
-            needs_copy,
-        } = self;
-        (free < min_free).then_some(match total <= min_free {
-            true => Shortage::DiskSize(free, min_free, total),
-            false => Shortage::Disk {
-                free,
-                min_free,
-                needs_copy,
-            },
-        })
-    }
-
-    /// Returns the space that writes can take.
-    pub(crate) fn spare_bytes(self) -> u64 {
-        self.free.saturating_sub(self.min_free)
-    }
-
-    /// The margin of a small volume fills quickly, and another program can fill any disk at any time.
-    pub(crate) fn next_check(self) -> Duration {
-        Duration::from_millis((self.spare_bytes() / MAX_BYTES_PER_MS).clamp(25, 200))
-    }
+/// Returns a time in which writes, at up to 1 MiB per ms, cannot take the space above the limit. Another program can do so at any time.
+pub(crate) fn next_check(spare_bytes: u64) -> Duration {
+    Duration::from_millis((spare_bytes >> 20).clamp(25, 200))
 }
 
-/// Returns the space that the log and the snapshots need. Only a new snapshot frees the log, and the old one stays until then. A warning
-/// ends with more space than it begins, because the estimate of a snapshot varies with the history.
+/// Returns the space that the log and the snapshots need. Only a new snapshot frees the log, and the old one stays until then. The estimate
+/// of a snapshot varies with the history, so a warning continues until the space exceeds the need by an eighth.
 pub(crate) fn bytes_for_snapshots(snapshot_bytes: u64, is_warning: bool) -> u64 {
     if is_warning { snapshot_bytes / 4 * 9 } else { snapshot_bytes * 2 }
 }
@@ -100,26 +73,11 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn default_limit_scales_with_small_disks() {
-        assert_eq!(default_min_free(100 << 30), 256 * MIB);
-        assert_eq!(default_min_free(400 * MIB), 50 * MIB);
-    }
-
-    #[test]
     fn writes_fail_below_the_limit() {
-        let (min_free, needs_copy) = (10, true);
-        let shortage = |free, total| {
-            Disk {
-                free,
-                total,
-                min_free,
-                needs_copy,
-            }
-            .shortage()
-        };
-        assert_eq!(shortage(10, 100), None);
-        assert!(matches!(shortage(9, 100), Some(Shortage::Disk { free: 9, .. })));
-        assert_eq!(shortage(9, 10), Some(Shortage::DiskSize(9, 10, 10)));
+        assert_eq!(shortage(10, 100, 10, true), None);
+        assert_eq!(shortage(9, 100, 10, true), Some(Shortage::Disk(9, 10)));
+        assert_eq!(shortage(9, 100, 10, false), Some(Shortage::DiskForCopy(9, 10)));
+        assert_eq!(shortage(9, 10, 10, true), Some(Shortage::DiskSize(9, 10, 10)));
     }
 
     #[test]

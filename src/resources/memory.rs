@@ -1,6 +1,6 @@
 //! Computes the free memory for requests, and decides whether the store has filled the memory.
 //!
-//! The size of the store cannot decide that: a stored byte needs from a fraction of a byte (compressed) to five bytes (small values). The
+//! The size of the keys cannot decide that: each of their bytes needs from a fraction of a byte (compressed) to five bytes (small values). The
 //! memory of the process is not sufficient either: it also rises for a moment under load, and freed memory can stay with the allocator.
 //! So the memory determines the size at which the store is full, and deletions take the store below that size.
 
@@ -19,7 +19,7 @@ const MIN_REQUEST_BYTES: u64 = 4 << 20;
 const MIN_RETAINED_BYTES: u64 = 4 << 20;
 /// The caches and write buffers of a store on disk.
 const CACHE_BYTES: u64 = 96 << 20;
-/// Their part for the copy of a key index.
+/// The part of [`CACHE_BYTES`] that holds RocksDB's copy of the key index. A larger copy counts in addition.
 const INCLUDED_INDEX_BYTES: u64 = 16 << 20;
 /// No write load takes memory faster.
 const MAX_BYTES_PER_MS: u64 = 2 << 20;
@@ -27,11 +27,10 @@ const MAX_BYTES_PER_MS: u64 = 2 << 20;
 const RELEASED_AFTER: Duration = Duration::from_secs(3);
 /// The history that a list can retain beyond `limits.max_store_bytes`, so that it survives a compaction of a full store.
 const EXTRA_HISTORY_BYTES: u64 = 64 << 20;
-/// The same for a store without a limit. It is the default of that limit.
+/// The history that a list can retain if `limits.max_store_bytes` is 0. It is the default of that setting.
 const UNLIMITED_HISTORY_BYTES: u64 = 4 << 30;
 
-/// Returns the memory for reads, deletions and the writes in flight while the store is full. These need about 64 MiB, and do not grow with a
-/// large store.
+/// Returns the memory for reads, deletions and the writes in flight while the store is full. A small member cannot spare more.
 pub(crate) fn reserve(limit: u64) -> u64 {
     (limit / 8).clamp(64 << 20, 1 << 30).min(limit / 4)
 }
@@ -119,7 +118,7 @@ impl Headroom {
             self.capacity = None;
             return used * FULL / usable;
         }
-        // The store gets a quarter of the free memory. So a store that does not grow keeps its writes, also after an upgrade, and
+        // The store gets a quarter of the unused memory. So a store that does not grow keeps its writes, also after an upgrade, and
         // repeated restarts do not use up the reserve.
         let fitting = (store + limit / 4).saturating_sub(used / 4).max(1);
         let is_growing = used > self.peak && store > previous_store;
@@ -165,17 +164,16 @@ impl MemoryUse {
         in_store.min(self.for_history.unwrap_or(u64::MAX))
     }
 
-    /// Compares two pairs of the store's size and all compacted bytes. A snapshot keeps the history that is compacted after its start,
-    /// which takes further memory only if new values arrive. Nothing fails at this limit, so it is lower than that of a list.
-    pub(crate) fn snapshot_retains_too_much(self, start: (u64, u64), now: (u64, u64)) -> bool {
-        self.for_history
-            .is_some_and(|max| now.0 > start.0 + max / 2 && now.1 > start.1 + max / 2)
+    /// A snapshot keeps the history that is compacted after its start, which takes further memory only if the store has grown too.
+    /// Nothing fails at this limit, so it is half of that of a list.
+    pub(crate) fn snapshot_retains_too_much(self, growth: impl Fn() -> u64, compacted_bytes: u64) -> bool {
+        self.for_history.is_some_and(|max| compacted_bytes > max / 2 && growth() > max / 2)
     }
 }
 
 /// The state of a member during a measurement.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Member {
+pub(crate) struct MemberState {
     pub can_reject: bool,
     pub has_keys_in_memory: bool,
     pub is_serving: bool,
@@ -192,12 +190,13 @@ pub(crate) struct MemoryRule {
     /// The size of the store when it became full, or at its last compaction.
     full_bytes: u64,
     compacted_revision: u64,
+    /// The last measurement without the memory of a large request.
     without_turn: Option<Usage>,
 }
 
 impl MemoryRule {
     /// Also returns a time in which writes cannot take the free memory.
-    pub(crate) fn judge(&mut self, mut usage: Usage, member: Member) -> (MemoryUse, Duration) {
+    pub(crate) fn judge(&mut self, mut usage: Usage, member: MemberState) -> (MemoryUse, Duration) {
         // The replay of the log and the installation of a snapshot pass through earlier sizes.
         if !member.is_serving {
             self.headroom = Headroom::default();

@@ -16,17 +16,17 @@ pub(crate) fn budget(max_store_bytes: u64) -> u64 {
 }
 
 #[derive(Clone, Copy)]
-pub(crate) struct Limits {
+pub(crate) struct ResponseLimits {
     pub max_bytes: u64,
     pub reserve_bytes: u64,
 }
 
-impl Limits {
+impl ResponseLimits {
     /// The budget and the reserve together fit into the free memory.
-    pub(crate) fn within(budget: u64, free_bytes: u64) -> Limits {
+    pub(crate) fn within(budget: u64, free_bytes: u64) -> ResponseLimits {
         let half = (free_bytes / 2).max(MIN_BYTES);
         let (max_bytes, reserve_bytes) = (budget.min(half), RESERVE_BYTES.min(half));
-        Limits { max_bytes, reserve_bytes }
+        ResponseLimits { max_bytes, reserve_bytes }
     }
 
     /// Returns whether `bytes` fit beside the large and the other responses.

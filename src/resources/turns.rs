@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 
-/// A request up to this fraction of the free memory needs no turn. With more threads than this number, a read gets less.
+/// A request up to this fraction of the free memory needs no turn. If more threads can read, each gets a smaller fraction.
 const SMALL_FRACTION: u64 = 16;
 /// Locks and elections need reads up to this size, which never wait or fail. A list with the limit 1 keeps up to 3,000 keys.
 pub(crate) const SMALL_READ_BYTES: u64 = 2 << 20;
-/// The parts of the free memory. Small commands get a quarter of them, because no number of threads bounds these commands.
+/// The unit in which small commands share the free memory. Any number of them can arrive, so together they get only a quarter.
 const PARTS: u64 = 1 << 18;
-/// The memory of a deleted key during apply, without its five copies.
+/// The memory of a deleted key during apply. Five copies of the key come in addition.
 pub(crate) const DELETED_KEY_BYTES: u64 = 700;
 /// The part that stays until the compaction.
 pub(crate) const TOMBSTONE_BYTES: u64 = 100;

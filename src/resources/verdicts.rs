@@ -5,9 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::RwLock;
 
-use super::disk::Disk;
 use super::memory::MemoryUse;
-use super::shortage::{FREE_STORE, Shortage};
+use super::shortage::{SHRINK_STORE, Shortage};
 use super::turns::Turns;
 
 /// The threshold of the warning, equal to that of the alert in `config/prometheus`.
@@ -17,7 +16,9 @@ const NEARLY_FULL_PERCENT: u64 = 80;
 pub(crate) struct Verdicts {
     /// `limits.max_store_bytes`; 0 is no limit.
     pub(crate) max_store_bytes: u64,
-    pub(crate) disk: RwLock<Option<Disk>>,
+    pub(crate) low_disk: RwLock<Option<Shortage>>,
+    /// The disk space above `limits.min_free_disk`, once it is measured.
+    pub(crate) spare_disk_bytes: RwLock<Option<u64>>,
     /// Whether the next snapshot cannot fit on the disk.
     pub(crate) is_disk_too_small: AtomicBool,
     pub(crate) memory: RwLock<MemoryUse>,
@@ -30,13 +31,9 @@ impl Verdicts {
         self.turns.free_bytes.store(memory.for_reads.unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    pub(crate) fn is_disk_low(&self) -> bool {
-        self.disk.read().and_then(Disk::shortage).is_some()
-    }
-
     /// Returns the reason why a store of size `bytes` must not grow.
     pub(crate) fn shortage(&self, bytes: u64) -> Option<Shortage> {
-        self.full_store(bytes).or_else(|| self.disk.read().and_then(Disk::shortage))
+        self.full_store(bytes).or_else(|| self.low_disk.read().clone())
     }
 
     pub(crate) fn full_store(&self, bytes: u64) -> Option<Shortage> {
@@ -56,8 +53,8 @@ impl Verdicts {
             return None;
         }
         let limit_and_advice = match percent == of_quota {
-            true => format!("limits.max_store_bytes: raise the limit, or {FREE_STORE}"),
-            false => format!("its space in this member's {mebibytes} MiB of memory: {FREE_STORE}, or add memory"),
+            true => format!("limits.max_store_bytes: raise the limit, or {SHRINK_STORE}"),
+            false => format!("its space in this member's {mebibytes} MiB of memory: {SHRINK_STORE}, or add memory"),
         };
         Some(format!("the store is nearly full, it uses {percent} % of {limit_and_advice}"))
     }

@@ -9,7 +9,7 @@ use super::ServerError;
 use crate::config::Config;
 use crate::datadir::{copies, reserve};
 use crate::replication::raft_loop::NodeShared;
-use crate::resources::disk::{Disk, TOO_SMALL, WITNESS_BYTES, bytes_for_snapshots};
+use crate::resources::disk::{TOO_SMALL, WITNESS_BYTES, bytes_for_snapshots, next_check, shortage};
 use crate::storage::disk::{self, Space};
 
 /// The interval of the checks that list directories or log a failure.
@@ -61,43 +61,34 @@ pub(super) async fn watch(config: Arc<Config>, log_and_snapshots: [PathBuf; 2], 
                 continue;
             }
         };
-        let (Space { free, total }, min_free) = (space, space.min_free(config.limits.min_free_disk));
-        let needs_copy = !shared.store.survives_crashes();
-        let disk = Disk {
-            free,
-            total,
-            min_free,
-            needs_copy,
-        };
-        let was_low = shared.resources.is_disk_low();
-        *shared.resources.disk.write() = Some(disk);
-        pause = disk.next_check();
+        let (free, min_free) = (space.free, space.min_free(config.limits.min_free_disk));
+        let spare_bytes = free.saturating_sub(min_free);
+        *shared.resources.spare_disk_bytes.write() = Some(spare_bytes);
+        pause = next_check(spare_bytes);
         let is_long_check = Instant::now() >= next_long_check;
         if is_long_check {
             next_long_check = Instant::now() + LONG_INTERVAL;
         }
-        if is_long_check && needs_copy {
+        if is_long_check && !shared.store.survives_crashes() {
             check_space_for_snapshot(path, space, &log_and_snapshots, &shared);
         }
         if disk::is_space_awaited() {
             release_reserve(path).await;
         }
-        if let Some(reason) = disk.shortage() {
-            if !was_low {
-                tracing::warn!(free, min_free, "writes fail with 507: {reason}{}", copies::in_warning(path));
-            }
-            continue;
+        let low_disk = shortage(free, space.total, min_free, shared.store.survives_crashes());
+        let earlier = std::mem::replace(&mut *shared.resources.low_disk.write(), low_disk.clone());
+        match (&low_disk, earlier) {
+            (Some(reason), None) => tracing::warn!(free, min_free, "writes fail with 507: {reason}{}", copies::in_warning(path)),
+            (None, Some(_)) => tracing::info!("disk space is available again; writes resume"),
+            (Some(_), Some(_)) | (None, None) => {}
         }
-        if was_low {
-            tracing::info!("disk space is available again; writes resume");
-        }
-        if !is_long_check {
+        if low_disk.is_some() || !is_long_check {
             continue;
         }
         // Recreate a deleted reserve file, unless that would bring free space below the limit.
         if reserve::exists(path) {
             next_reserve_attempt = Instant::now();
-        } else if disk.spare_bytes() >= 2 * reserve::BYTES && Instant::now() >= next_reserve_attempt {
+        } else if spare_bytes >= 2 * reserve::BYTES && Instant::now() >= next_reserve_attempt {
             next_reserve_attempt = Instant::now() + RESERVE_INTERVAL;
             let path = path.clone();
             tokio::task::spawn_blocking(move || keep_reserve(&path));

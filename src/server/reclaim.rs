@@ -34,7 +34,7 @@ pub(super) async fn watch(config: Arc<Config>, store: Arc<dyn MemberStore>, shar
         }
         let live_bytes = shared.reader.logical_bytes();
         schedule.note_size(live_bytes);
-        if !shared.resources.is_disk_low() || Instant::now() < rest_until || !schedule.is_due(free_bytes()) {
+        if shared.resources.low_disk.read().is_none() || Instant::now() < rest_until || !schedule.is_due(free_bytes()) {
             continue;
         }
         let begun = Instant::now();

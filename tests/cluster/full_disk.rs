@@ -371,16 +371,17 @@ async fn each_store_outlasts_another_program_that_fills_the_disk_during_writes()
             disk
         });
         let writes = async {
-            for batch in 12..1000 {
+            let mut batch = 12;
+            loop {
                 let is_filled = filling.is_finished();
                 match put_batch(&cluster, batch, 20_000).await {
-                    200 => {}
+                    200 => batch += 1,
                     507 if is_filled => return,
                     507 => tokio::time::sleep(Duration::from_millis(50)).await,
                     status => panic!("{store}: {status}"),
                 }
+                assert!(batch < 1000, "{store}: the full disk accepts all writes");
             }
-            panic!("{store}: the full disk accepts all writes");
         };
         // A write that needs more than the reserve waits until the other program frees the disk.
         let wait = eventually("a rejection or a wait", 4 * SOON, async || {

@@ -1,6 +1,5 @@
 //! Members under a memory limit. The kernel enforces it if this process can create a control group, which version 2 usually prevents.
 //! Otherwise, a member only sees the files of a group, and the test compares its peak memory with the limit.
-//! `METCD_TEST_EMULATE_LIMIT=1` selects that emulation on any host.
 
 use std::fs;
 use std::io::Write as _;

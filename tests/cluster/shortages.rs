@@ -118,6 +118,7 @@ async fn quotas_of_a_prefix_and_of_the_store() {
         "metcd_limit_rejections_total{limit=\"memory\"} 0",
         "metcd_disk_full 0",
     ];
+    assert!(put(cluster).await.1.to_string().contains("limits.max_store_bytes is 1048576:"));
     assert_metrics(cluster, &metrics).await;
 }
 
@@ -126,7 +127,7 @@ async fn low_disk_space() {
     let cause = "# bytes are free on this member's disk and limits.min_free_disk is #";
     for store in built(&["memory", "rocksdb"]) {
         let mut cluster = Cluster::prepare(Setup::of(1).engines("sled", store).set("limits.min_free_disk=255MiB")).await;
-        let Some(_disk) = SmallDisk::mount(&mut cluster, 256) else { return };
+        let Some(_disk) = SmallDisk::mount(&mut cluster, 256) else { break };
         cluster.node(1).start();
         cluster.ready(1).await;
         put_until_rejected(&cluster, "v").await;
@@ -142,6 +143,7 @@ async fn low_disk_space() {
             remedy: "free disk space or enlarge the disk",
         };
         disk.assert_stops_puts(&cluster).await;
+        assert!(put(&cluster).await.1.to_string().contains("limits.min_free_disk is 267386880:"));
         assert_metrics(&cluster, &["metcd_disk_full 1"]).await;
     }
     let cluster = Cluster::start(Setup::of(1).set("limits.min_free_disk=1000000GiB")).await;
@@ -169,6 +171,8 @@ async fn full_memory_store() {
         remedy: "add memory",
     };
     store.assert_stops_puts(cluster).await;
+
+    assert!(put(cluster).await.1.to_string().contains("this member's 192 MiB"));
 
     let deletion = Recorded {
         cause: &format!("{NO_MEMORY} the deletion, because deleted keys need memory until their compaction"),

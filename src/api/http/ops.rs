@@ -21,7 +21,7 @@ use super::route::Route;
 use super::state::App;
 use crate::api::{Api, FEATURE_LEVEL, Rejected, Role};
 use crate::config::{Config, Ui};
-use crate::resources::{Shortage, ShortageField};
+use crate::resources::Shortage;
 use crate::telemetry::LogHandle;
 use crate::v1::Compact;
 
@@ -87,7 +87,7 @@ pub(crate) struct FullStatus {
     #[serde(flatten)]
     status: Status,
     #[serde(skip_serializing_if = "Option::is_none")]
-    shortage: Option<ShortageField>,
+    shortage: Option<serde_json::Value>,
 }
 
 /// `GET /status`

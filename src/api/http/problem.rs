@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::advice;
 use super::error::{ApiError, Problem};
 use super::objects::LockEntry;
-use crate::resources::{Shortage, ShortageField};
+use crate::resources::Shortage;
 
 #[derive(Serialize)]
 struct Document<'a> {
@@ -26,7 +26,7 @@ struct Document<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     holder: Option<LockEntry<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    shortage: Option<ShortageField>,
+    shortage: Option<serde_json::Value>,
     #[serde(flatten)]
     health: Option<Unhealthy<'a>>,
 }

@@ -78,7 +78,7 @@ impl Api {
             leaders_seen: metrics.leaders_seen.load(Ordering::Relaxed),
             failed_proposals: self.0.access.failed_proposals(),
             max_store_bytes: shared.resources.max_store_bytes,
-            is_refusing_writes: shared.resources.is_disk_low(),
+            is_refusing_writes: shared.resources.low_disk.read().is_some(),
             quota_rejections: shared.prefix_quotas.rejections.load(Ordering::Relaxed),
             idempotency_keys: node.reader().idempotency_len(),
             idempotency_sessions: node.reader().idempotency_sessions(),

@@ -10,7 +10,7 @@ use prost::Message as _;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::readiness::{self, Facts, NotReady};
+use super::readiness::{self, NotReady, Observed};
 use crate::replication::consensus::proposals::{Gate, Proposal};
 use crate::replication::consensus::{Impairment, PeerProgress, Role};
 use crate::replication::raft_loop::{ApplyTimes, Event, NodeShared, Phase, ProposeError, Reply, Stages, TimeoutCause, Unavailable};
@@ -361,7 +361,7 @@ impl Node {
         });
         let quarantined = self.shared.quarantine();
         let unusable = self.shared.has_state().and_then(|()| self.shared.check_store()).err();
-        let not_ready = readiness::judge(Facts {
+        let not_ready = readiness::judge(Observed {
             is_stopping: !self.shared.life.is_running(),
             is_draining: self.shared.life.is_draining(),
             unusable: unusable.or_else(|| quarantined.clone().map(Unavailable::Quarantined)),

@@ -10,7 +10,7 @@ use crate::replication::raft_loop::Unavailable;
 const MAX_AGE: Duration = Duration::from_secs(4);
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct Facts {
+pub(super) struct Observed {
     pub is_stopping: bool,
     pub is_draining: bool,
     /// The state is missing, incomplete, unreadable or wrong.
@@ -83,7 +83,7 @@ impl NotReady {
 }
 
 /// Returns the first reason that applies.
-pub(super) fn judge(facts: Facts) -> Option<NotReady> {
+pub(super) fn judge(facts: Observed) -> Option<NotReady> {
     let has_progressed = |stall: &Stall| matches!(stall, Stall::Apply(index) if *index < facts.applied_index);
     let stall = facts.stall.filter(|stall| !has_progressed(stall));
     let lag = facts.commit_index.saturating_sub(facts.applied_index);
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
     use crate::replication::consensus::Resource;
 
-    type Change = fn(&mut Facts);
+    type Change = fn(&mut Observed);
 
     const SLOW_DISK: Impairment = Impairment {
         member: 1,
@@ -126,15 +126,15 @@ mod tests {
         seconds: 3,
     };
 
-    fn ready() -> Facts {
-        Facts {
+    fn ready() -> Observed {
+        Observed {
             leader: Some(2),
             role: Some(Role::Follower),
             is_led: true,
             applied_index: 10,
             has_client_url: Some(true),
             is_caught_up: true,
-            ..Facts::default()
+            ..Observed::default()
         }
     }
 

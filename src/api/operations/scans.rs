@@ -342,7 +342,7 @@ mod tests {
             Ok(admit(BYTES))
         };
         let slow_response = scans.budget.charge();
-        slow_response.resize(MAX_BUDGET_BYTES);
+        slow_response.resize(responses::budget(0));
         let deadline = Instant::now() + Duration::from_secs(60);
         let large = scans.page(&reader, Threads::Scans, Some(deadline), read, |is_admitted| is_admitted);
         let bystander = async {
@@ -357,7 +357,7 @@ mod tests {
         };
         let (is_admitted, spare_bytes) = tokio::join!(large, bystander);
         assert!(matches!(is_admitted, Ok(true)));
-        assert_eq!(spare_bytes, MAX_BUDGET_BYTES / 2 - BYTES, "the waiting read is counted");
+        assert_eq!(spare_bytes, responses::budget(0) / 2 - BYTES, "the waiting read is counted");
     }
 
     #[test]

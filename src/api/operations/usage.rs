@@ -10,7 +10,7 @@ use super::error::{FailedRequest, RequestError};
 use super::kv::check_key_size;
 use super::request::Request;
 use super::{Api, TimeoutCause, Unavailable, blocking};
-use crate::resources::disk::{Disk, TOO_SMALL};
+use crate::resources::disk::TOO_SMALL;
 use crate::state::command::{Body, KeySpan, SetQuota};
 use crate::state::outcome::Success;
 use crate::state::quota::QuotaReport;
@@ -72,7 +72,7 @@ impl Api {
     /// Returns the disk space above `limits.min_free_disk`.
     pub(crate) fn free_disk_bytes(&self) -> Option<u64> {
         let node = self.0.access.authorized_node(&Caller::Local, Request::Status).ok()?;
-        node.shared().resources.disk.read().map(Disk::spare_bytes)
+        *node.shared().resources.spare_disk_bytes.read()
     }
 
     /// Fails if the store has failed a read, and clients have a better member.

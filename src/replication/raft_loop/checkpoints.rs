@@ -78,11 +78,10 @@ fn log_failure(path: &Path, result: std::io::Result<()>) {
 fn pacer(shared: &NodeShared) -> impl FnMut(u64) {
     let log_bytes = || shared.metrics.wal.entry_bytes.load(Ordering::Relaxed);
     let (log_at_start, mut resumed) = (log_bytes(), Instant::now());
-    let sizes = || (shared.store.bytes(), shared.reader.compacted_bytes());
-    let sizes_at_start = sizes();
+    let (store_bytes, compacted_bytes) = (shared.store.bytes(), shared.reader.compacted_bytes());
     let must_hurry = move || {
-        let memory = *shared.resources.memory.read();
-        memory.snapshot_retains_too_much(sizes_at_start, sizes())
+        let (memory, growth) = (*shared.resources.memory.read(), || shared.store.bytes().saturating_sub(store_bytes));
+        memory.snapshot_retains_too_much(growth, shared.reader.compacted_bytes().saturating_sub(compacted_bytes))
     };
     move |snapshot_bytes| {
         let appended = log_bytes() - log_at_start;

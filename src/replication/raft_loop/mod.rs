@@ -56,7 +56,7 @@ use checkpoints::CheckpointWork;
 use load::Load;
 use log::LogWork;
 use renewals::{Renewal, Renewals};
-pub(crate) use shared::Published;
+use shared::Published;
 
 pub use crate::telemetry::{Histogram, HistogramView};
 pub use backlog::{AppliedBatch, Backlog, Dropped, Link, Predecessor};
@@ -413,7 +413,7 @@ impl RaftLoop {
                 round_trips_ms: self.transport.round_trips_ms(),
             },
             is_busy,
-            is_disk_full: self.shared.resources.is_disk_low(),
+            is_disk_full: self.shared.resources.low_disk.read().is_some(),
             reached_by: ids.filter(|&id| self.transport.is_reached_by(id, REACHED_WITHIN)).collect(),
             unreached_by: self.shared.unreached.lasting(self.options.election_timeout),
         }

@@ -120,10 +120,82 @@ fn snapshot_hurries_only_if_its_history_enlarges_the_store() {
         for_history: Some(20),
         ..MemoryUse::default()
     };
-    for (now, must_hurry) in [((111, 61), true), ((110, 900), false), ((900, 60), false)] {
-        assert_eq!(memory.snapshot_retains_too_much((100, 50), now), must_hurry);
-        assert!(!MemoryUse::default().snapshot_retains_too_much((100, 50), now));
+    for (growth, compacted, must_hurry) in [(11, 11, true), (10, 900, false), (900, 10, false)] {
+        assert_eq!(memory.snapshot_retains_too_much(|| growth, compacted), must_hurry);
+        assert!(!MemoryUse::default().snapshot_retains_too_much(|| growth, compacted));
     }
+}
+
+const SERVING: MemberState = MemberState {
+    can_reject: true,
+    has_keys_in_memory: true,
+    is_serving: true,
+    index_cache_bytes: 0,
+    compacted_revision: 0,
+    since_turn: None,
+};
+
+/// Returns the verdict on the last pair of used memory and store size.
+fn verdict(steps: &[(u64, u64, MemberState)]) -> MemoryUse {
+    let mut rule = MemoryRule::default();
+    let verdicts = Vec::from_iter(steps.iter().map(|&(used, store, member)| rule.judge(usage(used, store), member).0));
+    verdicts[steps.len() - 1]
+}
+
+#[test]
+fn list_retains_a_part_of_the_free_memory_or_of_the_limit_of_the_store() {
+    assert_eq!(verdict(&[(80, 10, SERVING)]).for_list(0, 0), 100 << 20);
+    assert_eq!(verdict(&[(500, 400, SERVING)]).for_list(0, 0), MIN_RETAINED_BYTES);
+    let on_disk = verdict(&[(
+        500,
+        400,
+        MemberState {
+            has_keys_in_memory: false,
+            ..SERVING
+        },
+    )]);
+    assert_eq!([on_disk.for_list(7, 10), on_disk.for_list(7, 0)], [3 + (64 << 20), 4 << 30]);
+}
+
+#[test]
+fn only_a_serving_memory_store_with_a_limit_rejects_writes() {
+    let filled = |member| verdict(&[(448, 360, member), (468, 376, member)]);
+    assert!(filled(SERVING).rejects_writes);
+    assert!(
+        !filled(MemberState {
+            is_serving: false,
+            ..SERVING
+        })
+        .rejects_writes
+    );
+    assert_eq!(
+        filled(MemberState {
+            has_keys_in_memory: false,
+            ..SERVING
+        })
+        .percent,
+        0
+    );
+    let warns = filled(MemberState {
+        can_reject: false,
+        ..SERVING
+    });
+    assert_eq!(
+        (warns.percent, warns.rejects_writes, warns.for_reads, warns.for_commands),
+        (FULL, false, None, None)
+    );
+}
+
+#[test]
+fn memory_of_a_large_request_counts_only_after_a_while_or_on_a_full_member() {
+    let after = |seconds| MemberState {
+        since_turn: Some(Duration::from_secs(seconds)),
+        ..SERVING
+    };
+    let free = |steps: &[_]| verdict(steps).for_reads.unwrap() >> 20;
+    assert_eq!(free(&[(140, 100, SERVING), (240, 100, after(3))]), 340);
+    assert_eq!(free(&[(140, 100, SERVING), (240, 100, after(4))]), 240);
+    assert_eq!(free(&[(448, 360, SERVING), (460, 376, SERVING), (475, 377, after(0))]), 5);
 }
 
 /// A member whose store grows and shrinks, and whose clients and allocator take any further memory.
@@ -131,7 +203,7 @@ struct Run {
     random: Random,
     rule: MemoryRule,
     usage: Usage,
-    member: Member,
+    member: MemberState,
 }
 
 impl Run {
@@ -167,12 +239,7 @@ fn only_growth_fills_a_store_and_deletions_always_free_it() {
     for seed in 0..300 {
         let mut random = Random(seed);
         let limit = (128 << 20 << random.below(8)) + random.below(128 << 20);
-        let member = Member {
-            can_reject: true,
-            has_keys_in_memory: true,
-            is_serving: true,
-            ..Member::default()
-        };
+        let member = SERVING;
         let usage = Usage { limit, used: 0, store: 0 };
         let mut run = Run {
             random,

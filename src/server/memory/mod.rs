@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::config::{Config, RaftConfig, StoreBackend};
 use crate::replication::raft_loop::NodeShared;
-use crate::resources::memory::{Member, MemoryRule, MemoryUse, Usage, reserve};
+use crate::resources::memory::{MemberState, MemoryRule, MemoryUse, Usage, reserve};
 use crate::storage::store::MemberStore;
 use system::Limit;
 
@@ -130,7 +130,7 @@ pub(super) async fn watch(config: Arc<Config>, store: Arc<dyn MemberStore>, shar
         if shared.resources.turns.is_taken() {
             turn_at = Some(Instant::now());
         }
-        let member = Member {
+        let member = MemberState {
             // etcd accepts writes up to its quota with any memory, and a quota of 0 asks for no limit. Such a member only warns.
             can_reject: config.as_etcd.is_none() && config.limits.max_store_bytes != 0,
             has_keys_in_memory: has_keys_in_memory(&config),

@@ -262,6 +262,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn default_limit_scales_with_small_disks() {
+        let min_free = |total, configured| Space { free: total, total }.min_free(configured);
+        assert_eq!(min_free(100 << 30, None), 256 << 20);
+        assert_eq!(min_free(400 << 20, None), 50 << 20);
+        assert_eq!(min_free(200 << 20, Some(300 << 20)), 300 << 20, "an explicit limit is kept");
+        assert_eq!(min_free(100 << 30, Some(0)), 0);
+    }
+
+    #[test]
     fn directories_are_created_recursively_with_mode_0700() {
         use std::os::unix::fs::PermissionsExt;
         let root = tempfile::tempdir().expect("tempdir");

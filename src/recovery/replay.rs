@@ -17,6 +17,16 @@ const GARBAGE_STEP: usize = 128;
 /// # Errors
 /// The state machine fails.
 pub fn replay(state: &mut State, entries: &[Entry], after: &mut dyn FnMut(&mut State)) -> Result<(), RecoveryError> {
+    replay_within(state, entries, 0, after)
+}
+
+/// Like [`replay`]. With enough disk space above `limits.min_free_disk`, a store on disk keeps its garbage.
+pub(super) fn replay_within(
+    state: &mut State,
+    entries: &[Entry],
+    spare_disk_bytes: u64,
+    after: &mut dyn FnMut(&mut State),
+) -> Result<(), RecoveryError> {
     let mut rest = entries;
     while let Some(first) = rest.first() {
         let run = &rest[..run_length(rest)];
@@ -27,7 +37,7 @@ pub fn replay(state: &mut State, entries: &[Entry], after: &mut dyn FnMut(&mut S
         }
         state.apply_within(run, MAX_BATCH_RECORDS, &|| {})?;
         after(state);
-        while state.has_outgrown_its_compaction() {
+        while state.has_outgrown_its_compaction(spare_disk_bytes) {
             state.collect_garbage(GARBAGE_STEP)?;
         }
         let applied_index = state.reader().applied_index();
@@ -69,12 +79,17 @@ mod tests {
     use prost::Message as _;
 
     use super::*;
+    use crate::config::StoreBackend;
     use crate::state::command::{Body, Command, Compact, EntryPayload, MemberRecord, Put};
-    use crate::storage::store::{KvStore as _, MemoryStore};
+    use crate::storage::store::{self, KvStore, MemoryStore};
 
     /// Replays one entry for each list of commands. Returns the size of the store after each batch.
     fn sizes_of_replay(lists: impl IntoIterator<Item = Vec<Body>>) -> Vec<u64> {
-        let store = Arc::new(MemoryStore::new());
+        replay_into(Arc::new(MemoryStore::new()), u64::MAX, lists).0
+    }
+
+    /// Also returns whether garbage remains.
+    fn replay_into(store: Arc<dyn KvStore>, spare_disk_bytes: u64, lists: impl IntoIterator<Item = Vec<Body>>) -> (Vec<u64>, bool) {
         let mut state = State::open(store.clone()).unwrap();
         let member = MemberRecord {
             id: 1,
@@ -105,9 +120,9 @@ mod tests {
             }
         }));
         let mut sizes = Vec::new();
-        replay(&mut state, &entries, &mut |_| sizes.push(store.bytes())).unwrap();
+        replay_within(&mut state, &entries, spare_disk_bytes, &mut |_| sizes.push(store.bytes())).unwrap();
         assert_eq!(state.applied().index, entries.len() as u64 + 1);
-        sizes
+        (sizes, state.has_garbage())
     }
 
     fn put(key: u64, bytes: usize) -> Body {
@@ -126,6 +141,23 @@ mod tests {
         };
         let peak = sizes_of_replay((1..=40).flat_map(round)).into_iter().max().unwrap();
         assert!(peak < 4_000_000, "1 MB of keys and 1 MB of history need {peak} bytes");
+    }
+
+    #[test]
+    fn garbage_of_sled_waits_only_on_an_ample_disk() {
+        for (spare_disk_bytes, later_puts, has_garbage) in [(2 << 30, 40, true), (1 << 30, 40, false), (2 << 30, 300, false)] {
+            let puts = |count: u64| (0..count).map(|number| vec![put(number % 10, 100_000)]);
+            let lists = puts(100)
+                .chain([vec![Body::Compact(Compact { revision: 100 })]])
+                .chain(puts(later_puts));
+            let dir = tempfile::tempdir().unwrap();
+            let store = store::open(StoreBackend::Sled, dir.path()).unwrap();
+            assert_eq!(
+                replay_into(store, spare_disk_bytes, lists).1,
+                has_garbage,
+                "{spare_disk_bytes} {later_puts}"
+            );
+        }
     }
 
     #[test]

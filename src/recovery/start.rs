@@ -12,7 +12,7 @@ use std::thread;
 
 use raft::eraftpb::Entry;
 
-use super::replay::replay;
+use super::replay::replay_within;
 use super::{RecoveryError, log, suspect};
 use crate::config::Config;
 use crate::datadir::{DataDir, WAY_OUT};
@@ -20,7 +20,7 @@ use crate::replication::consensus::LogImage;
 use crate::snapshot::{self, Check, SnapshotError, files};
 use crate::state::auth::AccountChange;
 use crate::state::{State, StateError, run_length};
-use crate::storage::disk::create_dir_durably;
+use crate::storage::disk::{self, create_dir_durably};
 use crate::storage::store::{self, KvStore, MemberStore};
 use crate::storage::wal::{self, Recovered, Wal};
 
@@ -100,7 +100,12 @@ pub(crate) fn open_checked(
         state.set_member(id);
     }
     let newest = files::newest(&snapshot_dir)?;
-    let image = read_log(wal.as_mut(), &mut state, newest.as_ref().map(|(index, _)| *index), check);
+    let spare_disk_bytes = || {
+        let space = disk::space(&snapshot_dir);
+        space.map_or(0, |space| space.free.saturating_sub(space.min_free(config.limits.min_free_disk)))
+    };
+    let snapshot_index = newest.as_ref().map(|(index, _)| *index);
+    let image = read_log(wal.as_mut(), &mut state, snapshot_index, &spare_disk_bytes, check);
     // Only the check returns this error. The store is intact, so the next start can continue the replay.
     if let Err(RecoveryError::Io(_)) = image {
         store.close()?;
@@ -148,13 +153,19 @@ fn open_store(
 }
 
 /// Reads the log. A second thread applies the entries that exceed [`HELD_BYTES`].
-fn read_log(wal: &mut dyn Wal, state: &mut State, snapshot_index: Option<u64>, check: Check<'_>) -> Result<LogImage, RecoveryError> {
+fn read_log(
+    wal: &mut dyn Wal,
+    state: &mut State,
+    snapshot_index: Option<u64>,
+    spare_disk_bytes: &(dyn Fn() -> u64 + Sync),
+    check: Check<'_>,
+) -> Result<LogImage, RecoveryError> {
     let applied = state.applied();
     let (read, chunks) = mpsc::sync_channel::<Vec<Entry>>(RUNS_AHEAD);
     thread::scope(|scope| {
         let applying = scope.spawn(move || {
             for entries in chunks {
-                replay(state, &entries, &mut |state| {
+                replay_within(state, &entries, spare_disk_bytes(), &mut |state| {
                     state.take_account_changes().iter().for_each(AccountChange::log);
                 })?;
             }

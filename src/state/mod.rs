@@ -65,6 +65,7 @@ pub use self::tables::lease::LeaseChange;
 use self::tables::member::conflict;
 use self::tables::meta::ConfRecord;
 pub use self::tables::{divergence, lease};
+use crate::resources::disk::can_garbage_wait;
 use crate::storage::store::{KvStore, WriteBatch};
 
 /// Number of changed records above which a write reports progress.
@@ -420,17 +421,18 @@ impl State {
         *self.shared.collected.borrow() < self.shared.garbage_limit()
     }
 
-    /// Returns whether the store has grown since a compaction whose garbage it still has. Call it after each batch.
+    /// Returns whether the store has grown too much since a compaction whose garbage it still has. Call it after each batch.
     ///
     /// A running member collects garbage between its commands, but old entries are applied without such pauses. To collect while this is
-    /// true keeps their replay within the size of the running member, and delays it no longer than necessary.
-    pub(crate) fn has_outgrown_its_compaction(&mut self) -> bool {
+    /// true keeps their replay within the memory and the disk, and delays it no longer than necessary.
+    pub(crate) fn has_outgrown_its_compaction(&mut self, spare_disk_bytes: u64) -> bool {
         // Only these stores replay a log as large as themselves. A collection does not shrink sled's file, so it then runs to its end.
         if !matches!(self.store.backend(), "memory" | "sled") || !self.has_garbage() {
             return false;
         }
         let bytes = self.store.bytes();
-        bytes > *self.bytes_with_garbage.get_or_insert(bytes)
+        let earlier_bytes = *self.bytes_with_garbage.get_or_insert(bytes);
+        bytes > earlier_bytes && !(self.store.keeps_records() && can_garbage_wait(earlier_bytes, bytes, spare_disk_bytes))
     }
 
     /// Returns whether a caller waits for the end of garbage collection.

@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn no_message_of_a_member_keeps_a_flag_that_etcd_lacks() {
-        let code = code_of("server datadir replication recovery/start.rs config/check.rs config/witness.rs api/router");
+        let code = code_of("resources server datadir replication recovery/start.rs config/check.rs config/witness.rs api/router");
         for line in code.lines().map(|line| for_etcd(line.to_owned())) {
             let mut words = line.split(|c: char| c != '-' && !c.is_alphabetic());
             let flags = "--join --member --id --set --listen-peer --listen-client --advertise-peer-url --advertise-client-url";
@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn each_phrase_is_in_a_message() {
-        let code = code_of("server datadir replication config api/router");
+        let code = code_of("resources server datadir replication config api/router");
         for (phrase, _) in PHRASES.iter().filter(|(phrase, _)| !phrase.starts_with("Choose another")) {
             assert!(
                 code.contains(&phrase.replace(ID, "26")) || *phrase == "--advertise-client-url",

@@ -11,7 +11,7 @@ use crate::small_disk::SmallDisk;
 
 const FREE_SPACE: &str = "find the largest prefixes with `metcd du`, then delete keys and compact the history with `metcd compact --all`";
 const NO_MEMORY: &str = "this member has too little free memory for";
-const NO_SPACE_IN_ETCD: &str = "etcdserver: mvcc: database space exceeded";
+const NO_SPACE_IN_ETCD: &str = "mvcc: database space exceeded";
 
 /// A rejection. Each `#` stands for a number.
 struct Recorded<'a> {
@@ -70,7 +70,7 @@ async fn assert_in_etcd(cluster: &Cluster, method: &str, request: Value, message
     let (status, error) = cluster.call(Method::POST, 1, &format!("/v3/kv/{method}"), Some(request)).await;
     assert_eq!(
         (status, &error["code"], &masked(&error)["message"]),
-        (429, &json!(8), &json!(message))
+        (429, &json!(8), &json!(format!("etcdserver: {message}")))
     );
 }
 

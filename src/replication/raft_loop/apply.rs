@@ -166,7 +166,8 @@ impl ApplyThread {
     /// Returns whether a member that catches up must collect garbage before its next batch. Unlike a running member, it has no pauses
     /// between its commands.
     fn catch_up_needs_collection(&mut self) -> bool {
-        if !self.applier.state.has_outgrown_its_compaction() {
+        let spare_disk_bytes = self.shared.resources.spare_disk_bytes.read().unwrap_or(0);
+        if !self.applier.state.has_outgrown_its_compaction(spare_disk_bytes) {
             return false;
         }
         // A restarted member has no clients yet. After a pause or a partition it has, and only the memory store collects fast enough.

@@ -7,8 +7,8 @@ use raft::storage::MemStorage;
 use super::RecoveryError;
 use crate::state::{ConfDecision, MAX_BATCH_RECORDS, State, run_length};
 
-/// The changes that one step of the garbage collection scans.
-const GARBAGE_STEP: usize = 128;
+/// The changes that one step of the garbage collection scans. A transaction costs less if it lies within a step.
+const GARBAGE_STEP: usize = 1024;
 
 /// Applies entries, including configuration changes, and calls `after` after each batch.
 ///

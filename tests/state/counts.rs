@@ -1,13 +1,14 @@
 //! Read costs. Pages and counts do not depend on the number of keys, and point reads touch only their own key.
 
 use std::collections::BTreeMap;
+use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
-use metcd::state::command::{Body, Compact, DeleteRange, KeySpan, SortBy};
+use metcd::state::command::{Body, Compact, DeleteRange, KeySpan, SortBy, Txn, TxnOp, TxnOpBody};
 use metcd::state::outcome::CommandError;
 use metcd::state::reader::RangeQuery;
 use metcd::state::{Record, State};
-use metcd::storage::store::{KvStore, Table, WriteBatch};
+use metcd::storage::store::{KvStore, Order, Table, WriteBatch};
 
 use crate::observed::{ObservedStore, Reads};
 use crate::support::{Node, all_keys, command, delete, delete_prefix, payload, put, refusal};
@@ -245,6 +246,61 @@ fn garbage_collection_does_not_read_adjacent_keys() {
     // Two versions per overwritten key. Creations need no index lookup.
     assert_eq!(rows(&reads), 2 * KEYS);
     assert_eq!(node.value(&key(KEYS - 1)), Some(b"again".to_vec()));
+}
+
+/// Runs a transaction that puts or deletes each key, and compacts it.
+fn change_and_compact(node: &mut Node, changes: impl Iterator<Item = (Vec<u8>, bool)>) {
+    let operation = |(key, is_put): (Vec<u8>, bool)| TxnOp {
+        body: Some(match is_put {
+            true => TxnOpBody::Put(put(&key, b"v")),
+            false => TxnOpBody::Delete(DeleteRange {
+                span: KeySpan::prefix(&key),
+                ..DeleteRange::default()
+            }),
+        }),
+    };
+    let txn = Txn {
+        then: changes.map(operation).collect(),
+        ..Txn::default()
+    };
+    assert!(node.run(Body::Txn(txn)).result.is_ok());
+    node.put(b"last", b"v");
+    let revision = node.reader().revision();
+    assert!(node.run(Body::Compact(Compact { revision })).result.is_ok());
+}
+
+#[test]
+fn garbage_collection_does_not_look_up_the_new_keys_of_a_transaction() {
+    let (mut node, store) = observed();
+    change_and_compact(&mut node, (0..100).map(|number| (key(number), true)));
+    let (_, reads) = store.reads_of(|| node.state.collect_garbage(KEYS).unwrap());
+    assert!(rows(&reads) <= 1, "{}", rows(&reads));
+}
+
+/// Each transaction has four changes of a new key and of one that exists. The first step ends at each row, and a restart follows it.
+#[test]
+fn garbage_collection_leaves_one_version_of_each_key() {
+    for (bits, first_step) in (0..256).flat_map(|bits| (1..8).map(move |step| (bits, step))) {
+        let (mut node, store) = observed();
+        node.put(&key(0), b"old");
+        let change = |pair: usize| (key(pair & 1), pair & 2 == 0);
+        change_and_compact(&mut node, (0..4).map(|at| change(bits >> (2 * at))));
+        node.state.collect_garbage(first_step).unwrap();
+        let mut state = State::open(store.clone()).unwrap();
+        while state.collect_garbage(100).unwrap() {}
+        let keys = state.reader().range(&all_keys()).unwrap().kvs.len();
+        for table in [Table::Index, Table::Revision] {
+            let mut records = 0;
+            let mut count = |_: &[u8], _: &[u8]| {
+                records += 1;
+                ControlFlow::Continue(())
+            };
+            store
+                .scan(table, (Bound::Unbounded, Bound::Unbounded), Order::Asc, &mut count)
+                .unwrap();
+            assert_eq!(records, keys, "{table:?} {bits:08b} {first_step}");
+        }
+    }
 }
 
 /// Maximum rows scanned before skipping empty blocks, plus the rows from the start of a block to its live key.

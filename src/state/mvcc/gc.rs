@@ -4,7 +4,7 @@
 //! compacted revision finds all obsolete versions. The changes of the compacted revision are retained for watches that start there, and the
 //! next compaction revisits them. Garbage collection is invisible to readers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, ControlFlow};
 
 use super::key::{ROW_KEY_LEN, descending, escaped, row_key, split_row_key};
@@ -85,17 +85,15 @@ impl Cursor {
         let mut batch = WriteBatch::default();
         // For each key, the revision below which this batch deletes all versions.
         let mut collected: BTreeMap<&[u8], u64> = BTreeMap::new();
-        for (at, candidate) in candidates.iter().enumerate() {
-            if candidate.is_first && candidate.position == 0 {
-                // The key has no older versions, so the row is obsolete only if the same revision overwrites it. This avoids index lookups
-                // for insert-only workloads.
-                let is_alone = candidates.get(at + 1).is_some_and(|next| next.revision != candidate.revision);
-                if is_alone {
-                    continue;
-                }
+        let last_revision = candidates.last().map(|last| last.revision);
+        for rows in candidates.chunk_by(|a, b| a.revision == b.revision) {
+            // A new key has no older versions, unless its revision has also deleted it. This spares the index lookups of all insertions.
+            let is_at_its_end = Some(rows[0].revision) != last_revision;
+            let skips_new_keys = is_at_its_end && rows.iter().any(|row| row.is_first) && changes_each_key_once(rows);
+            for candidate in rows.iter().filter(|row| !(skips_new_keys && row.is_first)) {
+                let oldest = collected.entry(&candidate.key).or_default();
+                collect(store, candidate, candidate.revision >= oldest_changes, oldest, &mut batch)?;
             }
-            let oldest = collected.entry(&candidate.key).or_default();
-            collect(store, candidate, candidate.revision >= oldest_changes, oldest, &mut batch)?;
         }
         self.at = match candidates.last() {
             Some(last) if !is_finished => row_key(last.revision, last.position),
@@ -123,6 +121,13 @@ impl Cursor {
         })?;
         Ok(candidates)
     }
+}
+
+/// Judges a revision by its last rows. If an earlier step has scanned or deleted one of its rows, the key of that row is unknown.
+fn changes_each_key_once(rows: &[Candidate]) -> bool {
+    let is_whole = rows.last().is_some_and(|last| last.position as usize + 1 == rows.len());
+    let mut keys = BTreeSet::new();
+    is_whole && rows.iter().all(|row| keys.insert(&row.key))
 }
 
 /// Deletes the versions that this change superseded. Unless `is_kept` is set, also deletes the change itself if it is a tombstone or was

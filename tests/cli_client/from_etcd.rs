@@ -426,6 +426,21 @@ fn writes_during_the_copy_do_not_fail_the_verification() {
 }
 
 #[test]
+fn expiry_of_a_key_that_only_the_target_has_does_not_fail_the_verification() {
+    let (source, target) = (Server::start(), Server::start());
+    source.ok(&["put", "a", "1"]);
+    post(&target, "/v1/leases", r#"{"ttl":600,"id":"7"}"#);
+    target.ok(&["put", "own", "1", "--lease", "7"]);
+    let import = Import::start(&source, &target, &[]);
+    import.says("all keys are copied");
+    target.ok(&["lease", "revoke", "7"]);
+    let done = import.switch();
+    assert_eq!(done.code, 0, "{}", done.stderr);
+    assert_eq!(done.stderr.matches("all keys are copied").count(), 1, "{}", done.stderr);
+    assert_eq!(target.ok(&["ls"]), "a\n");
+}
+
+#[test]
 fn verification_copies_a_lost_key_again_and_keeps_the_keys_of_the_target() {
     let (source, target) = (Server::start(), Server::start());
     put_all(&source, ["a", "b"].map(str::to_owned).into_iter());

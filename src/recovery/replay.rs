@@ -143,21 +143,25 @@ mod tests {
         assert!(peak < 4_000_000, "1 MB of keys and 1 MB of history need {peak} bytes");
     }
 
+    /// Replays rounds that overwrite 10 MB of keys and compact them, and then 4 MB of puts.
+    fn replay_into_sled(rounds: u64, spare_disk_bytes: u64) -> (Vec<u64>, bool) {
+        let puts = |count: u64| (0..count).map(|key| vec![put(key, 100_000)]);
+        let round = |number: u64| puts(100).chain([vec![Body::Compact(Compact { revision: 100 * number })]]);
+        let dir = tempfile::tempdir().unwrap();
+        let store = store::open(StoreBackend::Sled, dir.path()).unwrap();
+        replay_into(store, spare_disk_bytes, (1..=rounds).flat_map(round).chain(puts(40)))
+    }
+
     #[test]
     fn garbage_of_sled_waits_only_on_an_ample_disk() {
-        for (spare_disk_bytes, later_puts, has_garbage) in [(2 << 30, 40, true), (1 << 30, 40, false), (2 << 30, 300, false)] {
-            let puts = |count: u64| (0..count).map(|number| vec![put(number % 10, 100_000)]);
-            let lists = puts(100)
-                .chain([vec![Body::Compact(Compact { revision: 100 })]])
-                .chain(puts(later_puts));
-            let dir = tempfile::tempdir().unwrap();
-            let store = store::open(StoreBackend::Sled, dir.path()).unwrap();
-            assert_eq!(
-                replay_into(store, spare_disk_bytes, lists).1,
-                has_garbage,
-                "{spare_disk_bytes} {later_puts}"
-            );
-        }
+        assert!(replay_into_sled(2, 2 << 30).1);
+        assert!(!replay_into_sled(2, 1 << 30).1);
+    }
+
+    #[test]
+    fn garbage_of_many_compactions_does_not_accumulate_in_sled() {
+        let peak = replay_into_sled(20, u64::MAX).0.into_iter().max().unwrap();
+        assert!(peak < 120_000_000, "10 MB of keys and 10 MB of history need {peak} bytes");
     }
 
     #[test]

@@ -14,7 +14,7 @@ use raft::eraftpb::Entry;
 
 use super::replay::replay_within;
 use super::{RecoveryError, log, suspect};
-use crate::config::{Config, StoreBackend};
+use crate::config::Config;
 use crate::datadir::{DataDir, WAY_OUT};
 use crate::replication::consensus::LogImage;
 use crate::snapshot::{self, Check, SnapshotError, files};
@@ -79,7 +79,7 @@ pub(crate) fn open_checked(
 ) -> Result<(RecoveredMember, Arc<dyn MemberStore>), RecoveryError> {
     let snapshot_dir = data_dir.snapshot_dir();
     create_dir_durably(&snapshot_dir)?;
-    let (mut wal, loaded) = open_log_and_memory_store(config, data_dir, check)?;
+    let mut wal = wal::open(config.wal.engine, &data_dir.wal_dir(), config.wal.sync)?;
 
     files::remove_incomplete(&snapshot_dir)?;
     if let Some(cluster_id) = founds
@@ -88,10 +88,7 @@ pub(crate) fn open_checked(
     {
         super::new_cluster::write_empty(config, &snapshot_dir, cluster_id, 0)?;
     }
-    let (store, mut state) = match loaded {
-        Some(loaded) => loaded,
-        None => open_store(config, data_dir, wal.as_mut(), check)?,
-    };
+    let (store, mut state) = open_store(config, data_dir, wal.as_mut(), check)?;
     if config.node.witness {
         state.make_witness()?;
     } else if state.reader().is_witness() {
@@ -139,34 +136,13 @@ pub(crate) fn open_checked(
     Ok((member, store))
 }
 
-type OpenStore = (Arc<dyn MemberStore>, State);
-
-/// The verification of the log mostly waits for the disk, so a memory store loads its snapshot meanwhile. A store on disk must stay
-/// untouched until the log has proved intact.
-fn open_log_and_memory_store(
+/// Opens the store and its state, and repairs what a start can repair.
+fn open_store(
     config: &Config,
     data_dir: &DataDir,
+    wal: &mut dyn Wal,
     check: Check<'_>,
-) -> Result<(Box<dyn Wal>, Option<OpenStore>), RecoveryError> {
-    let open_log = || wal::open(config.wal.engine, &data_dir.wal_dir(), config.wal.sync);
-    if config.store.backend != StoreBackend::Memory || files::newest(&data_dir.snapshot_dir())?.is_none() {
-        return Ok((open_log()?, None));
-    }
-    let mut load = || {
-        let store = store::open_unchecked(config.store.backend, &data_dir.store_dir())?;
-        let state = open_state(&(store.clone() as Arc<dyn KvStore>), data_dir, check)?;
-        Ok::<_, RecoveryError>((store, state))
-    };
-    thread::scope(|scope| {
-        let log = scope.spawn(open_log);
-        let loaded = load();
-        let wal = log.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
-        Ok((wal, Some(loaded?)))
-    })
-}
-
-/// Opens the store and its state, and repairs what a start can repair.
-fn open_store(config: &Config, data_dir: &DataDir, wal: &mut dyn Wal, check: Check<'_>) -> Result<OpenStore, RecoveryError> {
+) -> Result<(Arc<dyn MemberStore>, State), RecoveryError> {
     suspect::discard_corrupted_store(data_dir, wal, check)?;
     let store = store::open_unchecked(config.store.backend, &data_dir.store_dir())?;
     suspect::check_installation(&*store, data_dir)?;

@@ -39,12 +39,12 @@ pub(crate) fn bytes_for_snapshots(snapshot_bytes: u64, is_warning: bool) -> u64 
     if is_warning { snapshot_bytes / 4 * 9 } else { snapshot_bytes * 2 }
 }
 
-/// Returns whether a restart can leave the garbage of a sled store for later, although its file has grown from `earlier_bytes` to `bytes`.
+/// Returns whether a restart can leave the garbage of a sled store for later. Its file never shrinks.
 ///
-/// The file never shrinks. So the disk must still hold the longest log (1 GiB) and two snapshots, each of which is smaller than the file.
-/// Compactions also double the file of a running member, so a quota that the free space omits has had that space.
-pub(crate) fn can_garbage_wait(earlier_bytes: u64, bytes: u64, spare_bytes: u64) -> bool {
-    bytes <= 2 * earlier_bytes && spare_bytes >= (1 << 30) + 2 * bytes
+/// So the file must stay within the size that a running member reaches, five times the keys and their history (docs/sizing.md). The disk
+/// must also keep space for a snapshot and the log. Neither is larger than the file, except for a log of up to 1 GiB.
+pub(crate) fn can_garbage_wait(file_bytes: u64, logical_bytes: u64, spare_bytes: u64) -> bool {
+    file_bytes <= 5 * logical_bytes && spare_bytes >= (1 << 30) + 2 * file_bytes
 }
 
 /// Decides when the store can return the space of deleted keys. An attempt is expensive, and a failed one fills the disk for a moment.

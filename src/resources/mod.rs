@@ -15,7 +15,7 @@
 //! | [`disk`] | Free space | `limits.min_free_disk` | Writes that can grow the store fail with 507. The member checkpoints early, and the store returns the space of deleted keys | `low_disk_space`, `each_store_on_disk_frees_a_disk_that_its_keys_have_filled` |
 //! | [`disk`] | A write of the log or the store | It lacks space | The reserve file of 16 MiB is deleted. The write waits for space, and so do later writes and the reads that need them. After 45 s, the member exits | `snapshot_installation_outlasts_a_completely_full_disk` |
 //! | [`disk`] | The space for the log and snapshots, except with RocksDB | Two snapshots | A warning | `small_disk_warns_and_recovers_after_half_of_the_keys_are_deleted` |
-//! | [`disk`] | The growth of a sled store during a restart, after a compaction | It doubles, or the spare space falls below 1 GiB and twice the store | The member collects the garbage before it is ready, instead of afterwards | `garbage_of_sled_waits_only_on_an_ample_disk` |
+//! | [`disk`] | A sled file that grows during a restart, after a compaction | Five times the keys and their history, or less spare space than 1 GiB plus twice the file | The member collects the garbage before it is ready, instead of afterwards | `garbage_of_sled_waits_only_on_an_ample_disk` |
 //! | [`disk`] | The disk of a witness | 240 MiB | A new witness does not start. An existing one warns | `new_witness_rejects_a_disk_that_its_log_would_fill` |
 //!
 //! A request that waits for memory or a thread gets 429 at the deadline of its client, if that has set one. With etcd's command line or

@@ -432,7 +432,8 @@ impl State {
         }
         let bytes = self.store.bytes();
         let earlier_bytes = *self.bytes_with_garbage.get_or_insert(bytes);
-        bytes > earlier_bytes && !(self.store.keeps_records() && can_garbage_wait(earlier_bytes, bytes, spare_disk_bytes))
+        let can_wait = self.store.keeps_records() && can_garbage_wait(bytes, self.core.meta.logical_bytes(), spare_disk_bytes);
+        bytes > earlier_bytes && !can_wait
     }
 
     /// Returns whether a caller waits for the end of garbage collection.

@@ -248,8 +248,8 @@ fn garbage_collection_does_not_read_adjacent_keys() {
     assert_eq!(node.value(&key(KEYS - 1)), Some(b"again".to_vec()));
 }
 
-/// Runs a transaction that puts or deletes each key, and compacts it.
-fn change_and_compact(node: &mut Node, changes: impl Iterator<Item = (Vec<u8>, bool)>) {
+/// Runs a transaction that puts or deletes each key, and compacts it. Before that, `retained_step` collects while it is the last revision.
+fn change_and_compact(node: &mut Node, changes: impl Iterator<Item = (Vec<u8>, bool)>, retained_step: Option<usize>) {
     let operation = |(key, is_put): (Vec<u8>, bool)| TxnOp {
         body: Some(match is_put {
             true => TxnOpBody::Put(put(&key, b"v")),
@@ -264,6 +264,11 @@ fn change_and_compact(node: &mut Node, changes: impl Iterator<Item = (Vec<u8>, b
         ..Txn::default()
     };
     assert!(node.run(Body::Txn(txn)).result.is_ok());
+    if let Some(step) = retained_step {
+        let revision = node.reader().revision();
+        assert!(node.run(Body::Compact(Compact { revision })).result.is_ok());
+        node.state.collect_garbage(step).unwrap();
+    }
     node.put(b"last", b"v");
     let revision = node.reader().revision();
     assert!(node.run(Body::Compact(Compact { revision })).result.is_ok());
@@ -272,7 +277,7 @@ fn change_and_compact(node: &mut Node, changes: impl Iterator<Item = (Vec<u8>, b
 #[test]
 fn garbage_collection_does_not_look_up_the_new_keys_of_a_transaction() {
     let (mut node, store) = observed();
-    change_and_compact(&mut node, (0..100).map(|number| (key(number), true)));
+    change_and_compact(&mut node, (0..100).map(|number| (key(number), true)), None);
     let (_, reads) = store.reads_of(|| node.state.collect_garbage(KEYS).unwrap());
     assert!(rows(&reads) <= 1, "{}", rows(&reads));
 }
@@ -280,11 +285,16 @@ fn garbage_collection_does_not_look_up_the_new_keys_of_a_transaction() {
 /// Each transaction has four changes of a new key and of one that exists. The first step ends at each row, and a restart follows it.
 #[test]
 fn garbage_collection_leaves_one_version_of_each_key() {
-    for (bits, first_step) in (0..256).flat_map(|bits| (1..8).map(move |step| (bits, step))) {
+    for (bits, case) in (0..256).flat_map(|bits| (0..14).map(move |case| (bits, case))) {
+        let (first_step, is_retained) = (1 + case / 2, case % 2 == 1);
         let (mut node, store) = observed();
         node.put(&key(0), b"old");
         let change = |pair: usize| (key(pair & 1), pair & 2 == 0);
-        change_and_compact(&mut node, (0..4).map(|at| change(bits >> (2 * at))));
+        change_and_compact(
+            &mut node,
+            (0..4).map(|at| change(bits >> (2 * at))),
+            is_retained.then_some(first_step),
+        );
         node.state.collect_garbage(first_step).unwrap();
         let mut state = State::open(store.clone()).unwrap();
         while state.collect_garbage(100).unwrap() {}
@@ -298,7 +308,7 @@ fn garbage_collection_leaves_one_version_of_each_key() {
             store
                 .scan(table, (Bound::Unbounded, Bound::Unbounded), Order::Asc, &mut count)
                 .unwrap();
-            assert_eq!(records, keys, "{table:?} {bits:08b} {first_step}");
+            assert_eq!(records, keys, "{table:?} {bits:08b} {case}");
         }
     }
 }

@@ -20,6 +20,9 @@ const BATCH_KEYS: usize = 100;
 const BATCH_BYTES: usize = 1 << 20;
 /// Concurrent puts with a TTL, which transactions do not support.
 const CONCURRENT_PUTS: usize = 32;
+/// The leader compacts the history once per second, and overwrites can fill the store in between. So a rejected request is repeated.
+const TRIES_WITHOUT_SPACE: u32 = 6;
+const PAUSE_WITHOUT_SPACE: Duration = Duration::from_millis(500);
 
 /// The new state of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -212,7 +215,8 @@ impl BatchWriter {
         }
         let comparisons: Vec<Value> = writes.iter().filter_map(|write| write.comparison()).collect();
         let operations: Vec<Value> = writes.iter().filter_map(|write| write.operation()).collect();
-        let error = match self.client.txn(&json!({"compare": comparisons, "then": operations})).await {
+        let txn = json!({"compare": comparisons, "then": operations});
+        let error = match outlast_compaction(|| self.client.txn(&txn)).await {
             Ok(response) => return Ok(response["succeeded"] == true),
             Err(error) => error,
         };
@@ -232,7 +236,7 @@ impl BatchWriter {
         writes: &[&'a Write<T>],
         report: &mut impl FnMut(&'a Write<T>, KeyResult),
     ) -> Result<(), BatchError<'a, T>> {
-        let results = join_all(writes.iter().map(|write| self.write_one(write))).await;
+        let results = join_all(writes.iter().map(|write| outlast_compaction(|| self.write_one(write)))).await;
         let mut failure = None;
         for (&write, result) in writes.iter().zip(results) {
             let (first, last) = (write, write);
@@ -279,6 +283,16 @@ impl BatchWriter {
             Err(error) => Err(error),
         }
     }
+}
+
+async fn outlast_compaction<T, F: Future<Output = Result<T, ClientError>>>(request: impl Fn() -> F) -> Result<T, ClientError> {
+    for _ in 1..TRIES_WITHOUT_SPACE {
+        match request().await {
+            Err(error) if error.code() == Some("quota_exceeded") => tokio::time::sleep(PAUSE_WITHOUT_SPACE).await,
+            result => return result,
+        }
+    }
+    request().await
 }
 
 /// Also covers the limits of a proxy.

@@ -156,6 +156,20 @@ fn an_import_that_fits_after_a_compaction_gets_only_a_warning() {
 }
 
 #[test]
+fn an_import_outlasts_the_time_between_two_automatic_compactions() {
+    for (setting, quota) in [("1MiB", "1GiB"), ("1GiB", "1MiB")] {
+        let server = Server::start_with(&[
+            &format!("--set=limits.max_store_bytes={setting}"),
+            "--set=history.retain_revisions=1",
+        ]);
+        prepare(&server, &[&format!("quota set app/ {quota}")]);
+        let repeated = format!("{{\"key\":\"app/a\",\"value\":\"{}\"}}\n", "v".repeat(100_000)).repeat(30);
+        let done = import_file(server.command(), &[], &repeated);
+        assert_eq!(done.code, 0, "{}", done.stderr);
+    }
+}
+
+#[test]
 fn the_requests_of_the_check_do_not_grow_with_an_unsorted_file() {
     let server = Server::start();
     prepare(&server, &["role add deploy", "user add bob --role deploy"]);

@@ -185,13 +185,15 @@ impl Destination {
     }
 
     fn page_timeout(&self, directory: &str, after: Option<&str>) -> Duration {
-        // These listings of a member precede its uploads and detect an outage. They pass few delete markers.
-        let is_check = directory == names::OWNER || (after.is_some() && self.announce_wait.is_none());
+        // Only these directories collect many delete markers. Before its uploads, a member lists only the recent changes, and a long wait
+        // for a lost request would stop the backup.
+        let is_survey = after.is_some() && self.announce_wait.is_none();
+        let has_markers = directory == names::PARTS || (directory == names::CHANGES && !is_survey);
         // Without any response, the endpoint is probably wrong.
-        if is_check || !self.has_responded.load(Ordering::Relaxed) {
-            return IDLE_TIMEOUT;
+        if has_markers && self.has_responded.load(Ordering::Relaxed) {
+            return PAGE_TIMEOUT;
         }
-        PAGE_TIMEOUT
+        IDLE_TIMEOUT
     }
 
     /// Returns whether an object exists. This request costs a fraction of a listing.

@@ -25,6 +25,9 @@ const DURATIONS: [(Key, SetDuration); 6] = [
     (Key::Http2KeepAliveTimeout, ClientBuilder::http2_keep_alive_timeout),
 ];
 
+/// That of earlier releases, because a proxy or the policy of a bucket can depend on it.
+const USER_AGENT: &str = "object_store/0.14.2";
+
 pub(super) fn new(options: &ClientOptions) -> Result<HttpClient, Error> {
     let settings = Settings(options);
     if settings.is_set(Key::AllowInvalidCertificates)? {
@@ -33,7 +36,7 @@ pub(super) fn new(options: &ClientOptions) -> Result<HttpClient, Error> {
     let agent = settings.text(Key::UserAgent);
     // The size of an object is its Content-Length, so responses must not be compressed.
     let mut builder = (reqwest::Client::builder().no_gzip().no_brotli().no_zstd().no_deflate())
-        .user_agent(agent.as_deref().unwrap_or(concat!("metcd/", env!("CARGO_PKG_VERSION"))))
+        .user_agent(agent.as_deref().unwrap_or(USER_AGENT))
         .https_only(!settings.is_set(Key::AllowHttp)?)
         .http2_keep_alive_while_idle(settings.is_set(Key::Http2KeepAliveWhileIdle)?)
         .http2_max_frame_size(settings.parse(Key::Http2MaxFrameSize, |text| text.parse::<u32>().ok())?);

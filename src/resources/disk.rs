@@ -12,7 +12,8 @@ pub(crate) const WITNESS_BYTES: u64 = 240 << 20;
 const MIN_FREED_BYTES: u64 = 1 << 20;
 /// The further disk space with which a failed attempt is repeated. The log alone varies by less.
 const MIN_GAINED_BYTES: u64 = 8 << 20;
-pub(crate) const TOO_SMALL: &str = "the disk is too small for a snapshot of the keys, so the Raft log will fill it: enlarge the disk";
+/// `metcd status` of each release recognizes this text.
+pub(crate) const TOO_SMALL: &str = "the disk is too small for a snapshot of the keys, so the log will fill it: enlarge the disk";
 
 /// Returns the default of `limits.min_free_disk`, the space for deletions and their compaction. A small volume must still accept writes.
 pub(crate) fn default_min_free(total: u64) -> u64 {
@@ -41,7 +42,7 @@ pub(crate) fn bytes_for_snapshots(snapshot_bytes: u64, is_warning: bool) -> u64 
 
 /// Returns whether a restart can leave the garbage of a sled store for later. Its file never shrinks.
 ///
-/// So the file must stay within the size that a running member reaches, five times the keys and their history (docs/sizing.md). The disk
+/// So the file must stay within the size that docs/sizing.md plans for, five times the keys and their history. The disk
 /// must also keep space for a snapshot and the log. Neither is larger than the file, except for a log of up to 1 GiB.
 pub(crate) fn can_garbage_wait(file_bytes: u64, logical_bytes: u64, spare_bytes: u64) -> bool {
     file_bytes <= 5 * logical_bytes && spare_bytes >= (1 << 30) + 2 * file_bytes

@@ -109,7 +109,7 @@ fn status_of(server: &Server) -> serde_json::Value {
 
 #[test]
 fn status_states_how_many_failures_the_cluster_tolerates() {
-    let (mut servers, _dir) = Server::cluster(3);
+    let (mut servers, dir) = Server::cluster(3);
     let states = |server: &Server, verdict: &str, state: &str, tolerated: Option<u64>| {
         until(verdict, || server.metcd(&["status"]).stderr.contains(verdict));
         until(state, || {
@@ -119,7 +119,14 @@ fn status_states_how_many_failures_the_cluster_tolerates() {
     };
     // A learner does not count.
     servers[0].ok(&["member", "add", &nowhere(), "--learner"]);
-    states(&servers[0], "tolerates 1 failure: 3 of 3 voters", "available", Some(1));
+    states(&servers[0], "", "available", Some(1));
+    until("a script gets no line for a healthy cluster", || {
+        servers[0].metcd(&["status"]).stderr.is_empty()
+    });
+    until("a terminal gets the verdict", || {
+        let terminal = crate::terminal::Terminal::open(&servers[0], "status", dir.path());
+        terminal.is_none_or(|terminal| terminal.end().contains("tolerates 1 failure: 3 of 3 voters"))
+    });
     servers[2].kill();
     states(&servers[0], "tolerates no further failure: 2 of 3", "available", Some(0));
     servers[1].kill();

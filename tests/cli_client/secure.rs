@@ -129,8 +129,8 @@ fn a_secure_cluster_is_set_up_in_a_minute() {
     // Discovered members are verified with the same CA, but do not receive the token.
     until("the other members respond to an anonymous request", || {
         let done = secure(&["status"]);
-        assert_eq!((done.code, done.stderr.lines().count()), (0, 1), "{}", done.stderr);
-        done.text().matches("only to --endpoints").count() == 2 && done.stderr.contains("tolerates 1 failure")
+        assert_eq!(done.code, 0, "{}", done.stderr);
+        done.text().matches("only to --endpoints").count() == 2 && done.stderr.is_empty()
     });
     until("all three endpoints accept the token", || {
         let status = ok(secure(&[
@@ -218,10 +218,13 @@ fn a_secure_cluster_is_set_up_in_a_minute() {
     let local = |format| here(&["status", "--local=secure/member2/metcd.toml", "--timeout=60s", "-o", format]);
     until("the peers are shown as healthy", || {
         let done = local("plain");
-        assert_eq!((done.code, done.stderr.lines().count()), (0, 1), "{}", done.stderr);
-        done.text().matches("healthy").count() == 2 && done.stderr.contains("tolerates 1 failure")
+        assert_eq!(done.code, 0, "{}", done.stderr);
+        done.text().matches("healthy").count() == 2 && done.stderr.is_empty()
     });
     assert!(!ok(local("json")).contains("handshake"));
+    until("the verdict counts the peers", || {
+        serde_json::from_str::<serde_json::Value>(&ok(local("json"))).unwrap()["quorum"]["tolerated_failures"] == 1
+    });
 
     // `serve` has no --cacert.
     let joins = |url: &str| {

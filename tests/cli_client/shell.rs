@@ -11,8 +11,7 @@ fn piped_script_is_executed_line_by_line() {
     let server = Server::start();
     let script = "set a hello-world\n\n# a comment\nget a\nset 'b c' \"x\\ny\"\nls\nmembers\nstatus\ntxn {\"then\":[{\"put\":{\"key\":\"t\",\"value\":\"a b\"}}]}\nget t\ndel a\nhelp\nexit\nset never 1\n";
     let done = server.metcd_with(&["shell"], script.as_bytes());
-    let verdict = "metcd: the cluster tolerates no failure: 1 of 1 voters respond, and a quorum is 1\n";
-    assert_eq!((done.code, done.stderr.as_str()), (0, verdict));
+    assert_eq!((done.code, done.stderr.as_str()), (0, ""));
     let text = done.text();
     assert!(text.starts_with("revision 2\nhello-world\nrevision 3\n"), "{text}");
     for part in ["a\nb c\n", "voter, leader", "ENDPOINT", "a b", "Ctrl-D"] {

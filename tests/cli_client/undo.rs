@@ -184,7 +184,7 @@ fn keys_of_live_leases_are_changed_only_on_request() {
 enum Fault {
     /// Runs before a request whose first line contains the text.
     Before(&'static str, Box<dyn FnOnce() + Send>),
-    /// Loses the response to a transaction.
+    /// Loses the response to a transaction with a put.
     LostResponse,
 }
 
@@ -207,14 +207,11 @@ impl Fault {
     }
 
     fn is_due(&self, chunk: &[u8]) -> bool {
-        let text = match self {
-            Fault::Before(text, _) => *text,
-            Fault::LostResponse => TXN,
-        };
-        String::from_utf8_lossy(chunk)
-            .lines()
-            .next()
-            .is_some_and(|line| line.contains(text))
+        let request = String::from_utf8_lossy(chunk);
+        match self {
+            Fault::Before(text, _) => request.lines().next().is_some_and(|line| line.contains(text)),
+            Fault::LostResponse => request.contains(r#"{"put":"#),
+        }
     }
 }
 
@@ -236,8 +233,17 @@ fn proxy(server: &Server, fault: Fault) -> String {
 fn forward(mut client: TcpStream, port: u16, fault: &Mutex<Option<Fault>>) -> std::io::Result<()> {
     let mut server = TcpStream::connect(("127.0.0.1", port))?;
     let (mut responses, mut back) = (server.try_clone()?, client.try_clone()?);
-    // The thread ends at the first response that it cannot forward.
-    let responder = std::thread::spawn(move || std::io::copy(&mut responses, &mut back));
+    let (lose_response, losses) = mpsc::channel();
+    std::thread::spawn(move || {
+        let mut chunk = vec![0; 64 << 10];
+        loop {
+            let count = responses.read(&mut chunk)?;
+            if count == 0 || losses.try_recv().is_ok() {
+                return back.shutdown(Shutdown::Both);
+            }
+            back.write_all(&chunk[..count])?;
+        }
+    });
     let mut chunk = vec![0; 64 << 10];
     loop {
         let count = client.read(&mut chunk)?;
@@ -247,11 +253,7 @@ fn forward(mut client: TcpStream, port: u16, fault: &Mutex<Option<Fault>>) -> st
         let fault = fault.lock().unwrap().take_if(|fault| fault.is_due(&chunk[..count]));
         match fault {
             Some(Fault::Before(_, action)) => action(),
-            Some(Fault::LostResponse) => {
-                client.shutdown(Shutdown::Write)?;
-                server.write_all(&chunk[..count])?;
-                return responder.join().unwrap().map(drop);
-            }
+            Some(Fault::LostResponse) => lose_response.send(()).unwrap(),
             None => {}
         }
         server.write_all(&chunk[..count])?;

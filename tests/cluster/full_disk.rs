@@ -558,7 +558,8 @@ async fn log_creates_a_segment_on_a_completely_full_xfs() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn small_disk_warns_and_recovers_after_half_of_the_keys_are_deleted() {
     const MEGABYTES: u64 = 400;
-    const WARNING: &str = "the disk is too small for a snapshot";
+    // `metcd status` of earlier releases recognizes the whole text.
+    const WARNING: &str = "the disk is too small for a snapshot of the keys, so the log will fill it: enlarge the disk";
     let mut cluster = Cluster::prepare(Setup::of(1).engines("sled", "memory")).await;
     let Some(disk) = SmallDisk::mount(&mut cluster, MEGABYTES) else {
         return;

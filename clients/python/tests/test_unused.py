@@ -65,3 +65,16 @@ def test_correct_program_gets_no_warning(plain: str, p: str) -> None:
                 pass
     """
     assert stderr_of(program, plain, p) == ""
+
+
+def test_asynchronous_block_remains_a_decorator(plain: str, p: str) -> None:
+    program = """
+        async def main():
+            async with metcd.AsyncClient(timeout=60) as db:
+                @db.watch(p)
+                async def double(number):
+                    return 2 * number
+                assert [await double(1), await double(2)] == [2, 4]
+        asyncio.run(main())
+    """
+    assert stderr_of(program, plain, p) == ""

@@ -151,8 +151,11 @@ pub(crate) async fn status(session: &Session) -> Result<(), CliError> {
     if session.format != Format::Json {
         table(&seen)?;
         // Scripts read each line of stdout as a member.
-        if let Some(verdict) = verdict(session, &seen).await {
-            output::warn(&verdict.text());
+        match verdict(session, &seen).await {
+            // Under cron, each line of stderr is a mail.
+            Some(verdict) if verdict.is_healthy() => output::hint(&verdict.text()),
+            Some(verdict) => output::warn(&verdict.text()),
+            None => {}
         }
         note_releases(&seen);
         return Ok(());

@@ -79,6 +79,10 @@ impl Verdict {
         })
     }
 
+    pub(super) fn is_healthy(&self) -> bool {
+        self.state == State::Available && self.missing.is_empty()
+    }
+
     pub(super) fn text(&self) -> String {
         let Verdict { voters, needed, .. } = self;
         let count = format!(

@@ -88,8 +88,9 @@ pub enum ClientCommand {
     /// Show the status of all members.
     #[command(
         after_help = "Examples:\n  metcd status\n  metcd status --output json\n\nAfter the table, stderr has the number of failures that \
-                            the cluster tolerates, and the releases if they differ. In JSON, `quorum.state` is available, no_leader, lost \
-                            or unknown, and `quorum.tolerated_failures` has that number."
+                            the cluster tolerates, and the releases if they differ. If all voters are healthy, only a terminal gets \
+                            that number. In JSON, `quorum.state` is available, no_leader, lost or unknown, and \
+                            `quorum.tolerated_failures` has that number."
     )]
     Status,
     /// Check that a linearizable read succeeds.

@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use crate::api::MAX_KEY_BYTES;
-use crate::client::{Client, ClientError, Condition, PutOptions, delete_operation, put_operation};
+use crate::client::{Client, ClientError, Condition, Outcome, PutOptions, delete_operation, put_operation};
 
 /// Keys per batch, below the default of `limits.max_txn_ops`.
 const BATCH_KEYS: usize = 100;
@@ -288,7 +288,10 @@ impl BatchWriter {
 async fn outlast_compaction<T, F: Future<Output = Result<T, ClientError>>>(request: impl Fn() -> F) -> Result<T, ClientError> {
     for _ in 1..TRIES_WITHOUT_SPACE {
         match request().await {
-            Err(error) if error.code() == Some("quota_exceeded") => tokio::time::sleep(PAUSE_WITHOUT_SPACE).await,
+            // A further error would hide an unknown outcome from the undo.
+            Err(error) if error.code() == Some("quota_exceeded") && error.outcome() == Outcome::NotApplied => {
+                tokio::time::sleep(PAUSE_WITHOUT_SPACE).await;
+            }
             result => return result,
         }
     }

@@ -4,7 +4,8 @@
 //! An unknown limit or usage never rejects a write. A user sees only the quotas of readable prefixes, and the need for memory and
 //! disk space is a lower bound. The writer must therefore still expect `quota_exceeded`.
 //!
-//! A compaction during an import can free all space that is in use. An import is therefore rejected only if its own keys exceed a limit.
+//! A compaction during an import can free the history, and the values that the import overwrites. An import is therefore rejected only if
+//! its keys exceed a limit together with the keys outside of their common prefix.
 
 use std::collections::BTreeMap;
 
@@ -12,6 +13,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::batch::{Batch, Write};
+use super::undo::common_prefix;
 use crate::api::http::ops::responses::Status;
 use crate::cli::admin::du;
 use crate::cli::client::Session;
@@ -149,6 +151,8 @@ pub(in crate::cli) struct Space {
     lasting_bytes: u64,
     /// The size of the keys and the history before the writes.
     store_bytes: u64,
+    /// The common prefix of the keys of an import.
+    written_prefix: Option<Vec<u8>>,
 }
 
 impl Space {
@@ -224,6 +228,8 @@ impl Space {
     pub(super) fn add_import<T>(&mut self, batch: &Batch<T>, mut is_lasting: impl FnMut(&Write<T>) -> bool) {
         let before = self.growth_of_store().map_or(0, |growth| growth.total_bytes);
         for write in batch.writes() {
+            let prefix = self.written_prefix.get_or_insert_with(|| write.key.to_vec());
+            prefix.truncate(common_prefix(prefix, &write.key).len());
             self.add_write(&write.key, write.change.value().map(|value| &value[..]), is_lasting(write));
         }
         if let Some(growth) = self.growth_of_store() {
@@ -283,7 +289,7 @@ impl Space {
             found.extend(self.shortage_of(limit, session).await);
         }
         let has_doubt = !found.is_empty();
-        if self.is_for_import && !self.limits.iter().any(|limit| self.cannot_fit(limit)) {
+        if self.is_for_import && has_doubt && !self.cannot_fit(session).await {
             for Shortfall { cause, remedy, .. } in found.drain(..) {
                 warn(&format!(
                     "warning: without a compaction, {cause}. The puts of other clients then fail too. If the import stops, {remedy}, and \
@@ -299,7 +305,11 @@ impl Space {
             found.push(Shortfall::of_rejection(reason, field, &session.flags));
         }
         if self.rejection.is_none() {
-            let doubtful_bytes = UNMEASURED_BYTES + self.store_bytes + self.stored_bytes.saturating_sub(self.lasting_bytes);
+            let mut freeable_bytes = self.store_bytes;
+            if self.free_memory_bytes.is_some_and(|free_bytes| free_bytes < self.stored_bytes) {
+                freeable_bytes = freeable_bytes.saturating_sub(self.untouched_bytes(b"", session).await);
+            }
+            let doubtful_bytes = UNMEASURED_BYTES + freeable_bytes + self.stored_bytes.saturating_sub(self.lasting_bytes);
             let of_memory = self.shortage_of_machine(self.free_memory_bytes, "memory", "add memory", doubtful_bytes);
             found.extend(of_memory.map(|shortage| Shortfall {
                 can_compaction_help: true,
@@ -315,15 +325,49 @@ impl Space {
         found.into_iter().reduce(Shortfall::and)
     }
 
-    /// Whether the keys of an import alone exceed a limit.
-    fn cannot_fit(&self, limit: &Limit) -> bool {
-        limit.growth.iter().any(|(counter, growth)| {
-            let lasting = Growth {
-                needed_bytes: growth.lasting_bytes,
-                ..*growth
+    /// Whether an import exceeds a limit even after a compaction.
+    async fn cannot_fit(&self, session: &Session) -> bool {
+        for limit in &self.limits {
+            for (counter, growth) in limit.growth.iter().filter(|(counter, _)| !self.is_exempt(limit, counter)) {
+                let lasting = Growth {
+                    needed_bytes: growth.lasting_bytes,
+                    ..*growth
+                };
+                // A scan of this prefix would include the children, which have their own limits.
+                let has_children = limit.scope == Scope::EachChild && *counter == limit.prefix;
+                let needs_scan = !has_children && !limit.admits(limit.used_bytes, &lasting);
+                let untouched_bytes = if needs_scan {
+                    self.untouched_bytes(counter, session).await
+                } else {
+                    0
+                };
+                if !limit.admits(untouched_bytes, &lasting) {
+                    return true;
+                }
+            }
+        }
+        false
+    }
+
+    /// Returns a lower bound of the size of the keys below `prefix` that an import does not overwrite.
+    async fn untouched_bytes(&self, prefix: &[u8], session: &Session) -> u64 {
+        let written = self.written_prefix.as_deref().unwrap_or_default();
+        if written.len() <= prefix.len() || !written.starts_with(prefix) {
+            return 0;
+        }
+        let live_bytes = async |prefix: &[u8]| {
+            let query = UsageQuery {
+                prefix: prefix.to_vec(),
+                depth: 0,
+                ..Usage::overview()
             };
-            !limit.admits(0, &lasting) && !self.is_exempt(limit, counter)
-        })
+            du::of_cluster(session, &query).await.map(|usage| usage.total.live_bytes)
+        };
+        // The user of one prefix cannot scan the store.
+        match (live_bytes(prefix).await, live_bytes(written).await) {
+            (Ok(all), Ok(below_written)) => all.saturating_sub(below_written),
+            (Err(_), _) | (_, Err(_)) => 0,
+        }
     }
 
     /// An import gets only a warning if at most `doubtful_bytes` are missing.

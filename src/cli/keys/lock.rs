@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use clap::Args;
 use futures_util::FutureExt as _;
+use futures_util::future::try_join;
 use rustix::process::Signal;
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::holder::{self, DETAIL_TIMEOUT};
@@ -161,15 +163,19 @@ async fn compete(session: &Session, prefix: &[u8], typed: &[u8], value: Option<&
     } else {
         ("lock", LOCKS)
     };
-    // The lookup needs no quorum, and runs during the grant.
-    let (mut lock, ()) = tokio::try_join!(
-        Lock::prepare_with_grace(&session.client, name, args.ttl, args.grace()),
-        namesake::note(session, kind, default_prefix, prefix, typed).map(Ok)
-    )?;
+    // The two requests of the lookup run during the grant and the acquisition.
+    let note = tokio::spawn(namesake::note(
+        session.clone(),
+        kind,
+        default_prefix,
+        prefix.to_vec(),
+        typed.to_vec(),
+    ));
+    let mut lock = Lock::prepare_with_grace(&session.client, name, args.ttl, args.grace()).await?;
     let has_signal = Cell::new(false);
     // One listener covers the wait and the command, so that no signal is lost.
     let stop = interrupted().inspect(|_| has_signal.set(true));
-    let result = hold(session, &mut lock, name, value, args, stop).await;
+    let result = hold(session, &mut lock, name, value, args, note, stop).await;
     // The release can be interrupted, because the lease expires anyway.
     tokio::select! {
         _ = lock.release() => {}
@@ -185,13 +191,14 @@ async fn hold(
     name: &[u8],
     value: Option<&[u8]>,
     args: &HoldArgs,
+    note: JoinHandle<()>,
     stop: impl Future<Output = u8>,
 ) -> Result<(), CliError> {
     let mut stop = pin!(stop);
     tokio::select! {
         biased;
         number = &mut stop => return Err(CliError::Interrupted(number)),
-        acquired = acquire(session, lock, name, value, args) => acquired?,
+        acquired = try_join(acquire(session, lock, name, value, args), note.map(Ok)) => drop(acquired?),
     }
     if args.command.is_empty() {
         announce(session.format, lock)?;

@@ -37,7 +37,7 @@ pub(super) async fn hint(session: &Session, key: &[u8], lookup: Lookup) -> Strin
 pub(super) async fn prefix_hint(session: &Session, key: &[u8], lookup: Lookup) -> Option<String> {
     // Without a separator, the prefix `services/api` would also select `services/api-gateway/`.
     let prefix = match key.last() {
-        Some(b'/' | b':') => key.to_vec(),
+        Some(b'/' | b':' | b'.' | b'_' | b'-') => key.to_vec(),
         Some(_) | None => [key, b"/"].concat(),
     };
     let found = has_longer_keys(&hurried(session), &prefix, lookup).await;

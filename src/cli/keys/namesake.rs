@@ -15,15 +15,15 @@ use crate::v1::{lock_of_entry, set_bytes};
 const MAX_KEYS: u64 = 1000;
 
 /// Prints a note if the namesake has a holder. Any error only omits the note. `kind` is `lock` or `election`.
-pub(super) async fn note(session: &Session, kind: &str, default_prefix: &str, prefix: &[u8], name: &[u8]) {
+pub(super) async fn note(session: Session, kind: &str, default_prefix: &str, prefix: Vec<u8>, name: Vec<u8>) {
     let (other, remedy) = if prefix == default_prefix.as_bytes() {
-        (name.to_vec(), "add --prefix ''")
+        (name.clone(), "add --prefix ''")
     } else if prefix.is_empty() {
-        ([default_prefix.as_bytes(), name].concat(), "omit --prefix")
+        ([default_prefix.as_bytes(), &name].concat(), "omit --prefix")
     } else {
         return;
     };
-    if let Ok(Ok(true)) = timeout(DETAIL_TIMEOUT, is_held(session, &other)).await {
+    if let Ok(Ok(true)) = timeout(DETAIL_TIMEOUT, is_held(&session, &other)).await {
         warn(&format!(
             "note: this command uses the {kind} {}. Another client holds the separate {kind} {}: to compete with that client, {remedy}",
             argument(&[prefix, name].concat()),

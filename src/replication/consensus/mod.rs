@@ -120,6 +120,7 @@ pub struct Consensus {
     leaving: leaving::Leaving,
     suspicion: Option<leader_crash::Suspicion>,
     growth: lag::Growth,
+    commits: lag::Commits,
     standby: witness::Standby,
     candidacy: witness_leader::Candidacy,
     /// (sender, reason) of the rejections that were logged as warnings.
@@ -194,6 +195,7 @@ impl Consensus {
             leaving: leaving::Leaving::default(),
             suspicion: None,
             growth: lag::Growth::default(),
+            commits: lag::Commits::default(),
             standby: witness::Standby::default(),
             candidacy: witness_leader::Candidacy::default(),
             refused: BTreeSet::new(),
@@ -410,6 +412,7 @@ impl Consensus {
         self.tick_raft();
         self.replicate_to_departing();
         self.note_growth();
+        self.note_commits();
         self.tick_witnesses();
         self.tick_candidacy();
         self.trim_cache();
@@ -681,7 +684,10 @@ impl Consensus {
 
     fn draw_election_timeout(&mut self) {
         let raft = &self.node.raft;
-        let ticks = self.elections.timeout_ticks(&self.options, raft.term, raft.state, self.abstains());
+        let mut ticks = self.elections.timeout_ticks(&self.options, raft.term, raft.state, self.abstains());
+        if raft.state == StateRole::Follower && self.has_backlog() {
+            ticks += election::head_start_ticks(&self.options);
+        }
         self.node.raft.set_randomized_election_timeout(ticks);
     }
 }

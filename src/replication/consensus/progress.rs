@@ -25,7 +25,7 @@ pub struct PeerProgress {
     /// The member has responded as a witness. Used only on the leader.
     #[serde(skip)]
     pub witness: bool,
-    /// The member lacks neither an entry nor a response to a heartbeat for more than a moment. Used only on the leader.
+    /// No entry, heartbeat or apply of the member is overdue by more than a moment. Used only on the leader.
     #[serde(skip)]
     pub keeps_up: bool,
     /// The shortest recent round trip from the leader. Used only on the leader.

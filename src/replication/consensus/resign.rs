@@ -79,6 +79,7 @@ impl Consensus {
             is_quorum: &|counts| is_quorum(raft.prs(), counts),
         };
         self.health.check(vitals, &facts);
+        self.health.set_backlog(self.has_backlog());
     }
 
     /// Returns the index of an entry for which requests wait because of the local log.

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use raft::eraftpb::Entry;
 use tokio::sync::oneshot;
 
-use super::garbage::GarbagePacer;
+use super::garbage::{GarbagePacer, SavedTime};
 use super::stages::{ApplyTimes, ProposalResult};
 use super::{AppliedBatch, Event, NodeShared, Predecessor};
 use crate::replication::replica::applier::{Applier, ApplyResults};
@@ -62,6 +62,7 @@ pub(super) fn spawn(
         snapshot_dir,
         garbage: true,
         pacer: GarbagePacer::new(Instant::now()),
+        saved_time: SavedTime::default(),
     };
     std::thread::Builder::new().name("apply".into()).spawn(move || thread.run(&work))
 }
@@ -73,6 +74,7 @@ struct ApplyThread {
     /// Whether to run garbage collection when idle.
     garbage: bool,
     pacer: GarbagePacer,
+    saved_time: SavedTime,
 }
 
 impl ApplyThread {
@@ -155,6 +157,9 @@ impl ApplyThread {
         self.shared.metrics.apply_turns.begin();
         let begun = Instant::now();
         self.garbage = self.applier.state.collect_garbage(self.pacer.step())?;
+        if !self.garbage {
+            self.saved_time = SavedTime::default();
+        }
         if !self.garbage && self.applier.state.is_garbage_pinned() {
             self.pacer.note_pinned(Instant::now());
         } else {
@@ -166,12 +171,17 @@ impl ApplyThread {
     /// Returns whether a member that catches up must collect garbage before its next batch. Unlike a running member, it has no pauses
     /// between its commands.
     fn catch_up_needs_collection(&mut self) -> bool {
-        let spare_disk_bytes = self.shared.resources.spare_disk_bytes.read().unwrap_or(0);
-        if !self.applier.state.has_outgrown_its_compaction(spare_disk_bytes) {
+        let state = &mut self.applier.state;
+        if !state.has_garbage() {
             return false;
         }
-        // A restarted member has no clients yet. After a pause or a partition it has, and only the memory store collects fast enough.
-        self.shared.is_catching_up_after_restart() || (!self.shared.store.keeps_records() && !self.shared.is_caught_up())
+        let has_time = self.saved_time.is_available(state.reader().cluster_time_ms(), Instant::now());
+        if !state.has_outgrown_its_compaction(self.shared.resources.spare_disk_bytes.read().unwrap_or(0)) {
+            return false;
+        }
+        // A restarted member has no clients yet. After a pause or a partition it has, and only the memory store always collects fast enough.
+        let can_afford = has_time || !self.shared.store.keeps_records();
+        self.shared.is_catching_up_after_restart() || (can_afford && !self.shared.is_caught_up())
     }
 
     /// Executes one work item without batching. Returns `true` if the thread must stop.

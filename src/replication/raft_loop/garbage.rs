@@ -6,6 +6,8 @@
 //! Commands precede a step. Under constant overload, the garbage would then fill the disk or the memory, so they take turns after a while.
 //! A turn scans only what the later commands have added. Its time is limited too, because the garbage of large values would stall small
 //! writes. That limit rises with the delay, so the collection keeps up if the changes of a batch take less than [`MAX_TURN`].
+//!
+//! A member that catches up has no pauses between its commands. Its collection can use the [`SavedTime`] instead.
 
 use std::time::{Duration, Instant};
 
@@ -22,6 +24,24 @@ const CHANGES_PER_EXTRA: usize = 8;
 const MAX_DELAY: Duration = Duration::from_secs(5);
 /// Maximum duration of a turn. One large deletion must not delay the next commands twice.
 const MAX_TURN: Duration = Duration::from_secs(1);
+
+/// A member that is up to date can gain this time after a short delay.
+const MIN_SAVED: Duration = Duration::from_millis(100);
+
+/// The time that apply has gained on the cluster since the oldest uncollected garbage appeared. A running member had it for its collection.
+#[derive(Debug, Default)]
+pub(super) struct SavedTime {
+    /// The cluster time in milliseconds, and the local time.
+    since: Option<(u64, Instant)>,
+}
+
+impl SavedTime {
+    /// Returns whether the member has applied its entries faster than the cluster has written them.
+    pub(super) fn is_available(&mut self, cluster_ms: u64, now: Instant) -> bool {
+        let (since_ms, since) = *self.since.get_or_insert((cluster_ms, now));
+        Duration::from_millis(cluster_ms.saturating_sub(since_ms)) > now - since + MIN_SAVED
+    }
+}
 
 /// Determines the size and the time of the next step.
 #[derive(Debug)]
@@ -247,6 +267,17 @@ mod tests {
             thread.apply(1000, Duration::from_millis(10));
         }
         assert_eq!(thread.unscanned, 0);
+    }
+
+    #[test]
+    fn only_a_member_that_catches_up_saves_time() {
+        let start = Instant::now();
+        let mut saved = SavedTime::default();
+        let mut is_available = |cluster_ms, local_ms| saved.is_available(cluster_ms, start + Duration::from_millis(local_ms));
+        assert!(!is_available(70_000, 0));
+        assert!(!is_available(75_050, 5000), "the member is up to date");
+        assert!(is_available(90_000, 6000));
+        assert!(!is_available(90_000, 20_000), "the collection has used the time");
     }
 
     #[test]

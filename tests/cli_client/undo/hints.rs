@@ -54,11 +54,13 @@ fn each_command_names_the_prefix_flag_if_it_finds_keys() {
 fn a_hint_selects_no_neighbor() {
     let server = Server::start();
     prepare(&server, &["put api/a 1", "put api-gateway/a 1", "put job-10 1", "put user:1 1"]);
+    prepare(&server, &["put db.url 1"]);
     for line in ["del KEY", "restore KEY --revision=5", "restore KEY --at=0s", "get KEY"] {
         assert_hint(&server, &line.replace("KEY", "api"), Some("--prefix api/ "));
         assert_hint(&server, &line.replace("KEY", "user:"), Some("--prefix user: "));
         assert_hint(&server, &line.replace("KEY", "job-1"), None);
     }
+    assert_hint(&server, "get db.", Some("--prefix db. "));
     prepare(&server, &["del --prefix api/"]);
     assert_eq!(server.ok(&["get", "api-gateway/a"]), "1");
 }

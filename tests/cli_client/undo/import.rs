@@ -163,10 +163,36 @@ fn an_import_outlasts_the_time_between_two_automatic_compactions() {
             "--set=history.retain_revisions=1",
         ]);
         prepare(&server, &[&format!("quota set app/ {quota}")]);
-        let repeated = format!("{{\"key\":\"app/a\",\"value\":\"{}\"}}\n", "v".repeat(100_000)).repeat(30);
-        let done = import_file(server.command(), &[], &repeated);
-        assert_eq!(done.code, 0, "{}", done.stderr);
+        // A single key is a put, and two keys are a transaction.
+        for keys in [["a", "a"], ["a", "b"]] {
+            let lines = keys.map(|key| format!("{{\"key\":\"app/{key}\",\"value\":\"{}\"}}\n", "v".repeat(100_000)));
+            let done = import_file(server.command(), &[], &lines.concat().repeat(15));
+            assert_eq!(done.code, 0, "{}", done.stderr);
+        }
     }
+}
+
+#[test]
+fn an_import_that_cannot_fit_beside_other_keys_leaves_their_space() {
+    for (setting, quota) in [("1MiB", "1GiB"), ("1GiB", "1MiB")] {
+        let server = Server::start_with(&[&format!("--set=limits.max_store_bytes={setting}")]);
+        prepare(&server, &[&format!("quota set app/ {quota}")]);
+        let import = |prefix| import_file(server.command(), &[ENV[0], prefix], &settings(&"v".repeat(3000)));
+        assert_eq!(import("--prefix=app/a/").code, 0);
+        assert_nothing_imported(&import("--prefix=app/b/"), "(quota_exceeded)");
+        server.ok(&["put", "app/bystander", "1"]);
+    }
+}
+
+#[test]
+fn the_undo_covers_a_transaction_that_fills_a_quota_and_loses_its_response() {
+    let server = Server::start();
+    prepare(&server, &["quota set app/ 14KiB"]);
+    let url = proxy(&server, Fault::LostResponse);
+    let done = server.metcd_with(&["import", "--endpoints", &url], objects("new").concat().as_bytes());
+    assert!(done.code == 1 && !values(&server).is_empty(), "{}", done.stderr);
+    follow_undo(&server, &done.stderr);
+    assert_eq!(values(&server), "");
 }
 
 #[test]

@@ -39,6 +39,8 @@ pub struct Content {
     pub repeats_pages: bool,
     /// The number of requests by kind.
     pub requests: BTreeMap<&'static str, u64>,
+    /// The `User-Agent` of the last request.
+    pub agent: String,
 }
 
 pub struct Bucket {
@@ -171,6 +173,7 @@ async fn serve(
     let has_checksum = headers.keys().any(|header| header.as_str().contains("checksum"));
     let content = &mut *content.lock();
     *content.requests.entry(kind).or_default() += 1;
+    content.agent = headers.get("user-agent").map_or("", |header| header.to_str().unwrap()).to_owned();
     let is_overloaded = content.overloaded > 0;
     content.overloaded -= u64::from(is_overloaded);
     let result = match kind {

@@ -304,14 +304,24 @@ async fn a_listing_continues_while_it_makes_progress() {
         tokio::time::timeout(SOON, copy.restore(&[])).await.unwrap()
     };
     // `owner/` is the first listing of a restore.
-    let (many, slow, silent, endless) = tokio::join!(
+    let (many, slow, silent, silent_later, endless) = tokio::join!(
         restore("owner/", 33, 1, false),
         restore("changes/", 1, 33, false),
         restore("owner/", 1, 3600, false),
+        restore("full/", 1, 3600, false),
         restore("owner/", 1, 1, true),
     );
     assert_eq!([many, slow], [Ok(expected.clone()), Ok(expected)]);
-    for error in [silent.unwrap_err(), endless.unwrap_err()] {
+    for error in [silent, silent_later, endless].map(Result::unwrap_err) {
         assert!(error.contains("within 30 s"), "{error}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_bucket_sees_the_user_agent_of_earlier_releases() {
+    let store = Store::simulated(Content::default()).await;
+    let cluster = Cluster::start(store.configure(Setup::of(1))).await;
+    put(&cluster, "k", "v").await;
+    caught_up(&cluster).await;
+    assert_eq!(store.bucket().agent, "object_store/0.14.2");
 }

@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use metcd::replication::replica::Event;
+use metcd::replication::replica::reconcile::sound_successor;
 use metcd::state::command::{Body, Put};
 
 use super::{Client, Intent, write};
@@ -178,6 +180,75 @@ fn assert_commits_ignore_the_store(seeds: Range<u64>) {
     assert!(failures.is_empty(), "(seed, ms with a slow store, with a fast one): {failures:?}");
 }
 
+/// Returns a cluster whose returning member has the whole Raft log, and needs many seconds to apply it.
+fn with_backlog(seed: u64) -> Absence {
+    let mut absence = Absence::new(seed);
+    // The simulation closes no connection of a stopped process, so the first request for a vote on an old one would be lost.
+    let other = 3 - absence.leader - absence.returning;
+    absence.world.hold(other);
+    absence.world.release(other);
+    absence.start_member(Rates {
+        link: None,
+        log: None,
+        store: Some(200 * KIB),
+    });
+    absence.pass(3 * SECOND);
+    assert_eq!(
+        absence.world.last_index(absence.returning),
+        absence.world.last_index(absence.leader)
+    );
+    absence
+}
+
+/// A leader renews no lease until it has applied its log.
+fn assert_successors_have_no_backlog(seeds: Range<u64>) {
+    let mut won_by_timeout = Vec::new();
+    for seed in seeds.clone() {
+        for has_crashed in [false, true] {
+            let mut absence = with_backlog(seed);
+            let (old, other) = (absence.leader, 3 - absence.leader - absence.returning);
+            let replica = &absence.world.machines[old].process.as_ref().unwrap().replica;
+            let selected = sound_successor(old as u64 + 1, &replica.view(), &replica.consensus().progress(), |_| true);
+            assert_eq!(selected, Some(other as u64 + 1), "seed {seed}: the target of a transfer");
+            if has_crashed {
+                absence.world.hold(old);
+                absence.pass(100 * MS);
+                // The server probes a silent leader, and the simulation does not.
+                for slot in [absence.returning, other] {
+                    let refused = Event::ConnectionRefused(old as u64 + 1);
+                    absence.world.with_process(slot, |process, world| process.tell(world, refused));
+                }
+            } else {
+                absence.world.machines[old].is_paused = true;
+            }
+            absence.pass(6 * SECOND);
+            if absence.world.leader() != Some(other) {
+                assert!(!has_crashed && absence.world.leader() == Some(absence.returning), "seed {seed}");
+                won_by_timeout.push(seed);
+            }
+        }
+    }
+    // One of four timeouts is the shortest. Its pre-vote can arrive before the receiver has given up the old leader, and is then ignored.
+    assert!(won_by_timeout.len() <= seeds.count() / 4, "seeds {won_by_timeout:?}");
+}
+
+#[test]
+fn member_that_still_applies_its_log_is_not_the_next_leader() {
+    assert_successors_have_no_backlog(QUICK_SEEDS);
+}
+
+#[test]
+fn member_that_still_applies_its_log_leads_if_no_peer_can() {
+    let mut absence = with_backlog(0);
+    let other = 3 - absence.leader - absence.returning;
+    absence.world.hold(other);
+    absence.time_a_put();
+    absence.world.hold(absence.leader);
+    absence.world.release(other);
+    absence.pass(3 * SECOND);
+    assert_eq!(absence.world.leader(), Some(absence.returning));
+}
+
 #[test]
 fn member_that_is_faster_than_the_writes_catches_up_and_gets_each_entry_about_once() {
     assert_catch_ups(QUICK_SEEDS);
@@ -198,4 +269,10 @@ fn further_members_catch_up() {
 #[ignore = "extended: many simulated clusters"]
 fn further_slow_stores_delay_no_commit() {
     assert_commits_ignore_the_store(FURTHER_SEEDS);
+}
+
+#[test]
+#[ignore = "extended: many simulated clusters"]
+fn further_successors_have_no_backlog() {
+    assert_successors_have_no_backlog(FURTHER_SEEDS);
 }

@@ -3,12 +3,14 @@
 import os
 import sys
 import warnings
-from contextlib import AbstractAsyncContextManager
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, AsyncContextDecorator
 from opcode import opmap
 from types import FrameType, TracebackType
-from typing import ClassVar, Self, TypeVar
+from typing import ClassVar, Self, TypeVar, cast
 
 T = TypeVar("T")
+F = TypeVar("F", bound=Callable[..., Awaitable[object]])
 
 
 class _Reminder:
@@ -80,6 +82,10 @@ class AsyncBlock(NeedsBlock, AbstractAsyncContextManager[T]):
 
     def __init__(self, manager: AbstractAsyncContextManager[T]) -> None:
         self._manager = manager
+
+    def __call__(self, function: F) -> F:
+        self._dismiss_reminder()
+        return cast(AsyncContextDecorator, self._manager)(function)
 
     async def __aenter__(self) -> T:
         self._dismiss_reminder()

@@ -229,6 +229,14 @@ impl Health {
         self.own_report.has_failed_read
     }
 
+    pub(super) fn set_backlog(&mut self, has_backlog: bool) {
+        self.own_report.has_backlog = has_backlog;
+    }
+
+    pub(super) fn reports_backlog(&self, id: u64) -> bool {
+        self.report_of(id).has_backlog
+    }
+
     /// Whether the peer has reported in this term that it has no fault.
     pub(super) fn reports_no_fault(&self, id: u64) -> bool {
         let report = self.report_of(id);

@@ -19,6 +19,8 @@ pub(super) struct Report {
     pub(super) impairment: Option<Impairment>,
     /// The store has failed a read. An impairment hides this.
     pub(super) has_failed_read: bool,
+    /// The state machine lags behind the commits. An impairment hides this.
+    pub(super) has_backlog: bool,
 }
 
 /// The value of `log_term` for [`Report::has_failed_read`]. It names no resource, so older releases ignore it.
@@ -40,8 +42,9 @@ impl Report {
         if let Some(impairment) = self.impairment {
             message.log_term = 2 * impairment.resource as u64 + u64::from(impairment.stalled);
             message.commit_term = impairment.seconds;
-        } else if self.has_failed_read {
-            message.log_term = FAILED_READ;
+        } else {
+            message.log_term = if self.has_failed_read { FAILED_READ } else { 0 };
+            message.commit_term = u64::from(self.has_backlog);
         }
     }
 
@@ -55,6 +58,7 @@ impl Report {
             is_blocked: message.reject,
             longest_wait_ms: message.reject_hint,
             has_failed_read: message.log_term == FAILED_READ,
+            has_backlog: resource.is_none() && message.commit_term == 1,
             impairment: resource.map(|resource| Impairment {
                 member: message.from,
                 resource,

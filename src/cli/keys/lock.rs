@@ -8,9 +8,7 @@ use std::time::Duration;
 
 use clap::Args;
 use futures_util::FutureExt as _;
-use futures_util::future::try_join;
 use rustix::process::Signal;
-use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::holder::{self, DETAIL_TIMEOUT};
@@ -163,7 +161,7 @@ async fn compete(session: &Session, prefix: &[u8], typed: &[u8], value: Option<&
     } else {
         ("lock", LOCKS)
     };
-    // The two requests of the lookup run during the grant and the acquisition.
+    // The lookup delays neither the command nor the next holder.
     let note = tokio::spawn(namesake::note(
         session.clone(),
         kind,
@@ -175,10 +173,10 @@ async fn compete(session: &Session, prefix: &[u8], typed: &[u8], value: Option<&
     let has_signal = Cell::new(false);
     // One listener covers the wait and the command, so that no signal is lost.
     let stop = interrupted().inspect(|_| has_signal.set(true));
-    let result = hold(session, &mut lock, name, value, args, note, stop).await;
+    let result = hold(session, &mut lock, name, value, args, stop).await;
     // The release can be interrupted, because the lease expires anyway.
     tokio::select! {
-        _ = lock.release() => {}
+        _ = futures_util::future::join(lock.release(), note) => {}
         _ = interrupted() => {}
         () = sleep(EXIT_WITHIN), if has_signal.get() => {}
     }
@@ -191,14 +189,13 @@ async fn hold(
     name: &[u8],
     value: Option<&[u8]>,
     args: &HoldArgs,
-    note: JoinHandle<()>,
     stop: impl Future<Output = u8>,
 ) -> Result<(), CliError> {
     let mut stop = pin!(stop);
     tokio::select! {
         biased;
         number = &mut stop => return Err(CliError::Interrupted(number)),
-        acquired = try_join(acquire(session, lock, name, value, args), note.map(Ok)) => drop(acquired?),
+        acquired = acquire(session, lock, name, value, args) => acquired?,
     }
     if args.command.is_empty() {
         announce(session.format, lock)?;

@@ -13,31 +13,26 @@ pub(super) struct Growth {
     last_indexes: VecDeque<LogIndex>,
 }
 
-/// The commit index of this member at each tick of the last moment, oldest first.
+/// The commit index of this member at each tick of the last election timeout, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Commits(VecDeque<LogIndex>);
 
 impl Consensus {
-    /// Returns the time for which a member can lag and still keep up.
-    pub(super) fn moment_ticks(&self) -> usize {
-        (self.options.election_ticks / 4).max(2 * self.options.heartbeat_ticks)
-    }
-
     /// Records the commit index. Called on every tick.
     pub(super) fn note_commits(&mut self) {
-        if self.commits.0.len() > self.moment_ticks() {
+        if self.commits.0.len() > self.options.election_ticks {
             self.commits.0.pop_front();
         }
         self.commits.0.push_back(self.node.raft.raft_log.committed);
     }
 
-    /// Whether a committed entry has waited for the state machine for more than a moment, as after a catch-up.
+    /// Whether a committed entry has waited for the state machine for an election timeout, as after a catch-up. A large command is faster.
     ///
-    /// A leader renews no lease until it has applied its log, so a peer is the better leader. This only orders the candidates, because the
-    /// member can be the only one with a complete log.
+    /// A leader renews no lease until it has applied its log, so a peer is the better leader. This member still starts an election,
+    /// because it can be the only one with a complete log.
     pub(super) fn has_backlog(&self) -> bool {
         let is_due = |index: &LogIndex| self.delivery.applied_index() < *index;
-        !self.options.witness && self.commits.0.len() > self.moment_ticks() && self.commits.0.front().is_some_and(is_due)
+        !self.options.witness && self.commits.0.len() > self.options.election_ticks && self.commits.0.front().is_some_and(is_due)
     }
 
     /// Records the end of the leader's log. Called on every tick.

@@ -25,7 +25,8 @@ pub struct PeerProgress {
     /// The member has responded as a witness. Used only on the leader.
     #[serde(skip)]
     pub witness: bool,
-    /// No entry, heartbeat or apply of the member is overdue by more than a moment. Used only on the leader.
+    /// The member lacks neither an entry nor a response to a heartbeat for more than a moment, and reports no backlog of unapplied entries.
+    /// Used only on the leader.
     #[serde(skip)]
     pub keeps_up: bool,
     /// The shortest recent round trip from the leader. Used only on the leader.

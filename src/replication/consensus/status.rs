@@ -120,7 +120,7 @@ impl Consensus {
             return Vec::new();
         }
         let due = self.last_index_before(self.options.election_ticks);
-        let moment_ticks = self.moment_ticks();
+        let moment_ticks = (self.options.election_ticks / 4).max(2 * self.options.heartbeat_ticks);
         let due_at_once = self.last_index_before(moment_ticks);
         let has_just_responded = |id: u64| self.is_within(self.contacts.last_response(id), moment_ticks);
         let mut peers: Vec<PeerProgress> = raft

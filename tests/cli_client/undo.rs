@@ -233,7 +233,7 @@ fn proxy(server: &Server, fault: Fault) -> String {
 fn forward(mut client: TcpStream, port: u16, fault: &Mutex<Option<Fault>>) -> std::io::Result<()> {
     let mut server = TcpStream::connect(("127.0.0.1", port))?;
     let (mut responses, mut back) = (server.try_clone()?, client.try_clone()?);
-    let (lose_response, losses) = mpsc::channel();
+    let (lose_response, losses) = mpsc::sync_channel(1);
     std::thread::spawn(move || {
         let mut chunk = vec![0; 64 << 10];
         loop {

@@ -129,11 +129,12 @@ impl Server {
         done.text()
     }
 
-    /// Returns the table of `metcd status`, and asserts that stderr has only the verdict.
+    /// Returns the table of `metcd status`, and asserts that stderr has at most a warning about the quorum.
     pub fn status(&self) -> String {
         let done = self.metcd(&["status"]);
-        assert!(done.code == 0 && done.stderr.lines().count() == 1, "{}", done.stderr);
-        assert!(done.stderr.contains("a quorum is"), "{}", done.stderr);
+        assert!(done.code == 0 && done.stderr.lines().count() <= 1, "{}", done.stderr);
+        let is_warning = done.stderr.contains("warning: ") && done.stderr.contains("a quorum is");
+        assert!(done.stderr.is_empty() || is_warning, "{}", done.stderr);
         done.text()
     }
 

@@ -17,9 +17,7 @@ fn enable_and_disable(stage: &mut Stage) {
     assert_eq!(as_root(stage, &token, &["get", "stage/a"]), "3");
     assert_eq!(as_root(stage, &token, &["auth", "status"]), "authentication is enabled\n");
     // The other members are listed, but the token is sent only to the endpoint.
-    let done = run(stage.server().command().env("METCD_TOKEN", &token).arg("status"), b"");
-    assert_eq!((done.code, done.stderr.lines().count()), (0, 1), "{}", done.stderr);
-    let status = done.text();
+    let status = as_root(stage, &token, &["status"]);
     assert!(status.lines().count() == 5 && status.contains("only to --endpoints"), "{status}");
     let off = as_root(stage, &token, &["auth", "disable"]);
     assert_eq!(off, "authentication is disabled: all clients have full access\n");

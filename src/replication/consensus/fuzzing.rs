@@ -17,9 +17,20 @@ pub(crate) const PEERS: [u64; 2] = [1, 3];
 
 /// Makes the member a follower, candidate or leader according to `role`, then steps all messages.
 pub(crate) fn step_all(role: u8, messages: Vec<Message>) {
-    let Some(mut member) = initial_member() else { return };
+    let Some((mut member, mut next)) = member_in(role % 3) else {
+        return;
+    };
+    for message in messages {
+        member.step(Input::Message(message));
+        member.step(Input::Tick);
+        persist_and_apply(&mut member, &mut next);
+    }
+}
+
+/// Returns a follower (0), a candidate (1) or a leader (2), and the next index to apply.
+pub(super) fn member_in(role: u8) -> Option<(Consensus, u64)> {
+    let mut member = initial_member()?;
     let mut next = 2;
-    let role = role % 3;
     if role >= 1 {
         member.step(Input::Campaign);
         persist_and_apply(&mut member, &mut next);
@@ -34,14 +45,10 @@ pub(crate) fn step_all(role: u8, messages: Vec<Message>) {
         }
         assert!(member.is_leader(), "the votes of a majority make a leader");
     }
-    for message in messages {
-        member.step(Input::Message(message));
-        member.step(Input::Tick);
-        persist_and_apply(&mut member, &mut next);
-    }
+    Some((member, next))
 }
 
-fn message(kind: MessageType, term: u64) -> Message {
+pub(super) fn message(kind: MessageType, term: u64) -> Message {
     let mut message = Message {
         from: PEERS[0],
         to: OWN,

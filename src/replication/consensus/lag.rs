@@ -27,12 +27,22 @@ impl Consensus {
     }
 
     /// Whether a committed entry has waited for the state machine for an election timeout, as after a catch-up. A large command is faster.
-    ///
-    /// A leader renews no lease until it has applied its log, so a peer is the better leader. This member still starts an election,
-    /// because it can be the only one with a complete log.
     pub(super) fn has_backlog(&self) -> bool {
         let is_due = |index: &LogIndex| self.delivery.applied_index() < *index;
         !self.options.witness && self.commits.0.len() > self.options.election_ticks && self.commits.0.front().is_some_and(is_due)
+    }
+
+    /// Records the witnesses among the members. Otherwise only a leader would know them.
+    pub(crate) fn set_listed_witnesses(&mut self, ids: Vec<u64>) {
+        self.listed_witnesses = ids;
+    }
+
+    /// Whether this member starts its election after its peers, because a leader renews no lease until it has applied its log. It still
+    /// starts one, because it can be the only member with a complete log.
+    pub(super) fn campaigns_last(&self) -> bool {
+        let data_voters = || self.view().voters.iter().filter(|id| !self.listed_witnesses.contains(id)).count();
+        // Apart from the lost leader and this member, only a third member with data could serve earlier.
+        self.has_backlog() && data_voters() > 2
     }
 
     /// Records the end of the leader's log. Called on every tick.
@@ -56,6 +66,15 @@ impl Consensus {
         let index = indexes.get(indexes.len().saturating_sub(ticks + 1));
         let index = index.filter(|_| self.growth.term == self.node.raft.term);
         index.copied().unwrap_or_else(|| self.node.raft.raft_log.last_index())
+    }
+
+    /// Whether a member lacks neither an entry nor a response to a heartbeat for more than a moment.
+    pub(super) fn log_keeps_up(&self, id: u64) -> bool {
+        let raft = &self.node.raft;
+        let moment_ticks = (self.options.election_ticks / 4).max(2 * self.options.heartbeat_ticks);
+        let due = self.last_index_before(moment_ticks);
+        let has_just_responded = id == raft.id || self.is_within(self.contacts.last_response(id), moment_ticks);
+        has_just_responded && raft.prs().get(id).is_some_and(|progress| progress.matched >= due)
     }
 
     /// Whether a peer has not responded to this leader for an election timeout. A new leader cannot know that yet.

@@ -76,7 +76,7 @@ impl Consensus {
         voters.retain(|voter| *voter != leader);
         let position = voters.iter().position(|voter| *voter == self.options.id);
         let round_ticks = TURN_TICKS * voters.len() as u64;
-        let skips = elapsed < round_ticks && self.has_backlog();
+        let skips = elapsed < round_ticks && self.campaigns_last();
         !skips && position.is_some_and(|position| elapsed % round_ticks == 1 + TURN_TICKS * position as u64)
     }
 }

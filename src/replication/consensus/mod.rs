@@ -121,6 +121,7 @@ pub struct Consensus {
     suspicion: Option<leader_crash::Suspicion>,
     growth: lag::Growth,
     commits: lag::Commits,
+    listed_witnesses: Vec<u64>,
     standby: witness::Standby,
     candidacy: witness_leader::Candidacy,
     /// (sender, reason) of the rejections that were logged as warnings.
@@ -196,6 +197,7 @@ impl Consensus {
             suspicion: None,
             growth: lag::Growth::default(),
             commits: lag::Commits::default(),
+            listed_witnesses: Vec::new(),
             standby: witness::Standby::default(),
             candidacy: witness_leader::Candidacy::default(),
             refused: BTreeSet::new(),
@@ -685,7 +687,7 @@ impl Consensus {
     fn draw_election_timeout(&mut self) {
         let raft = &self.node.raft;
         let mut ticks = self.elections.timeout_ticks(&self.options, raft.term, raft.state, self.abstains());
-        if raft.state == StateRole::Follower && self.has_backlog() {
+        if raft.state == StateRole::Follower && self.campaigns_last() {
             ticks += election::head_start_ticks(&self.options);
         }
         self.node.raft.set_randomized_election_timeout(ticks);

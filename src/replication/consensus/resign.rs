@@ -177,10 +177,8 @@ impl Consensus {
 
     /// A leader with a corrupted store cannot send snapshots. It still commits writes, so it never steps down without a successor.
     fn transfer_to_intact_member(&mut self, may_lead: impl Fn(u64) -> bool) {
-        let peers = self.progress();
-        let keeps_up = |id: u64| peers.iter().any(|peer| peer.id == id && peer.keeps_up);
-        let is_eligible = |id: u64| self.health.reports_no_fault(id) && keeps_up(id) && may_lead(id);
-        let Some(to) = select_successor(self.options.id, &self.view().voters, &peers, is_eligible) else {
+        let is_eligible = |id: u64| self.health.reports_no_fault(id) && self.log_keeps_up(id) && may_lead(id);
+        let Some(to) = select_successor(self.options.id, &self.view().voters, &self.progress(), is_eligible) else {
             return;
         };
         self.resignation = Some(Resignation {
@@ -222,5 +220,40 @@ impl Consensus {
         let duration = ABSTENTION_TIMEOUTS * self.options.election_ticks as u64;
         let has_resigned = self.resignation.is_some_and(|resignation| self.tick < resignation.tick + duration);
         (has_resigned || self.health.has_failed_read()) && !mutant!(NeverAbstain)
+    }
+}
+
+#[cfg(all(test, debug_assertions))]
+mod tests {
+    use super::super::Input;
+    use super::super::fuzzing::{PEERS, member_in, message};
+    use super::*;
+
+    /// Returns the successor of a leader that cannot read its store. The leader's log ends at 2.
+    fn successor_after_failed_read(peers: [(LogIndex, bool); 2]) -> Option<u64> {
+        let (mut leader, _) = member_in(2).unwrap();
+        let (term, _) = leader.leadership();
+        for (from, (index, has_backlog)) in PEERS.into_iter().zip(peers) {
+            for kind in [MessageType::MsgAppendResponse, MessageType::MsgHeartbeatResponse] {
+                leader.step(Input::Message(Message {
+                    from,
+                    index,
+                    commit_term: u64::from(has_backlog && kind == MessageType::MsgHeartbeatResponse),
+                    ..message(kind, term)
+                }));
+            }
+        }
+        leader.set_failed_read(true);
+        leader.check_health(50, &Vitals::default(), &[]);
+        leader.resign_if_impaired(|_| true);
+        leader.node.raft.lead_transferee
+    }
+
+    #[test]
+    fn peer_with_a_backlog_is_the_last_choice_of_a_leader_that_cannot_read_its_store() {
+        assert_eq!(successor_after_failed_read([(2, true), (2, false)]), Some(PEERS[1]));
+        assert_eq!(successor_after_failed_read([(1, true), (1, false)]), None);
+        assert_eq!(successor_after_failed_read([(2, true), (2, true)]), Some(PEERS[0]));
+        assert_eq!(successor_after_failed_read([(1, false), (2, true)]), Some(PEERS[1]));
     }
 }

@@ -120,9 +120,6 @@ impl Consensus {
             return Vec::new();
         }
         let due = self.last_index_before(self.options.election_ticks);
-        let moment_ticks = (self.options.election_ticks / 4).max(2 * self.options.heartbeat_ticks);
-        let due_at_once = self.last_index_before(moment_ticks);
-        let has_just_responded = |id: u64| self.is_within(self.contacts.last_response(id), moment_ticks);
         let mut peers: Vec<PeerProgress> = raft
             .prs()
             .iter()
@@ -140,8 +137,7 @@ impl Consensus {
                 lags: progress.matched < due,
                 witness: self.is_witness(id),
                 reaches_leader: id == raft.id || self.is_heard(id),
-                keeps_up: progress.matched >= due_at_once
-                    && (id == raft.id || (has_just_responded(id) && !self.health.reports_backlog(id))),
+                keeps_up: self.log_keeps_up(id) && (id == raft.id || !self.health.reports_backlog(id)),
                 round_trip_ms: if id == raft.id { Some(0) } else { self.health.round_trip_ms(id) },
             })
             .collect();
@@ -171,7 +167,7 @@ impl Consensus {
         self.is_within(self.contacts.last_message(peer), self.options.election_ticks)
     }
 
-    fn is_within(&self, tick: Option<Tick>, ticks: usize) -> bool {
+    pub(super) fn is_within(&self, tick: Option<Tick>, ticks: usize) -> bool {
         tick.is_some_and(|tick| self.tick - tick <= ticks as u64)
     }
 

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use metcd::replication::consensus::Role;
 use metcd::replication::replica::Event;
 use metcd::replication::replica::reconcile::sound_successor;
 use metcd::state::command::{Body, Put};
@@ -33,6 +34,11 @@ struct Absence {
 impl Absence {
     /// Returns a cluster of three whose stopped member has missed some writes.
     fn new(seed: u64) -> Absence {
+        Absence::beside(seed, false)
+    }
+
+    /// With `has_witness`, the third member is a witness.
+    fn beside(seed: u64, has_witness: bool) -> Absence {
         let settings = Settings {
             faults_until: 0,
             ..Settings::new(seed)
@@ -41,7 +47,7 @@ impl Absence {
         let delay = [200, 2 * MS, 25 * MS][rng.range(0, 3) as usize];
         let plan = Plan {
             initial_members: 3,
-            has_witness: false,
+            has_witness,
             proxies: if rng.chance(250) { Proxies::All } else { Proxies::None },
             starts_upgraded: true,
             clients: 0,
@@ -118,6 +124,21 @@ impl Absence {
         self.pass(MS);
     }
 
+    fn stop_leader(&mut self, has_crashed: bool) {
+        let old = self.leader;
+        if !has_crashed {
+            self.world.machines[old].is_paused = true;
+            return;
+        }
+        self.world.hold(old);
+        self.pass(100 * MS);
+        // The server probes a silent leader, and the simulation does not.
+        for slot in [self.returning, 3 - old - self.returning] {
+            let refused = Event::ConnectionRefused(old as u64 + 1);
+            self.world.with_process(slot, |process, world| process.tell(world, refused));
+        }
+    }
+
     fn applied_index(&self) -> u64 {
         self.world.machines[self.returning].process.as_ref().unwrap().reader.applied_index()
     }
@@ -182,7 +203,10 @@ fn assert_commits_ignore_the_store(seeds: Range<u64>) {
 
 /// Returns a cluster whose returning member has the whole Raft log, and needs many seconds to apply it.
 fn with_backlog(seed: u64) -> Absence {
-    let mut absence = Absence::new(seed);
+    after_return(Absence::new(seed), Some(200 * KIB))
+}
+
+fn after_return(mut absence: Absence, store: Option<u64>) -> Absence {
     // The simulation closes no connection of a stopped process, so the first request for a vote on an old one would be lost.
     let other = 3 - absence.leader - absence.returning;
     absence.world.hold(other);
@@ -190,7 +214,7 @@ fn with_backlog(seed: u64) -> Absence {
     absence.start_member(Rates {
         link: None,
         log: None,
-        store: Some(200 * KIB),
+        store,
     });
     absence.pass(3 * SECOND);
     assert_eq!(
@@ -210,17 +234,7 @@ fn assert_successors_have_no_backlog(seeds: Range<u64>) {
             let replica = &absence.world.machines[old].process.as_ref().unwrap().replica;
             let selected = sound_successor(old as u64 + 1, &replica.view(), &replica.consensus().progress(), |_| true);
             assert_eq!(selected, Some(other as u64 + 1), "seed {seed}: the target of a transfer");
-            if has_crashed {
-                absence.world.hold(old);
-                absence.pass(100 * MS);
-                // The server probes a silent leader, and the simulation does not.
-                for slot in [absence.returning, other] {
-                    let refused = Event::ConnectionRefused(old as u64 + 1);
-                    absence.world.with_process(slot, |process, world| process.tell(world, refused));
-                }
-            } else {
-                absence.world.machines[old].is_paused = true;
-            }
+            absence.stop_leader(has_crashed);
             absence.pass(6 * SECOND);
             if absence.world.leader() != Some(other) {
                 assert!(!has_crashed && absence.world.leader() == Some(absence.returning), "seed {seed}");
@@ -247,6 +261,39 @@ fn member_that_still_applies_its_log_leads_if_no_peer_can() {
     absence.world.release(other);
     absence.pass(3 * SECOND);
     assert_eq!(absence.world.leader(), Some(absence.returning));
+}
+
+#[test]
+fn backlog_delays_no_election_if_only_a_witness_remains() {
+    for seed in QUICK_SEEDS {
+        for has_crashed in [false, true] {
+            let [slow, fast] = [Some(200 * KIB), None].map(|store| {
+                let mut absence = after_return(Absence::beside(seed, true), store);
+                let stopped_at = absence.world.now;
+                absence.stop_leader(has_crashed);
+                // The end of the election also depends on the log of the witness, which differs between the runs.
+                let role = |absence: &Absence| {
+                    absence.world.machines[absence.returning]
+                        .process
+                        .as_ref()
+                        .unwrap()
+                        .replica
+                        .view()
+                        .role
+                };
+                while role(&absence) == Role::Follower {
+                    assert!(absence.world.now < stopped_at + 10 * SECOND, "seed {seed}: no election");
+                    absence.pass(5 * MS);
+                }
+                let waited_ms = (absence.world.now - stopped_at) / MS;
+                absence.pass(3 * SECOND);
+                assert_eq!(absence.world.leader(), Some(absence.returning), "seed {seed}");
+                waited_ms
+            });
+            // The ticks of the two runs are not aligned.
+            assert!(slow <= fast + 60, "seed {seed}, crash {has_crashed}: {slow} ms instead of {fast}");
+        }
+    }
 }
 
 #[test]

@@ -20,6 +20,19 @@ const NO_CERTIFICATES: &str =
 
 /// Returns the client, or the wrong setting with its remedy.
 pub(super) fn bucket(bucket: &Bucket, variables: &Variables) -> Result<Arc<dyn ObjectStore>, String> {
+    client(bucket, variables, false)
+}
+
+/// Returns a client that deletes each object with its own request, if the store may reject checksums. A request for several objects always
+/// has a checksum.
+pub(super) fn single_deleter(bucket: &Bucket, variables: &Variables) -> Result<Option<Arc<dyn ObjectStore>>, String> {
+    if bucket.provider != Provider::S3 || wants_checksums(variables)? {
+        return Ok(None);
+    }
+    client(bucket, variables, true).map(Some)
+}
+
+fn client(bucket: &Bucket, variables: &Variables, deletes_singly: bool) -> Result<Arc<dyn ObjectStore>, String> {
     // Without verification, object_store creates the HTTP client with the default provider of the process. A second
     // installation fails without an effect.
     let _ = CryptoProvider::clone(&crate::tls::provider()).install_default();
@@ -40,7 +53,7 @@ pub(super) fn bucket(bucket: &Bucket, variables: &Variables) -> Result<Arc<dyn O
         ..RetryConfig::default()
     };
     let store = match bucket.provider {
-        Provider::S3 => s3(bucket, variables)?.with_retry(retry).build().map(boxed),
+        Provider::S3 => s3(bucket, variables, deletes_singly)?.with_retry(retry).build().map(boxed),
         Provider::Google => google(bucket, variables)?.with_retry(retry).build().map(boxed),
         Provider::Azure => azure(bucket, variables)?.with_retry(retry).build().map(boxed),
     };
@@ -69,11 +82,10 @@ fn transport(endpoint: Option<String>) -> Result<Vec<ClientConfigKey>, String> {
     }
 }
 
-fn s3(bucket: &Bucket, variables: &Variables) -> Result<AmazonS3Builder, String> {
+fn s3(bucket: &Bucket, variables: &Variables, deletes_singly: bool) -> Result<AmazonS3Builder, String> {
     let wants_checksums = wants_checksums(variables)?;
     let mut builder = AmazonS3Builder::new().with_client_options(client_options());
-    // A request that deletes several objects always has a checksum.
-    builder = builder.with_disable_bulk_delete(!wants_checksums);
+    builder = builder.with_disable_bulk_delete(deletes_singly);
     let in_url = [
         (AmazonS3ConfigKey::Region, bucket.region.clone()),
         (AmazonS3ConfigKey::S3Endpoint, bucket.endpoint.clone()),

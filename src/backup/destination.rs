@@ -44,6 +44,8 @@ pub struct Destination {
     url: BackupUrl,
     /// `None` for a directory, which is opened for each operation because it can be unmounted.
     bucket: Option<Arc<dyn ObjectStore>>,
+    /// See [`connect::single_deleter`].
+    single_deleter: Option<Arc<dyn ObjectStore>>,
     keys: Keys,
     throttle: Throttle,
     /// Number of uploads that have timed out, less those that were fast.
@@ -68,13 +70,19 @@ impl Destination {
     /// # Errors
     /// The key file or the settings in the environment are invalid.
     pub fn new(url: &BackupUrl, key_file: Option<&Path>, max_bandwidth: u64) -> Result<Destination, BackupError> {
-        let bucket = match &url.location {
-            BackupLocation::Directory(_) => None,
-            BackupLocation::Bucket(bucket) => Some(connect::bucket(bucket, &Vec::from_iter(std::env::vars_os()))),
+        let variables = Vec::from_iter(std::env::vars_os());
+        let unusable = |problem: String| BackupError::Local(format!("cannot use the backup {url}: {problem}"));
+        let (bucket, single_deleter) = match &url.location {
+            BackupLocation::Directory(_) => (None, None),
+            BackupLocation::Bucket(bucket) => (
+                Some(connect::bucket(bucket, &variables).map_err(unusable)?),
+                connect::single_deleter(bucket, &variables).map_err(unusable)?,
+            ),
         };
         Ok(Destination {
             url: url.clone(),
-            bucket: (bucket.transpose()).map_err(|problem| BackupError::Local(format!("cannot use the backup {url}: {problem}")))?,
+            bucket,
+            single_deleter,
             keys: key_file.map(Keys::read).transpose()?.unwrap_or_default(),
             throttle: Throttle::new(max_bandwidth),
             slowness: AtomicU32::new(0),
@@ -367,17 +375,15 @@ impl Destination {
             let (group, later) = rest.split_at(size.min(rest.len()));
             let has_deleted = Cell::new(false);
             let deleted = self.request("delete", &group[0], async || {
-                let paths: Vec<_> = group.iter().map(|name| Ok(ObjectPath::from(name.as_str()))).collect();
-                let mut results = self.store(None).await?.delete_stream(stream::iter(paths).boxed());
-                let mut first = Ok(());
-                while let Some(result) = within(DIRECTORY_TIMEOUT, results.next()).await? {
-                    match result {
-                        Ok(_) | Err(object_store::Error::NotFound { .. }) => has_deleted.set(true),
-                        Err(error) if is_object_lock(&error) => tracing::debug!(%error, "an obsolete backup object is still locked"),
-                        Err(error) => first = first.and(Err(error.into())),
+                let together = delete_group(&*self.store(None).await?, group, &has_deleted).await;
+                // Stores reject a checksum with various statuses. During an outage, more requests would only add load.
+                let is_rejection = |failure: &Failure| matches!(failure.cause, Cause::Denied | Cause::Rejected | Cause::ServerError);
+                match &self.single_deleter {
+                    Some(store) if together.as_ref().is_err_and(is_rejection) && !has_deleted.get() => {
+                        delete_group(&**store, group, &has_deleted).await
                     }
+                    Some(_) | None => together,
                 }
-                first
             });
             (size, skip) = match has_deleted.get() {
                 true => (LARGEST_GROUP, 0),
@@ -398,4 +404,19 @@ impl Destination {
         }
         result
     }
+}
+
+/// Returns the first failure. `has_deleted` is set if any object is gone.
+async fn delete_group(store: &dyn ObjectStore, names: &[String], has_deleted: &Cell<bool>) -> Result<(), Failure> {
+    let paths: Vec<_> = names.iter().map(|name| Ok(ObjectPath::from(name.as_str()))).collect();
+    let mut results = store.delete_stream(stream::iter(paths).boxed());
+    let mut first = Ok(());
+    while let Some(result) = within(DIRECTORY_TIMEOUT, results.next()).await? {
+        match result {
+            Ok(_) | Err(object_store::Error::NotFound { .. }) => has_deleted.set(true),
+            Err(error) if is_object_lock(&error) => tracing::debug!(%error, "an obsolete backup object is still locked"),
+            Err(error) => first = first.and(Err(error.into())),
+        }
+    }
+    first
 }

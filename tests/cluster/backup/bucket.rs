@@ -39,6 +39,10 @@ pub struct Content {
     pub repeats_pages: bool,
     /// The number of requests by kind.
     pub requests: BTreeMap<&'static str, u64>,
+    /// The number of deleted objects.
+    pub deleted: u64,
+    /// The number of requests that can delete only one object.
+    pub single_deletions: u64,
     /// The `User-Agent` of the last request.
     pub agent: String,
 }
@@ -141,6 +145,7 @@ impl Content {
         let mut rows = String::new();
         for (name, _) in request.split("<Key>").filter_map(|rest| rest.split_once("</Key>")) {
             self.objects.remove(name);
+            self.deleted += 1;
             rows += &format!("<Deleted><Key>{name}</Key></Deleted>");
         }
         Ok(format!("<DeleteResult>{rows}</DeleteResult>").into())
@@ -173,6 +178,7 @@ async fn serve(
     let has_checksum = headers.keys().any(|header| header.as_str().contains("checksum"));
     let content = &mut *content.lock();
     *content.requests.entry(kind).or_default() += 1;
+    content.single_deletions += u64::from(method == Method::DELETE);
     content.agent = headers.get("user-agent").map_or("", |header| header.to_str().unwrap()).to_owned();
     let is_overloaded = content.overloaded > 0;
     content.overloaded -= u64::from(is_overloaded);

@@ -290,6 +290,24 @@ async fn the_bucket_lock_of_r2_is_no_failure() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn objects_are_deleted_singly_only_if_the_store_rejects_checksums() {
+    for rejects_checksums in [false, true] {
+        let content = Content {
+            rejects_checksums,
+            ..Content::default()
+        };
+        let store = Store::simulated(content).await;
+        let mut setup = store.configure(Setup::of(1)).set("backup.full_interval=1s");
+        setup.envs.push(("AWS_REQUEST_CHECKSUM_CALCULATION", "when_required"));
+        let cluster = Cluster::start(setup).await;
+        put(&cluster, "k", "v").await;
+        let has_deleted = || store.bucket().deleted > 0;
+        eventually("a deletion", SOON, async || has_deleted().then_some(())).await;
+        assert_eq!(store.bucket().single_deletions > 0, rejects_checksums);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_listing_continues_while_it_makes_progress() {
     let store = Store::simulated(Content::default()).await;
     let mut cluster = Cluster::start(store.configure(Setup::of(1))).await;

@@ -441,16 +441,20 @@ fn expiry_of_a_key_that_only_the_target_has_does_not_fail_the_verification() {
 }
 
 #[test]
-fn verification_copies_a_lost_key_again_and_keeps_the_keys_of_the_target() {
-    let (source, target) = (Server::start(), Server::start());
-    put_all(&source, ["a", "b"].map(str::to_owned).into_iter());
-    put_all(&target, ["own/1", "own/2"].map(str::to_owned).into_iter());
-    let import = Import::start(&source, &target, &[]);
-    import.says("all keys are copied");
-    target.ok(&["del", "a"]);
-    target.ok(&["del", "own/1"]);
-    target.ok(&["put", "own/3", "1"]);
-    let done = import.switch();
-    assert_eq!(done.code, 0, "{}", done.stderr);
-    assert_eq!(target.ok(&["ls", "--values"]), "a\t1\nb\t1\nown/2\t1\nown/3\t1\n");
+fn verification_keeps_the_changes_of_clients_that_have_switched_early() {
+    for (deleted, remaining) in [(&["own"][..], "a\t1\nb\tnew\n"), (&["a", "own"], "b\tnew\n")] {
+        let (source, target) = (Server::start(), Server::start());
+        put_all(&source, ["a", "b"].map(str::to_owned).into_iter());
+        target.ok(&["put", "own", "1"]);
+        let import = Import::start(&source, &target, &[]);
+        import.says("all keys are copied");
+        target.ok(&["put", "b", "new"]);
+        for key in deleted {
+            target.ok(&["del", key]);
+        }
+        let done = import.switch();
+        assert_eq!(done.code, 0, "{}", done.stderr);
+        assert_eq!(target.ok(&["ls", "--values"]), remaining);
+        assert_eq!(done.stderr.contains("only 1 of the 2"), deleted.contains(&"a"), "{}", done.stderr);
+    }
 }

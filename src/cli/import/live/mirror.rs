@@ -69,8 +69,6 @@ pub(super) struct Mirror {
     pub(super) keys: KeySet,
     /// Keys that were skipped because their lease has expired, with that lease. Their delete events follow.
     pub(super) expired: BTreeMap<Bytes, i64>,
-    /// Keys that only the target has.
-    pub(super) others: u64,
     /// Keys that are too large for the target, and why.
     pub(super) refused: BTreeMap<Bytes, String>,
 }
@@ -151,7 +149,6 @@ impl Mirror {
             changes: 0,
             keys: KeySet::default(),
             expired: BTreeMap::new(),
-            others: 0,
             refused: BTreeMap::new(),
         }
     }
@@ -277,7 +274,6 @@ impl Mirror {
         self.pass = Some(Pass::new(&self.span, Some(ours)));
         self.keys = KeySet::default();
         self.expired.clear();
-        self.others = 0;
     }
 
     fn take(&mut self, message: Result<WatchMessage, Trouble>) {
@@ -345,7 +341,6 @@ impl Mirror {
         let page = self.source.page(&self.span.from(next.clone())).await.map_err(Fault::Source)?;
         let Page { kvs, revision, next: end } = page;
         let keys = Vec::from_iter(kvs.iter().map(|kv| kv.key.clone()));
-        let mut others = 0;
         let changes = if let Some(ours) = compares {
             let there = Range::Between {
                 start: Some(next.to_vec()),
@@ -355,8 +350,7 @@ impl Mirror {
                 .target
                 .persist(async || difference(&self.target, &there, &kvs, ours).await)
                 .await?;
-            others = found.others;
-            self.confirm_deletions(found.changes).await?
+            self.confirm_deletions(found).await?
         } else {
             kvs.into_iter().map(|kv| (kv.key.clone(), put(kv))).collect()
         };
@@ -364,7 +358,6 @@ impl Mirror {
         // `make` may have started a new pass.
         if let Some(pass) = self.pass.as_mut().filter(|pass| pass.next.as_ref() == Some(&next)) {
             pass.add(end, revision);
-            self.others += others;
             keys.iter().for_each(|key| self.keys.insert(key));
             self.report.copied(keys.len() as u64);
         }
@@ -440,36 +433,26 @@ fn put(kv: KeyValue) -> Change {
     }
 }
 
-/// The changes that make a range of the target equal to a page.
-struct Difference {
-    changes: Changes,
-    /// Number of retained keys that exist only in the target. It omits leased keys, whose expiry would look like a lost copy.
-    others: u64,
-}
-
 /// Compares the target with a page. Keys that exist only in the target are deleted if they match `ours`.
-async fn difference(target: &Target, range: &Range, page: &[KeyValue], ours: Ours) -> Result<Difference, ClientError> {
+async fn difference(target: &Target, range: &Range, page: &[KeyValue], ours: Ours) -> Result<Changes, ClientError> {
     let mut scan = target.scan(range).await?;
-    let mut difference = Difference {
-        changes: Changes::new(),
-        others: 0,
-    };
+    let mut changes = Changes::new();
     let mut page = page.iter().peekable();
     while let Some(there) = scan.next().await? {
         while let Some(kv) = page.next_if(|kv| kv.key[..] < there.key[..]) {
-            difference.changes.insert(kv.key.clone(), put(kv.clone()));
+            changes.insert(kv.key.clone(), put(kv.clone()));
         }
         match page.next_if(|kv| kv.key[..] == there.key[..]) {
             Some(kv) if kv.value[..] == there.value[..] && kv.lease.cast_unsigned() == there.lease.unwrap_or(0) => {}
-            Some(kv) => drop(difference.changes.insert(kv.key.clone(), put(kv.clone()))),
+            Some(kv) => drop(changes.insert(kv.key.clone(), put(kv.clone()))),
             None if matches!(ours, Ours::After(revision) if there.mod_revision > revision) => {
-                difference.changes.insert(there.key.into(), Change::Delete);
+                changes.insert(there.key.into(), Change::Delete);
             }
-            None => difference.others += u64::from(there.lease.is_none()),
+            None => {}
         }
     }
-    difference.changes.extend(page.map(|kv| (kv.key.clone(), put(kv.clone()))));
-    Ok(difference)
+    changes.extend(page.map(|kv| (kv.key.clone(), put(kv.clone()))));
+    Ok(changes)
 }
 
 #[cfg(test)]

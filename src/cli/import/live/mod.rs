@@ -289,6 +289,13 @@ impl End {
                  remove them"
             ));
         }
+        let copied = keys.cast_unsigned().saturating_sub((missing + mirror.expired.len()) as u64);
+        if here < copied {
+            warn(&format!(
+                "warning: metcd has only {here} of the {copied} copied keys, because its clients have deleted keys or leases have expired. \
+                 Another import would revert the changes of those clients"
+            ));
+        }
         if let Err(error) = &self.leap {
             warn(&format!(
                 "the revision jump failed, so clients that store a revision (including all Kubernetes components) must be \

@@ -1,4 +1,7 @@
 //! Verifies a copy with the number of keys that the source counts. Both numbers refer to one revision, so writes do not affect the result.
+//!
+//! metcd has acknowledged each received key, so only its clients or a lease can have removed a key. The count of metcd therefore starts
+//! no new pass, which would revert the writes of clients that have switched early.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher as _, RandomState};
@@ -42,8 +45,7 @@ pub(super) async fn verify(mirror: &mut Mirror, mut counted: (i64, i64)) -> Resu
     let mut number = 0;
     loop {
         number += 1;
-        let is_compared_again = number > CHECKS;
-        let problem = match check(mirror, counted, is_compared_again).await? {
+        let problem = match check(mirror, counted).await? {
             Ok(keys) => return Ok((keys, mirror.position)),
             Err(problem) => problem,
         };
@@ -60,8 +62,7 @@ pub(super) async fn verify(mirror: &mut Mirror, mut counted: (i64, i64)) -> Resu
 }
 
 /// Returns the number of keys at the position of the mirror, or the problem.
-async fn check(mirror: &mut Mirror, (mut keys, revision): (i64, i64), is_compared_again: bool) -> Result<Result<i64, String>, CliError> {
-    let (here, _) = mirror.target.count(&mirror.range()).await?;
+async fn check(mirror: &mut Mirror, (mut keys, revision): (i64, i64)) -> Result<Result<i64, String>, CliError> {
     if mirror.position != revision {
         let span = mirror.span().clone();
         keys = match mirror.source.count_at(&span, mirror.position).await {
@@ -85,14 +86,6 @@ async fn check(mirror: &mut Mirror, (mut keys, revision): (i64, i64), is_compare
         let (key, lease) = (crate::cli::keys::kv::shortened(&kv.key), kv.lease);
         return Ok(Err(format!(
             "etcd has the key {key} without its lease {lease:x}: write that key again"
-        )));
-    }
-    let written = received.saturating_sub((mirror.refused.len() + expired.len()) as u64);
-    // Keys that only the target has would hide missing keys. Their number can be outdated, so it only causes a comparison.
-    let expected = if is_compared_again { written } else { written + mirror.others };
-    if here < expected {
-        return Ok(Err(format!(
-            "metcd has only {here} of the {written} copied keys: stop the clients that change them in metcd"
         )));
     }
     Ok(Ok(keys))

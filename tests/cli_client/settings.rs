@@ -106,4 +106,6 @@ fn a_nested_file_is_stored_as_one_value_by_its_advice() {
     assert!(import(&server, "plain", "a.b = 1\n", &[]).stderr.contains("--format properties"));
     let forced = import(&server, "settings", yaml, &["--format=properties"]);
     assert!(forced.code == 0 && forced.stderr.contains("looks like YAML"), "{}", forced.stderr);
+    let flat = import(&server, "settings", "a.b=1\nempty:\nc: 2\n", &["--format=properties"]);
+    assert_eq!((flat.code, &*flat.stderr), (0, ""));
 }

@@ -2,22 +2,25 @@
 //!
 //! *Invariants*
 //! - It needs no permission that the import lacks. A limit or a permission that cannot be read is left to the server.
-//! - It rejects only writes that the server would reject.
-//! - Its memory is bounded, and its requests grow with the permissions of the user, not with the file.
+//! - It rejects only writes that the server would reject while the other keys are unchanged.
+//! - Its memory is bounded, and its requests grow with the permissions of the user, not with the file. Only if the file cannot fit beside all
+//!   existing keys, a further pass reads the values that it overwrites.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
+use futures_util::future::try_join_all;
 use serde_json::json;
 
 use super::batch::{Batch, Change, KeyResult, Write};
+use super::preview::CONCURRENT_READS;
 use super::repeats::SeenKeys;
 use super::space::{Shortfall, Space};
 use super::undo::common_prefix;
 use crate::cli::CliError;
 use crate::cli::client::Session;
 use crate::cli::io::output::argument;
-use crate::client::ClientError;
+use crate::client::{ClientError, Op, OpResponse, Txn};
 use crate::v1::set_bytes;
 
 /// Takes the place of the writer.
@@ -28,6 +31,16 @@ pub(super) struct Check {
     /// Prefixes whose keys are all writable. None of them can be shortened, so none starts with another.
     writable: BTreeSet<Vec<u8>>,
     seen: SeenKeys,
+    stage: Stage,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    First,
+    /// The further pass reads the values that the import overwrites.
+    Overwritten,
+    /// A read of that pass has failed, for example because the user can only write.
+    Unreadable,
 }
 
 impl Check {
@@ -37,11 +50,16 @@ impl Check {
             space: None,
             writable: BTreeSet::new(),
             seen: SeenKeys::for_input(input_bytes),
+            stage: Stage::First,
         }
     }
 
     /// Reports the expected results of a batch.
     pub(super) async fn add(&mut self, batch: &Batch<u64>, mut report: impl FnMut(&Write<u64>, KeyResult)) -> Result<(), CliError> {
+        if self.stage != Stage::First {
+            self.add_overwritten(batch).await;
+            return Ok(());
+        }
         if self.space.is_none() {
             if self.can_write("prefix", b"").await? {
                 self.writable.insert(Vec::new());
@@ -68,8 +86,29 @@ impl Check {
         Ok(())
     }
 
-    pub(super) async fn shortage(&self) -> Option<Shortfall> {
-        self.space.as_ref()?.shortage(&self.session).await
+    async fn add_overwritten(&mut self, batch: &Batch<u64>) {
+        let Some(space) = self.space.as_mut().filter(|_| self.stage == Stage::Overwritten) else {
+            return;
+        };
+        if read_overwritten(&self.session, batch.writes(), space).await.is_err() {
+            space.forget_overwritten();
+            self.stage = Stage::Unreadable;
+        }
+    }
+
+    /// Ends a pass. If the first pass leaves a doubt, returns `None`, and the input [needs another pass](Self::needs_another_pass).
+    pub(super) async fn shortage(&mut self) -> Option<Shortfall> {
+        let space = self.space.as_ref()?;
+        if self.stage == Stage::First && space.needs_overwritten(&self.session).await {
+            self.stage = Stage::Overwritten;
+            return None;
+        }
+        space.shortage(&self.session).await
+    }
+
+    /// Valid after the first pass.
+    pub(super) fn needs_another_pass(&self) -> bool {
+        self.stage == Stage::Overwritten
     }
 
     /// Finds the shortest writable prefix of a key, which also covers later keys in any order.
@@ -114,4 +153,24 @@ impl Check {
             Err(error) => Err(error),
         }
     }
+}
+
+/// Adds the current versions of the written keys to `space`.
+async fn read_overwritten(session: &Session, writes: &[Write<u64>], space: &mut Space) -> Result<(), ClientError> {
+    let client = session.client.clone().without_idempotency_keys();
+    let gets = writes.iter().map(|write| Op::get(&write.key[..]));
+    if let Ok(done) = client.transact(&gets.fold(Txn::new(), Txn::then)).await {
+        for response in done.responses {
+            if let OpResponse::Get { kvs, .. } = response {
+                space.add_overwritten(&kvs);
+            }
+        }
+        return Ok(());
+    }
+    // The transaction can exceed `limits.max_txn_ops` or the size of a response.
+    for part in writes.chunks(CONCURRENT_READS) {
+        let found = try_join_all(part.iter().map(|write| client.get(&write.key))).await?;
+        found.iter().for_each(|current| space.add_overwritten(current.as_slice()));
+    }
+    Ok(())
 }

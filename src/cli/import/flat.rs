@@ -26,6 +26,8 @@ pub(super) struct Flat<R> {
     ahead: VecDeque<Vec<u8>>,
     /// The first line and the number of lines of each warning.
     warnings: BTreeMap<&'static str, (u64, u64)>,
+    /// The indentation of the previous property, if it was only `name:`.
+    bare_name_indent: Option<usize>,
 }
 
 impl<R: BufRead> Flat<R> {
@@ -36,6 +38,7 @@ impl<R: BufRead> Flat<R> {
             line: 0,
             ahead: VecDeque::new(),
             warnings: BTreeMap::new(),
+            bare_name_indent: None,
         }
     }
 
@@ -44,7 +47,9 @@ impl<R: BufRead> Flat<R> {
         while let Some(line) = self.read_line()? {
             let number = self.line;
             // Concatenated files can have a byte-order mark on any line.
-            let text = line.trim_start_matches(crate::text::BOM).trim_start();
+            let line = line.trim_start_matches(crate::text::BOM);
+            let text = line.trim_start();
+            let indent = line.len() - text.len();
             let is_comment = text.starts_with('#') || (self.syntax == Syntax::Properties && text.starts_with('!'));
             if text.is_empty() || is_comment {
                 continue;
@@ -63,7 +68,7 @@ impl<R: BufRead> Flat<R> {
             }
             let pair = match self.syntax {
                 Syntax::Env => self.env(text)?,
-                Syntax::Properties => Some(self.properties(text)?),
+                Syntax::Properties => Some(self.properties(text, indent)?),
             };
             if let Some((name, value)) = pair {
                 return Ok(Some((number, name, value)));
@@ -118,10 +123,13 @@ impl<R: BufRead> Flat<R> {
     }
 
     /// Parses `name=value`, `name: value` or `name value`, with Java escapes.
-    fn properties(&mut self, text: &str) -> Result<(String, String), InputError> {
-        if text.starts_with("- ") || (text.trim_end().ends_with(':') && !text.trim_end().contains(['=', ' '])) {
+    fn properties(&mut self, text: &str, indent: usize) -> Result<(String, String), InputError> {
+        // Without a nested line, `name:` is an empty property.
+        if text.starts_with("- ") || self.bare_name_indent.is_some_and(|outer| indent > outer) {
             self.warn(YAML);
         }
+        let is_bare_name = text.trim_end().ends_with(':') && !text.trim_end().contains(['=', ' ']);
+        self.bare_name_indent = is_bare_name.then_some(indent);
         let mut logical = text.to_owned();
         while logical.bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 1 {
             logical.pop();

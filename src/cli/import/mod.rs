@@ -252,8 +252,11 @@ pub(crate) async fn run(session: &Session, args: &ImportArgs) -> Result<(), CliE
         return import.show();
     }
     if input.is_repeatable() {
-        let check = Sink::Check(Check::new(session, input.size));
-        Import::new(session, args, repeats, check).pass(&input, true).await?;
+        let mut first = Import::new(session, args, repeats, Sink::Check(Check::new(session, input.size)));
+        first.pass(&input, true).await?;
+        if matches!(&first.sink, Sink::Check(check) if check.needs_another_pass()) {
+            Import::new(session, args, repeats, first.sink).pass(&input, false).await?;
+        }
     }
     // A repeated put has the same effect, and a full idempotency table would stop the writes of other clients.
     let writer = BatchWriter::new(session.client.clone().without_idempotency_keys());
@@ -458,7 +461,7 @@ impl<'a> Import<'a> {
     }
 
     /// Reports the warnings and the errors that depend on the whole input.
-    async fn conclude(&self, name: &str, format: FileFormat, needs_an_end: bool) -> Result<(), CliError> {
+    async fn conclude(&mut self, name: &str, format: FileFormat, needs_an_end: bool) -> Result<(), CliError> {
         if self.outside > 0 && self.outside == self.read {
             return Err(CliError::Failed(format!(
                 "no key of {name} starts with the prefix: check --prefix. {ONLY_SELECTS}"
@@ -471,7 +474,7 @@ impl<'a> Import<'a> {
         // Fail, so that a script does not mistake a partial restore for a complete one.
         let truncated = self.end.missing(needs_an_end, self).map(|why| format!("{name} {why}"));
         let mut faults = Vec::from_iter(self.too_large().into_iter().chain(truncated));
-        let shortage = match &self.sink {
+        let shortage = match &mut self.sink {
             Sink::Check(check) => check.shortage().await,
             Sink::Preview(preview) => preview.space.shortage(self.session).await,
             Sink::Cluster { .. } => None,

@@ -12,7 +12,7 @@ use crate::cli::io::output::{Format, argument, warn};
 use crate::cli::{CliError, print};
 use crate::client::ClientError;
 
-const CONCURRENT_READS: usize = 16;
+pub(super) const CONCURRENT_READS: usize = 16;
 
 /// The change of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,7 +5,7 @@
 //! disk space is a lower bound. The writer must therefore still expect `quota_exceeded`.
 //!
 //! A compaction during an import can free the history, and the values that the import overwrites. An import is therefore rejected only if
-//! its keys exceed a limit together with the keys outside of their common prefix.
+//! its keys exceed a limit together with the keys that it leaves as they are.
 
 use std::collections::BTreeMap;
 
@@ -13,13 +13,12 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::batch::{Batch, Write};
-use super::undo::common_prefix;
 use crate::api::http::ops::responses::Status;
 use crate::cli::admin::du;
 use crate::cli::client::Session;
 use crate::cli::client::advice::with_flags;
 use crate::cli::io::output::{argument, size, warn};
-use crate::client::ClientError;
+use crate::client::{ClientError, KeyValue};
 use crate::config::quoting::quota_arguments;
 use crate::config::units::format_size;
 use crate::state::compression::min_stored_len;
@@ -60,6 +59,8 @@ struct Growth {
     last_bytes: u64,
     /// The part of an import that no compaction frees.
     lasting_bytes: u64,
+    /// The current versions of the keys that an import overwrites.
+    overwritten_bytes: u64,
 }
 
 #[derive(Debug, Default, Clone, Copy)]
@@ -151,8 +152,8 @@ pub(in crate::cli) struct Space {
     lasting_bytes: u64,
     /// The size of the keys and the history before the writes.
     store_bytes: u64,
-    /// The common prefix of the keys of an import.
-    written_prefix: Option<Vec<u8>>,
+    /// The current versions of the keys that an import overwrites. `None` if they were not read.
+    overwritten_bytes: Option<u64>,
 }
 
 impl Space {
@@ -228,13 +229,43 @@ impl Space {
     pub(super) fn add_import<T>(&mut self, batch: &Batch<T>, mut is_lasting: impl FnMut(&Write<T>) -> bool) {
         let before = self.growth_of_store().map_or(0, |growth| growth.total_bytes);
         for write in batch.writes() {
-            let prefix = self.written_prefix.get_or_insert_with(|| write.key.to_vec());
-            prefix.truncate(common_prefix(prefix, &write.key).len());
             self.add_write(&write.key, write.change.value().map(|value| &value[..]), is_lasting(write));
         }
         if let Some(growth) = self.growth_of_store() {
             growth.last_bytes = growth.total_bytes - before;
         }
+    }
+
+    /// Whether the verdict on an import depends on [the values that it overwrites](Self::add_overwritten).
+    pub(super) async fn needs_overwritten(&self, session: &Session) -> bool {
+        !self.cannot_fit_alone() && (self.memory_depends_on_overwritten() || self.cannot_fit_beside_others(session).await)
+    }
+
+    /// Whether an import fits into the memory only if a compaction frees a part of the store.
+    fn memory_depends_on_overwritten(&self) -> bool {
+        let missing_bytes = |free_bytes: u64| self.lasting_bytes.saturating_sub(free_bytes + UNMEASURED_BYTES);
+        let is_in_doubt = |free_bytes| (1..=self.store_bytes).contains(&missing_bytes(free_bytes));
+        self.rejection.is_none() && self.free_memory_bytes.is_some_and(is_in_doubt)
+    }
+
+    /// Adds the current versions of keys that [`add_import`](Self::add_import) has added. New keys have none.
+    pub(super) fn add_overwritten(&mut self, current: &[KeyValue]) {
+        let total_bytes = self.overwritten_bytes.get_or_insert(0);
+        for KeyValue { key, value, .. } in current {
+            let bytes = (key.len() + value.len()) as u64 + VERSION_BYTES;
+            *total_bytes += bytes;
+            for limit in self.limits.iter_mut().filter(|limit| key.starts_with(&limit.prefix)) {
+                let counter = limit.counter_of(key).to_vec();
+                if let Some(growth) = limit.growth.get_mut(&counter) {
+                    growth.overwritten_bytes += bytes;
+                }
+            }
+        }
+    }
+
+    /// Makes the verdict presume that an import overwrites all keys.
+    pub(super) fn forget_overwritten(&mut self) {
+        self.overwritten_bytes = None;
     }
 
     fn growth_of_store(&mut self) -> Option<&mut Growth> {
@@ -306,8 +337,11 @@ impl Space {
         }
         if self.rejection.is_none() {
             let mut freeable_bytes = self.store_bytes;
-            if self.free_memory_bytes.is_some_and(|free_bytes| free_bytes < self.stored_bytes) {
-                freeable_bytes = freeable_bytes.saturating_sub(self.untouched_bytes(b"", session).await);
+            if let Some(overwritten_bytes) = self.overwritten_bytes
+                && self.memory_depends_on_overwritten()
+            {
+                let untouched_bytes = live_bytes_of_store(session).await.saturating_sub(overwritten_bytes);
+                freeable_bytes = freeable_bytes.saturating_sub(untouched_bytes);
             }
             let doubtful_bytes = UNMEASURED_BYTES + freeable_bytes + self.stored_bytes.saturating_sub(self.lasting_bytes);
             let of_memory = self.shortage_of_machine(self.free_memory_bytes, "memory", "add memory", doubtful_bytes);
@@ -327,47 +361,37 @@ impl Space {
 
     /// Whether an import exceeds a limit even after a compaction.
     async fn cannot_fit(&self, session: &Session) -> bool {
-        for limit in &self.limits {
-            for (counter, growth) in limit.growth.iter().filter(|(counter, _)| !self.is_exempt(limit, counter)) {
-                let lasting = Growth {
-                    needed_bytes: growth.lasting_bytes,
-                    ..*growth
-                };
-                // A scan of this prefix would include the children, which have their own limits.
-                let has_children = limit.scope == Scope::EachChild && *counter == limit.prefix;
-                let needs_scan = !has_children && !limit.admits(limit.used_bytes, &lasting);
-                let untouched_bytes = if needs_scan {
-                    self.untouched_bytes(counter, session).await
-                } else {
-                    0
-                };
-                if !limit.admits(untouched_bytes, &lasting) {
-                    return true;
-                }
+        self.cannot_fit_alone() || (self.overwritten_bytes.is_some() && self.cannot_fit_beside_others(session).await)
+    }
+
+    fn cannot_fit_alone(&self) -> bool {
+        self.limits.iter().any(|limit| self.exceeds(limit, |_, _| 0))
+    }
+
+    /// Counts each existing key that is not known to be overwritten.
+    async fn cannot_fit_beside_others(&self, session: &Session) -> bool {
+        // The usage costs a scan.
+        for limit in self.limits.iter().filter(|limit| self.exceeds(limit, |_, _| limit.used_bytes)) {
+            let usage = limit.usage(self, session).await;
+            let live_bytes = |counter: &[u8]| usage.get(counter).map_or(0, |used| used.live_bytes);
+            if self.exceeds(limit, |counter, growth| {
+                live_bytes(counter).saturating_sub(growth.overwritten_bytes)
+            }) {
+                return true;
             }
         }
         false
     }
 
-    /// Returns a lower bound of the size of the keys below `prefix` that an import does not overwrite.
-    async fn untouched_bytes(&self, prefix: &[u8], session: &Session) -> u64 {
-        let written = self.written_prefix.as_deref().unwrap_or_default();
-        if written.len() <= prefix.len() || !written.starts_with(prefix) {
-            return 0;
-        }
-        let live_bytes = async |prefix: &[u8]| {
-            let query = UsageQuery {
-                prefix: prefix.to_vec(),
-                depth: 0,
-                ..Usage::overview()
+    /// Whether the lasting keys of an import exceed a limit together with `other_bytes`.
+    fn exceeds(&self, limit: &Limit, other_bytes: impl Fn(&[u8], &Growth) -> u64) -> bool {
+        limit.growth.iter().any(|(counter, growth)| {
+            let lasting = Growth {
+                needed_bytes: growth.lasting_bytes,
+                ..*growth
             };
-            du::of_cluster(session, &query).await.map(|usage| usage.total.live_bytes)
-        };
-        // The user of one prefix cannot scan the store.
-        match (live_bytes(prefix).await, live_bytes(written).await) {
-            (Ok(all), Ok(below_written)) => all.saturating_sub(below_written),
-            (Err(_), _) | (_, Err(_)) => 0,
-        }
+            !limit.admits(other_bytes(counter, growth), &lasting) && !self.is_exempt(limit, counter)
+        })
     }
 
     /// An import gets only a warning if at most `doubtful_bytes` are missing.
@@ -416,6 +440,15 @@ impl Space {
     fn is_exempt(&self, limit: &Limit, counter: &[u8]) -> bool {
         counter != limit.prefix && self.limits.iter().any(|own| own.scope == Scope::Prefix && own.prefix == counter)
     }
+}
+
+/// Returns 0 for the user of one prefix, who cannot scan the store.
+async fn live_bytes_of_store(session: &Session) -> u64 {
+    let query = UsageQuery {
+        depth: 0,
+        ..Usage::overview()
+    };
+    du::of_cluster(session, &query).await.map_or(0, |usage| usage.total.live_bytes)
 }
 
 impl Limit {

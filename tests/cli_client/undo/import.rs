@@ -136,7 +136,7 @@ fn an_import_that_fits_after_a_compaction_gets_only_a_warning() {
         let content = settings(&"v".repeat(3000));
         assert_eq!(import_file(server.command(), &ENV, &content).code, 0);
         assert_eq!(import_file(server.command(), &[ENV[0], ENV[1], "--dry-run"], &content).code, 1);
-        // The space becomes free between the check and the first write.
+        // The space becomes free after the first pass of the check.
         let url = proxy(&server, Fault::writes(&server, TXN, &["DELETE /v1/kv?prefix=app/"], true));
         let done = import_file(server.command(), &[ENV[0], ENV[1], "--endpoints", &url], &content);
         assert!(
@@ -181,6 +181,30 @@ fn an_import_that_cannot_fit_beside_other_keys_leaves_their_space() {
         assert_eq!(import("--prefix=app/a/").code, 0);
         assert_nothing_imported(&import("--prefix=app/b/"), "(quota_exceeded)");
         server.ok(&["put", "app/bystander", "1"]);
+    }
+}
+
+#[test]
+fn an_import_counts_the_keys_between_its_own_but_not_those_that_it_overwrites() {
+    for (setting, quota) in [
+        ("max_store_bytes=1MiB", "app/ 1GiB"),
+        ("max_store_bytes=1GiB", "app/ 1MiB"),
+        ("max_store_bytes=1GiB", "app/ 1MiB --per-child"),
+        ("max_txn_ops=30", "app/ 1MiB"),
+    ] {
+        let server = Server::start_with(&[&format!("--set=limits.{setting}")]);
+        prepare(&server, &[&format!("quota set {quota}")]);
+        let value = "v".repeat(3000);
+        let import = |end: &str| {
+            let content = lines(|name| format!("{name}{end}={value}")).concat();
+            import_file(server.command(), &[ENV[0], "--prefix=app/a/"], &content)
+        };
+        assert_eq!(import("x").code, 0);
+        assert_nothing_imported(&import("y"), "(quota_exceeded)");
+        server.ok(&["put", "app/a/bystander", "1"]);
+        let error = import("x").stderr;
+        assert_eq!(error.matches("warning: without a compaction").count(), 1, "{error}");
+        assert!(error.contains("keys were imported before"), "{error}");
     }
 }
 

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use serde_json::Value;
+use tokio::sync::OnceCell;
 
 use super::batch::{Batch, Write};
 use crate::api::http::ops::responses::Status;
@@ -47,6 +48,8 @@ struct Limit {
     used_bytes: u64,
     /// By [`Limit::counter_of`].
     growth: BTreeMap<Vec<u8>, Growth>,
+    /// The result of [`Limit::usage`], which costs a scan.
+    usage: OnceCell<BTreeMap<Vec<u8>, Used>>,
 }
 
 #[derive(Debug, Default)]
@@ -184,6 +187,7 @@ impl Space {
                 max_bytes: quota.max_bytes,
                 used_bytes: quota.bytes,
                 growth: BTreeMap::new(),
+                usage: OnceCell::new(),
             })),
             // A release without quotas.
             Err(error) if error.problem().is_some_and(|problem| problem.status == 404) => {}
@@ -209,6 +213,7 @@ impl Space {
                         max_bytes,
                         used_bytes: status.store.bytes,
                         growth: BTreeMap::new(),
+                        usage: OnceCell::new(),
                     });
                 }
             }
@@ -250,6 +255,8 @@ impl Space {
 
     /// Adds the current versions of keys that [`add_import`](Self::add_import) has added. New keys have none.
     pub(super) fn add_overwritten(&mut self, current: &[KeyValue]) {
+        // A key that was deleted since an earlier scan would count as one that stays.
+        self.limits.iter_mut().for_each(|limit| limit.usage = OnceCell::new());
         let total_bytes = self.overwritten_bytes.get_or_insert(0);
         for KeyValue { key, value, .. } in current {
             let bytes = (key.len() + value.len()) as u64 + VERSION_BYTES;
@@ -492,7 +499,11 @@ impl Limit {
     }
 
     /// Returns a lower bound of the usage of each counter.
-    async fn usage(&self, space: &Space, session: &Session) -> BTreeMap<Vec<u8>, Used> {
+    async fn usage(&self, space: &Space, session: &Session) -> &BTreeMap<Vec<u8>, Used> {
+        self.usage.get_or_init(|| self.scan(space, session)).await
+    }
+
+    async fn scan(&self, space: &Space, session: &Session) -> BTreeMap<Vec<u8>, Used> {
         let query = UsageQuery {
             prefix: self.prefix.clone(),
             depth: usize::from(self.scope == Scope::EachChild),

@@ -209,6 +209,22 @@ fn an_import_counts_the_keys_between_its_own_but_not_those_that_it_overwrites() 
 }
 
 #[test]
+fn a_nearly_full_child_costs_an_import_into_another_child_one_scan() {
+    let server = Server::start();
+    prepare(&server, &["quota set app/ 1MiB --per-child"]);
+    for prefix in ["--prefix=app/a/", "--prefix=app/b/"] {
+        assert_eq!(
+            import_file(server.command(), &[ENV[0], prefix], &settings(&"v".repeat(3000))).code,
+            0
+        );
+    }
+    let metrics = request(port_of(&server), "GET /metrics", "").unwrap();
+    let is_scan = |line: &&str| line.starts_with("metcd_http_requests_total{") && line.contains("usage");
+    let scans = Vec::from_iter(metrics.lines().filter(is_scan).map(|line| line.rsplit(' ').next().unwrap()));
+    assert_eq!(scans, ["1"]);
+}
+
+#[test]
 fn the_undo_covers_a_transaction_that_fills_a_quota_and_loses_its_response() {
     let server = Server::start();
     prepare(&server, &["quota set app/ 14KiB"]);

@@ -285,15 +285,15 @@ impl End {
         let extra = here.saturating_sub(keys.cast_unsigned());
         if extra > 0 && missing == 0 {
             warn(&format!(
-                "{extra} keys exist only in metcd. They existed before, or were deleted in etcd between imports. Use --delete to \
-                 remove them"
+                "{extra} keys exist only in metcd. They existed before, were deleted in etcd between imports, or are from clients of \
+                 metcd. If none of them is needed, use --delete to remove them"
             ));
         }
         let copied = keys.cast_unsigned().saturating_sub((missing + mirror.expired.len()) as u64);
         if here < copied {
             warn(&format!(
-                "warning: metcd has only {here} of the {copied} copied keys, because its clients have deleted keys or leases have expired. \
-                 Another import would revert the changes of those clients"
+                "warning: metcd has only {here} of the {copied} copied keys. Leases can have expired, or its clients can have deleted keys. \
+                 If no client has written to metcd, run the import again"
             ));
         }
         if let Err(error) = &self.leap {

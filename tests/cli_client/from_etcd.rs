@@ -167,6 +167,8 @@ fn repeated_import_copies_differences_and_keeps_other_keys() {
     let done = once(&source, &target, &[]);
     assert_eq!(done.code, 0, "{}", done.stderr);
     assert!(done.stderr.contains("1 keys exist only in metcd"), "{}", done.stderr);
+    // The advised import would revert the writes of such a client.
+    assert!(done.stderr.contains("If no client has written to metcd"), "{}", done.stderr);
     let before = target.json(&["get", "a"])["mod_revision"].clone();
     // Changes between two imports.
     source.ok(&["del", "b"]);

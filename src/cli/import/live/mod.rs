@@ -286,7 +286,7 @@ impl End {
         if extra > 0 && missing == 0 {
             warn(&format!(
                 "{extra} keys exist only in metcd. They existed before, were deleted in etcd between imports, or are from clients of \
-                 metcd. If none of them is needed, use --delete to remove them"
+                 metcd. If no client has written to metcd and none of these keys is needed, run the import again with --delete"
             ));
         }
         let copied = keys.cast_unsigned().saturating_sub((missing + mirror.expired.len()) as u64);

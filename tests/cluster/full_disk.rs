@@ -6,6 +6,7 @@ use reqwest::Method;
 use serde_json::json;
 
 use crate::engines::{STORES, built, is_sampled, stores_on_disk};
+use crate::figures::sample;
 use crate::harness::{Cluster, SOON, Setup, copy_dir, eventually};
 use crate::noise::noise;
 use crate::small_disk::SmallDisk;
@@ -425,6 +426,14 @@ pub async fn isolate_beyond_the_log(cluster: &Cluster) -> u64 {
     eventually("the log compaction", 3 * SOON, async || {
         cluster.put(2, "small", "v").await.ok()?;
         (wal(2, "first_index").await.min(wal(3, "first_index").await) > next_index).then_some(())
+    })
+    .await;
+    // After a short isolation, the leader can still deliver the compacted entries from its queue. A failed request empties that queue.
+    let leader = cluster.leader_of(&[2, 3]).await;
+    let failures = async || sample(cluster, leader, r#"metcd_peer_send_failures_total{id="1",lane="append"}"#).await;
+    let earlier = eventually("the leader's metrics", SOON, &failures).await;
+    eventually("the loss of the queued entries", SOON, async || {
+        (failures().await? > earlier).then_some(())
     })
     .await;
     next_index

@@ -22,9 +22,12 @@ static OWN: LazyLock<(u16, Option<TcpListener>)> = LazyLock::new(|| {
 /// Returns consecutive free ports. They stay free until the server binds them, because they are below the kernel's ephemeral range and this
 /// process allocates them round-robin.
 pub fn free_ports<const N: usize>() -> [u16; N] {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
+    static NEXT: AtomicU16 = AtomicU16::new(1);
     loop {
-        let first = OWN.0 + 1 + NEXT.fetch_add(N as u16, Ordering::Relaxed) % (EACH - N as u16);
+        // The end of the range is the same for each N. Otherwise a later round would repeat a port that a server has yet to bind.
+        let start = |next: u16| if next + N as u16 > EACH { 1 } else { next };
+        let next = NEXT.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next| Some(start(next) + N as u16));
+        let first = OWN.0 + start(next.unwrap());
         let ports = std::array::from_fn(|at| first + at as u16);
         // Probe by connecting. A temporary listener could be inherited by a concurrently forked process until it calls exec.
         if ports.iter().all(|port| TcpStream::connect((Ipv4Addr::LOCALHOST, *port)).is_err()) {

@@ -1,8 +1,8 @@
 //! The directories `before-recovery-N`, which have the content that a recovery or a repair has replaced.
 //!
-//! A *repair* is a start with etcd's command line that replaces the content, for example after `rm -rf member`. Cluster managers repeat
-//! repairs without an operator, so only the copy of the latest one stays. A copy without the marker is never deleted: it can be from
-//! `metcd recover`.
+//! A *repair* is a start with etcd's command line after `rm -rf member`, or with `--force-new-cluster`. Cluster managers repeat repairs
+//! without an operator, so only the copy of the latest one stays. A copy without the marker is never deleted: it can be from
+//! `metcd recover`, or have the only data that is newer than a restored snapshot.
 
 use std::fs;
 use std::io;

@@ -65,8 +65,8 @@ pub fn find_data_of_etcd(config: &Config) -> Result<Option<Directory>, RecoveryE
         false => None,
     };
     let reverted = data_dir.reverted()?;
-    // A further conversion after `metcd etcd revert` is an upgrade, which deletes nothing.
-    let is_repair = reverted.is_none();
+    // A further conversion after `metcd etcd revert` is an upgrade. A restored snapshot can be older than the data that it replaces.
+    let is_repair = reverted.is_none() && found.is_none();
     match (reverted, &found) {
         (None, None) if is_erased => tracing::warn!("`member` was deleted from the data directory; as in etcd, this member starts empty"),
         (None, None) => {

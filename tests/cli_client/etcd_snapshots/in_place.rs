@@ -1,5 +1,7 @@
 //! etcd and metcd take turns on the same data directories and flags.
 
+mod copies;
+
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -989,46 +991,6 @@ fn uncommitted_writes_pass_the_initial_corruption_check_of_etcd() {
     for member in [&mut a, &mut b, &mut c] {
         assert_eq!(member.log_in().range()["kvs"], before);
     }
-}
-
-#[test]
-fn a_repair_deletes_only_the_copies_of_earlier_repairs() {
-    let root = tempfile::tempdir().unwrap();
-    let mut a = Member::new(root.path(), "a");
-    let copies = |member: &Member| Vec::from_iter((1..9).filter(|n| member.dir.join(format!("before-recovery-{n}")).exists()));
-    let wipe = |member: &mut Member| {
-        member.put("key");
-        member.kill();
-        std::fs::remove_dir_all(member.dir.join("member")).unwrap();
-    };
-    wipe(a.start(Metcd));
-    a.start(Metcd).put("key");
-    a.kill();
-    let recovered = run(metcd().args(["recover", "--force-new-cluster", "--data-dir"]).arg(&a.dir), b"");
-    assert_eq!(recovered.code, 0, "{}", recovered.stderr);
-    wipe(a.start(Metcd));
-    assert_eq!(copies(&a), [1, 2]);
-
-    // A member that does not become ready deletes nothing.
-    let absent = Member::new(root.path(), "absent");
-    a.flags.push(list([&a, &absent]));
-    a.start(Metcd)
-        .reports("waiting for a majority of the initial members (--initial-cluster)");
-    assert_eq!(copies(&a), [1, 2, 3]);
-    a.flags.pop();
-    a.start(Metcd).reports("deleted the copy of an earlier repair");
-    assert_eq!(copies(&a), [2, 3]);
-
-    // The numbers keep their order, and a copy under another name belongs to the operator.
-    a.kill();
-    copy(&a.dir.join("before-recovery-3"), &a.dir.join("before-recovery-4"));
-    wipe(a.start(Metcd));
-    a.start(Metcd).reports("deleted the copy of an earlier repair");
-    assert_eq!(copies(&a), [2, 4, 5]);
-
-    a.spawn(program("env").args(["METCD__LIMITS__MIN_FREE_DISK=1000TiB", METCD, "etcd"]));
-    a.reports("before-recovery-2, before-recovery-4, before-recovery-5");
-    assert_eq!(copies(&a), [2, 4, 5]);
 }
 
 #[test]

@@ -196,7 +196,7 @@ configuration! {
         /// Heartbeat interval, in ticks.
         heartbeat_ticks: usize, default 2, Integer(1, 100);
         /// Election timeout, in ticks. A follower starts an election after 1 to 1.4 times this timeout without contact with the leader.
-        /// A follower that still applies missed entries waits up to 1.8 timeouts. Must be greater than `heartbeat_ticks`.
+        /// Must be greater than `heartbeat_ticks`.
         election_ticks: usize, default 20, Integer(2, 1_000);
         /// Maximum number of unacknowledged append messages per follower.
         max_inflight: usize, default 256, Integer(1, 1_024);

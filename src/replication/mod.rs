@@ -41,8 +41,8 @@
 //! A → B  vote for term 5           A leads
 //! ```
 //!
-//! A false alarm changes no term, because a majority that still hears L rejects the pre-vote. A member that still applies
-//! missed entries takes its turn last, because it could not renew leases yet.
+//! A false alarm changes no term, because a majority that still hears L rejects the pre-vote. If the winner still applies
+//! missed entries, it cannot renew leases yet, and transfers the leadership (`consensus/lag.rs`).
 //!
 //! Code: `consensus/leader_crash.rs`. Test: `crashed_leader_is_replaced_in_one_term_before_the_election_timeout`.
 //!

@@ -92,11 +92,6 @@ pub(super) fn max_timeout_ticks(options: &Options) -> usize {
     MAX_VOTE_TIMEOUTS as usize * (options.election_ticks + spread(options.election_ticks as u64) as usize)
 }
 
-/// Returns the delay after which each peer with an ordinary timeout has begun its election. The ticks of two members are not aligned.
-pub(super) fn head_start_ticks(options: &Options) -> usize {
-    spread(options.election_ticks as u64) as usize + 1
-}
-
 /// Election timeouts are drawn from [T, 1.4 T).
 fn spread(base_ticks: u64) -> u64 {
     (base_ticks * 2 / 5).max(1)

@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
-use super::Consensus;
 use super::units::{LogIndex, Term};
+use super::{Consensus, select_successor};
 
 /// The growth of the leader's log during the last election timeout.
 #[derive(Debug, Default)]
@@ -13,36 +13,54 @@ pub(super) struct Growth {
     last_indexes: VecDeque<LogIndex>,
 }
 
-/// The commit index of this member at each tick of the last election timeout, oldest first.
+/// The growth of this member's commit index during the last election timeout.
 #[derive(Debug, Default)]
-pub(super) struct Commits(VecDeque<LogIndex>);
+pub(super) struct Commits {
+    /// The commit index at each tick, oldest first.
+    indexes: VecDeque<LogIndex>,
+    /// A failed transfer delays writes, so each backlog causes at most one.
+    has_tried_transfer: bool,
+    /// The term of the last election that a leader has asked for. That leader can be about to stop, or follow an operator's request.
+    requested_term: Term,
+}
 
 impl Consensus {
     /// Records the commit index. Called on every tick.
     pub(super) fn note_commits(&mut self) {
-        if self.commits.0.len() > self.options.election_ticks {
-            self.commits.0.pop_front();
+        if self.commits.indexes.len() > self.options.election_ticks {
+            self.commits.indexes.pop_front();
         }
-        self.commits.0.push_back(self.node.raft.raft_log.committed);
+        self.commits.indexes.push_back(self.node.raft.raft_log.committed);
+        self.commits.has_tried_transfer &= self.has_backlog();
     }
 
     /// Whether a committed entry has waited for the state machine for an election timeout, as after a catch-up. A large command is faster.
     pub(super) fn has_backlog(&self) -> bool {
         let is_due = |index: &LogIndex| self.delivery.applied_index() < *index;
-        !self.options.witness && self.commits.0.len() > self.options.election_ticks && self.commits.0.front().is_some_and(is_due)
+        let indexes = &self.commits.indexes;
+        !self.options.witness && indexes.len() > self.options.election_ticks && indexes.front().is_some_and(is_due)
     }
 
-    /// Records the witnesses among the members. Otherwise only a leader would know them.
-    pub(crate) fn set_listed_witnesses(&mut self, ids: Vec<u64>) {
-        self.listed_witnesses = ids;
+    /// Called after a message that has made this member a candidate, as the target of a transfer.
+    pub(super) fn note_requested_election(&mut self) {
+        self.commits.requested_term = self.node.raft.term;
     }
 
-    /// Whether this member starts its election after its peers, because a leader renews no lease until it has applied its log. It still
-    /// starts one, because it can be the only member with a complete log.
-    pub(super) fn campaigns_last(&self) -> bool {
-        let data_voters = || self.view().voters.iter().filter(|id| !self.listed_witnesses.contains(id)).count();
-        // Apart from the lost leader and this member, only a third member with data could serve earlier.
-        self.has_backlog() && data_voters() > 2
+    /// A new leader renews no lease until it has applied its log, so it passes the leadership to a peer without a backlog. The election
+    /// does not prefer that peer, because it can lack entries, and a wait for it would delay all writes.
+    pub(super) fn transfer_because_of_backlog(&mut self, may_lead: impl Fn(u64) -> bool) {
+        let raft = &self.node.raft;
+        let cannot_renew = self.has_backlog() && !raft.apply_to_current_term();
+        if !cannot_renew || self.commits.has_tried_transfer || self.commits.requested_term == raft.term {
+            return;
+        }
+        let health = &self.health;
+        let is_eligible = |id: u64| health.reports_no_fault(id) && !health.reports_backlog(id) && self.log_keeps_up(id) && may_lead(id);
+        if let Some(to) = select_successor(self.options.id, &self.view().voters, &self.progress(), is_eligible) {
+            self.commits.has_tried_transfer = true;
+            tracing::info!(to, "this leader still applies missed entries, transferring leadership");
+            self.node.transfer_leader(to);
+        }
     }
 
     /// Records the end of the leader's log. Called on every tick.

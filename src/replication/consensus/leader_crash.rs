@@ -70,13 +70,11 @@ impl Consensus {
     }
 
     /// The remaining voters take turns in the order of their IDs. The first turn starts one tick late, when the peers have also forgotten
-    /// the leader. Later turns help if a candidate's log is too short. A member with a backlog skips its first turn.
+    /// the leader. Later turns help if a candidate's log is too short.
     fn is_turn(&self, leader: u64, elapsed: u64) -> bool {
         let mut voters = self.view().voters;
         voters.retain(|voter| *voter != leader);
         let position = voters.iter().position(|voter| *voter == self.options.id);
-        let round_ticks = TURN_TICKS * voters.len() as u64;
-        let skips = elapsed < round_ticks && self.campaigns_last();
-        !skips && position.is_some_and(|position| elapsed % round_ticks == 1 + TURN_TICKS * position as u64)
+        position.is_some_and(|position| elapsed % (TURN_TICKS * voters.len() as u64) == 1 + TURN_TICKS * position as u64)
     }
 }

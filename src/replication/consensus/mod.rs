@@ -121,7 +121,6 @@ pub struct Consensus {
     suspicion: Option<leader_crash::Suspicion>,
     growth: lag::Growth,
     commits: lag::Commits,
-    listed_witnesses: Vec<u64>,
     standby: witness::Standby,
     candidacy: witness_leader::Candidacy,
     /// (sender, reason) of the rejections that were logged as warnings.
@@ -197,7 +196,6 @@ impl Consensus {
             suspicion: None,
             growth: lag::Growth::default(),
             commits: lag::Commits::default(),
-            listed_witnesses: Vec::new(),
             standby: witness::Standby::default(),
             candidacy: witness_leader::Candidacy::default(),
             refused: BTreeSet::new(),
@@ -539,6 +537,9 @@ impl Consensus {
         if is_rejection && self.is_leader() {
             self.note_rejection(from, index, before);
         }
+        if kind == MessageType::MsgTimeoutNow && self.node.raft.state == StateRole::Candidate {
+            self.note_requested_election();
+        }
         self.give_successor_time_to_vote();
         self.follow_witness(from, kind);
     }
@@ -686,10 +687,7 @@ impl Consensus {
 
     fn draw_election_timeout(&mut self) {
         let raft = &self.node.raft;
-        let mut ticks = self.elections.timeout_ticks(&self.options, raft.term, raft.state, self.abstains());
-        if raft.state == StateRole::Follower && self.campaigns_last() {
-            ticks += election::head_start_ticks(&self.options);
-        }
+        let ticks = self.elections.timeout_ticks(&self.options, raft.term, raft.state, self.abstains());
         self.node.raft.set_randomized_election_timeout(ticks);
     }
 }

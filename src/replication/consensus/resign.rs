@@ -135,6 +135,8 @@ impl Consensus {
             // A transfer delays writes, so a failed one is not repeated at once.
             if self.health.has_failed_read() && !has_tried_transfer {
                 self.transfer_to_intact_member(may_lead);
+            } else if !has_tried_transfer {
+                self.transfer_because_of_backlog(may_lead);
             }
             return;
         };

@@ -230,8 +230,6 @@ impl<F> Replica<F> {
     /// Updates the health verdict and acts on it. Called on every tick.
     pub(super) fn check_health(&mut self) {
         self.core.set_failed_read(self.reader.has_failed_read());
-        let witnesses = self.reader.members().into_iter().filter(|member| member.witness);
-        self.core.set_listed_witnesses(witnesses.map(|member| member.id).collect());
         self.core
             .check_health(self.options.tick_ms, &self.observed.vitals, &self.observed.unreached_by);
         let reader = &self.reader;

@@ -6,6 +6,7 @@ use metcd::replication::consensus::Role;
 use metcd::replication::replica::Event;
 use metcd::replication::replica::reconcile::sound_successor;
 use metcd::state::command::{Body, Put};
+use raft::eraftpb::{Message, MessageType};
 
 use super::{Client, Intent, write};
 use crate::machine::{Rates, time_for};
@@ -226,8 +227,7 @@ fn after_return(mut absence: Absence, store: Option<u64>) -> Absence {
 
 /// A leader renews no lease until it has applied its log.
 fn assert_successors_have_no_backlog(seeds: Range<u64>) {
-    let mut won_by_timeout = Vec::new();
-    for seed in seeds.clone() {
+    for seed in seeds {
         for has_crashed in [false, true] {
             let mut absence = with_backlog(seed);
             let (old, other) = (absence.leader, 3 - absence.leader - absence.returning);
@@ -236,39 +236,66 @@ fn assert_successors_have_no_backlog(seeds: Range<u64>) {
             assert_eq!(selected, Some(other as u64 + 1), "seed {seed}: the target of a transfer");
             absence.stop_leader(has_crashed);
             absence.pass(6 * SECOND);
-            if absence.world.leader() != Some(other) {
-                assert!(!has_crashed && absence.world.leader() == Some(absence.returning), "seed {seed}");
-                won_by_timeout.push(seed);
-            }
+            assert_eq!(absence.world.leader(), Some(other), "seed {seed}, crash {has_crashed}");
         }
     }
-    // One of four timeouts is the shortest. Its pre-vote can arrive before the receiver has given up the old leader, and is then ignored.
-    assert!(won_by_timeout.len() <= seeds.count() / 4, "seeds {won_by_timeout:?}");
 }
 
 #[test]
-fn member_that_still_applies_its_log_is_not_the_next_leader() {
+fn member_that_still_applies_its_log_does_not_stay_the_leader() {
     assert_successors_have_no_backlog(QUICK_SEEDS);
 }
 
 #[test]
-fn member_that_still_applies_its_log_leads_if_no_peer_can() {
+fn member_with_a_backlog_and_the_only_complete_log_leads_until_its_peer_has_caught_up() {
     let mut absence = with_backlog(0);
     let other = 3 - absence.leader - absence.returning;
     absence.world.hold(other);
     absence.time_a_put();
     absence.world.hold(absence.leader);
     absence.world.release(other);
+    for slot in [absence.returning, other] {
+        let deadline = absence.world.now + 3 * SECOND;
+        while absence.world.leader() != Some(slot) {
+            assert!(absence.world.now < deadline, "member {} does not lead", slot + 1);
+            absence.pass(MS);
+        }
+    }
     absence.pass(3 * SECOND);
-    assert_eq!(absence.world.leader(), Some(absence.returning));
+    assert_eq!(absence.world.leader(), Some(other));
+}
+
+/// The former leader can be about to stop.
+#[test]
+fn member_with_a_backlog_keeps_a_leadership_that_was_transferred_to_it() {
+    for seed in QUICK_SEEDS {
+        let mut absence = with_backlog(seed);
+        let id = absence.returning as u64 + 1;
+        let mut transfer = Message {
+            from: absence.leader as u64 + 1,
+            to: id,
+            term: absence.world.machines[absence.leader].process.as_ref().unwrap().replica.view().term,
+            ..Message::default()
+        };
+        transfer.set_msg_type(MessageType::MsgTimeoutNow);
+        let event = Event::Message(transfer);
+        absence
+            .world
+            .with_process(absence.returning, |process, world| process.tell(world, event));
+        absence.pass(3 * SECOND);
+        assert_eq!(absence.world.leader(), Some(absence.returning), "seed {seed}");
+    }
 }
 
 #[test]
-fn backlog_delays_no_election_if_only_a_witness_remains() {
+fn backlog_delays_no_election() {
     for seed in QUICK_SEEDS {
-        for has_crashed in [false, true] {
+        for (has_witness, has_crashed) in [(true, false), (true, true), (false, false), (false, true)] {
             let [slow, fast] = [Some(200 * KIB), None].map(|store| {
-                let mut absence = after_return(Absence::beside(seed, true), store);
+                let mut absence = after_return(Absence::beside(seed, has_witness), store);
+                let other = 3 - absence.leader - absence.returning;
+                // A peer with data could start the election first.
+                absence.world.machines[other].is_paused = !has_witness;
                 let stopped_at = absence.world.now;
                 absence.stop_leader(has_crashed);
                 // The end of the election also depends on the log of the witness, which differs between the runs.
@@ -286,12 +313,17 @@ fn backlog_delays_no_election_if_only_a_witness_remains() {
                     absence.pass(5 * MS);
                 }
                 let waited_ms = (absence.world.now - stopped_at) / MS;
-                absence.pass(3 * SECOND);
-                assert_eq!(absence.world.leader(), Some(absence.returning), "seed {seed}");
+                if has_witness {
+                    absence.pass(3 * SECOND);
+                    assert_eq!(absence.world.leader(), Some(absence.returning), "seed {seed}");
+                }
                 waited_ms
             });
             // The ticks of the two runs are not aligned.
-            assert!(slow <= fast + 60, "seed {seed}, crash {has_crashed}: {slow} ms instead of {fast}");
+            assert!(
+                slow <= fast + 60,
+                "seed {seed}, witness {has_witness}, crash {has_crashed}: {slow} ms instead of {fast}"
+            );
         }
     }
 }

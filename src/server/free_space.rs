@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use tokio::task::JoinHandle;
+
 use super::ServerError;
 use crate::config::Config;
 use crate::datadir::{copies, reserve};
@@ -50,7 +52,7 @@ pub(super) async fn watch(config: Arc<Config>, log_and_snapshots: [PathBuf; 2], 
     let path = &config.node.data_dir;
     let mut pause = Duration::ZERO;
     let mut next_long_check = Instant::now();
-    let mut next_reserve_attempt = Instant::now();
+    let mut reserve_attempt: Option<JoinHandle<()>> = None;
     loop {
         tokio::time::sleep(pause).await;
         let space = match disk::space(path) {
@@ -86,12 +88,9 @@ pub(super) async fn watch(config: Arc<Config>, log_and_snapshots: [PathBuf; 2], 
             continue;
         }
         // Recreate a deleted reserve file, unless that would bring free space below the limit.
-        if reserve::exists(path) {
-            next_reserve_attempt = Instant::now();
-        } else if spare_bytes >= 2 * reserve::BYTES && Instant::now() >= next_reserve_attempt {
-            next_reserve_attempt = Instant::now() + RESERVE_INTERVAL;
-            let path = path.clone();
-            tokio::task::spawn_blocking(move || keep_reserve(&path));
+        let is_paused = reserve_attempt.as_ref().is_some_and(|attempt| !attempt.is_finished());
+        if spare_bytes >= 2 * reserve::BYTES && !is_paused && !reserve::exists(path) {
+            reserve_attempt = Some(tokio::spawn(create_reserve(path.clone())));
         }
     }
 }
@@ -127,8 +126,12 @@ fn live_bytes(shared: &NodeShared) -> u64 {
     (live_bytes as f64 * stored_share.min(1.0)) as u64
 }
 
-fn keep_reserve(path: &Path) {
-    if let Err(error) = reserve::keep(path) {
-        tracing::warn!(%error, "cannot create the reserve file");
+/// Ends after [`RESERVE_INTERVAL`] if the attempt fails.
+async fn create_reserve(path: PathBuf) {
+    match tokio::task::spawn_blocking(move || reserve::keep(&path)).await {
+        Ok(Ok(true)) => return,
+        Ok(Err(error)) => tracing::warn!(%error, "cannot create the reserve file"),
+        Ok(Ok(false)) | Err(_) => {}
     }
+    tokio::time::sleep(RESERVE_INTERVAL).await;
 }

@@ -1,6 +1,7 @@
 //! A member waits for disk space only while it lacks that space, and then resumes.
 
 use std::process::Command;
+use std::time::Duration;
 
 use reqwest::Method;
 
@@ -58,6 +59,17 @@ async fn log_outlasts_a_briefly_exceeded_quota() {
     assert!(cluster.node(1).log_text().contains(WAIT));
     drop(strace);
     keeps_its_keys_after_a_crash(cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reserve_returns_also_if_it_was_released_directly_after_its_creation() {
+    let mut cluster = Cluster::start(Setup::of(1)).await;
+    let reserve = cluster.node(1).data_dir.join("reserve");
+    for _ in 0..3 {
+        std::fs::remove_file(&reserve).unwrap();
+        // The pause after a failed attempt is 60 s.
+        eventually("the new reserve", Duration::from_secs(50), async || reserve.exists().then_some(())).await;
+    }
 }
 
 /// btrfs omits its quotas from the free space.

@@ -196,6 +196,7 @@ async fn verdict(session: &Session, seen: &[MemberRow]) -> Option<Verdict> {
     let observed = Observed {
         responding: seen.iter().filter_map(MemberRow::responding_id).collect(),
         has_leader: best.leader.is_some(),
+        has_silent_member: seen.iter().any(|seen| seen.responding_id().is_none()),
     };
     let timeout = session.timeout.unwrap_or(STATUS_TIMEOUT).min(STATUS_TIMEOUT);
     Verdict::ask(session.client.with_discovered_endpoint(url).ok()?, &observed, timeout).await

@@ -1,11 +1,14 @@
 //! The verdict of `metcd status`: how many voters can still fail. `ui/quorum.js` has the same rules.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
 use crate::client::Client;
 use crate::v1::ListedMember;
+
+/// Covers the round trips among the members for a linearizable read, also between continents.
+const CONFIRMATION: Duration = Duration::from_millis(500);
 
 /// The fault tolerance of a cluster.
 #[derive(Debug, Serialize)]
@@ -37,19 +40,37 @@ pub(super) struct Observed {
     pub(super) responding: Vec<u64>,
     /// The member that provides the member list has a leader.
     pub(super) has_leader: bool,
+    pub(super) has_silent_member: bool,
+}
+
+/// Returns the time for the leader's confirmation, if a member has not responded. That member can be the leader, or the last one of its
+/// quorum, and the command may already have waited a whole timeout for it. `local_read` is the duration of a read without the leader.
+fn confirmation_limit(local_read: Duration, timeout: Duration) -> Duration {
+    timeout.min(CONFIRMATION + 4 * local_read)
 }
 
 impl Verdict {
     /// Asks one member. Returns `None` if it has no member list, as before the first start.
     pub(super) async fn ask(client: Client, observed: &Observed, timeout: Duration) -> Option<Verdict> {
         let client = client.with_timeout(timeout);
+        let asked_at = Instant::now();
+        let known = || async { client.clone().with_serializable_reads(true).member_list().await.ok() };
+        let (mut list, mut limit) = (None, timeout);
+        if observed.has_silent_member || !observed.has_leader {
+            list = Some(known().await?);
+            limit = confirmation_limit(asked_at.elapsed(), timeout);
+        }
         // The leader decides, because a firewall can hide a healthy member from this command.
+        let confirming = client.clone().with_serializable_reads(false).with_timeout(limit);
         if observed.has_leader
-            && let Ok(list) = client.clone().with_serializable_reads(false).member_list().await
+            && let Ok(list) = confirming.member_list().await
         {
             return Verdict::of(&list.members, |voter| voter.member.healthy != Some(false), State::Available);
         }
-        let list = client.with_serializable_reads(true).member_list().await.ok()?;
+        let list = match list {
+            Some(list) => list,
+            None => known().await?,
+        };
         let state = if observed.has_leader { State::Unknown } else { State::NoLeader };
         Verdict::of(&list.members, |voter| observed.responding.contains(&voter.member.id), state)
     }
@@ -120,4 +141,15 @@ impl Verdict {
 pub(super) fn members(ids: &[u64]) -> String {
     let noun = if ids.len() == 1 { "member" } else { "members" };
     format!("{noun} {}", Vec::from_iter(ids.iter().map(u64::to_string)).join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn confirmation_is_short_and_grows_with_a_slow_link_up_to_the_timeout() {
+        let limit = |ms| confirmation_limit(Duration::from_millis(ms), Duration::from_secs(2)).as_millis();
+        assert_eq!([1, 200, 1000].map(limit), [504, 1300, 2000]);
+    }
 }

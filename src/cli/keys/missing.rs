@@ -1,4 +1,4 @@
-//! Hints for a key that does not exist: a similar key, or the keys that `--prefix` would select.
+//! Hints for a key that does not exist: a similar or longer key, or the keys that `--prefix` would select.
 
 use std::time::Duration;
 
@@ -24,13 +24,21 @@ pub(super) async fn hint(session: &Session, key: &[u8], lookup: Lookup) -> Strin
     if let Some(hint) = wildcard_hint(key) {
         return format!(" ({hint})");
     }
-    let (similar, mut prefix) = join(similar_key(session, key), prefix_hint(session, key, lookup)).await;
+    let (near, mut prefix) = join(near_keys(session, key), prefix_hint(session, key, lookup)).await;
+    let bare = |key: &[u8]| key.trim_ascii().strip_prefix(b"/").unwrap_or(key.trim_ascii()).to_vec();
+    let similar = near.iter().find(|found| bare(found) == bare(key));
     // `--prefix` would find the same key, with its trailing whitespace.
-    if similar.as_ref().is_some_and(|found| found.starts_with(key)) {
+    if similar.is_some_and(|found| found.starts_with(key)) {
         prefix = None;
     }
-    let similar = similar.map(|found| format!("did you mean {}?", session.key_as_typed(&found)));
-    similar.into_iter().chain(prefix).map(|hint| format!(" ({hint})")).collect()
+    // The prefix of such a key can select unrelated keys, so the hint only names it.
+    let longer = near.iter().find(|found| found.starts_with(key) && prefix.is_none());
+    let named = match (similar, longer) {
+        (Some(found), _) => Some(format!("did you mean {}?", session.key_as_typed(found))),
+        (None, Some(found)) => Some(format!("a longer key exists: {}", session.key_as_typed(found))),
+        (None, None) => None,
+    };
+    named.into_iter().chain(prefix).map(|hint| format!(" ({hint})")).collect()
 }
 
 /// Names `--prefix` if keys exist below `key`. If that is unknown, a final slash decides.
@@ -101,8 +109,8 @@ async fn has_longer_keys(client: &Client, key: &[u8], lookup: Lookup) -> Result<
     Ok(page.kvs.iter().any(|kv| kv.key != key))
 }
 
-/// Returns an existing key that differs from `key` only by surrounding whitespace or a leading slash.
-async fn similar_key(session: &Session, key: &[u8]) -> Option<Vec<u8>> {
+/// Returns the first other keys that start with `key`, also without its surrounding whitespace, and with or without a leading slash.
+async fn near_keys(session: &Session, key: &[u8]) -> Vec<Vec<u8>> {
     let trimmed = key.trim_ascii();
     let slashed = match trimmed.strip_prefix(b"/") {
         Some(rest) => rest.to_vec(),
@@ -113,6 +121,5 @@ async fn similar_key(session: &Session, key: &[u8]) -> Option<Vec<u8>> {
     let beginnings = [key.to_vec(), trimmed.to_vec(), slashed];
     let looks = beginnings.map(|beginning| async move { client.list(&Range::Prefix(beginning), options).await });
     let found = join_all(looks).await.into_iter().flatten().flat_map(|page| page.kvs);
-    let bare = |key: &[u8]| key.trim_ascii().strip_prefix(b"/").unwrap_or(key.trim_ascii()).to_vec();
-    found.map(|kv| kv.key).find(|found| found != key && bare(found) == bare(key))
+    found.map(|kv| kv.key).filter(|found| found != key).collect()
 }

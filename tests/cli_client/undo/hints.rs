@@ -60,6 +60,7 @@ fn a_hint_selects_no_neighbor() {
         assert_hint(&server, &line.replace("KEY", "user:"), Some("--prefix user: "));
         assert_hint(&server, &line.replace("KEY", "job-1"), None);
     }
+    assert_hint(&server, "get job-1", Some("(a longer key exists: job-10)"));
     assert_hint(&server, "get db.", Some("--prefix db. "));
     prepare(&server, &["del --prefix api/"]);
     assert_eq!(server.ok(&["get", "api-gateway/a"]), "1");

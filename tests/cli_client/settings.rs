@@ -2,9 +2,11 @@
 
 use std::fmt::Write as _;
 use std::fs;
+use std::io::Write as _;
+use std::process::Stdio;
 
 use crate::import::clear;
-use crate::support::{Done, Server, advised_commands, as_printed, run, succeeds};
+use crate::support::{Done, Running, Server, advised_commands, as_printed, run, succeeds, until};
 
 fn import(server: &Server, name: &str, content: &str, flags: &[&str]) -> Done {
     let dir = tempfile::tempdir().unwrap();
@@ -62,6 +64,30 @@ fn a_large_pipe_is_copied_and_is_still_imported_without_a_temporary_directory() 
     );
     assert!(done.code == 0 && done.stderr.contains("import a file"), "{}", done.stderr);
     assert!(server.ok(&["ls", "--values"]) == expected);
+}
+
+#[test]
+fn a_pipe_that_stays_open_is_written_and_its_repeated_keys_are_named() {
+    let (server, log) = (Server::start(), tempfile::NamedTempFile::new().unwrap());
+    let mut command = server.command();
+    command.args(["import", "--format=env"]).stdin(Stdio::piped()).stdout(Stdio::null());
+    let mut import = Running(command.stderr(log.reopen().unwrap()).spawn().unwrap());
+    let mut pipe = import.0.stdin.take().unwrap();
+    writeln!(pipe, "DEBUG=true").unwrap();
+    (0..2000).for_each(|number| writeln!(pipe, "K{number}=v").unwrap());
+    // The pauses of a steady producer are short, but they add up.
+    let mut more = 2000..;
+    until("the first keys are written", || {
+        writeln!(pipe, "K{}=v", more.next().unwrap()).unwrap();
+        server.metcd(&["get", "K0"]).code == 0
+    });
+    writeln!(pipe, "DEBUG=false").unwrap();
+    drop(pipe);
+    assert!(import.end().success());
+    let stderr = fs::read_to_string(log.path()).unwrap();
+    assert!(stderr.contains("DEBUG is repeated") && stderr.lines().count() == 1, "{stderr}");
+    assert_eq!(server.ok(&["get", "DEBUG"]), "false");
+    assert_eq!(server.ok(&["ls"]).lines().count(), more.start + 1);
 }
 
 #[test]

@@ -6,30 +6,24 @@
 //! - Its memory is bounded, and its requests grow with the permissions of the user, not with the file. Only if the file cannot fit beside all
 //!   existing keys, a further pass reads the values that it overwrites.
 
-use std::collections::BTreeSet;
-use std::ops::Bound;
-
 use futures_util::future::try_join_all;
-use serde_json::json;
 
 use super::batch::{Batch, Change, KeyResult, Write};
+use super::permissions::Permissions;
 use super::preview::CONCURRENT_READS;
 use super::repeats::SeenKeys;
 use super::space::{Shortfall, Space};
-use super::undo::common_prefix;
 use crate::cli::CliError;
 use crate::cli::client::Session;
 use crate::cli::io::output::argument;
 use crate::client::{ClientError, Op, OpResponse, Txn};
-use crate::v1::set_bytes;
 
 /// Takes the place of the writer.
 pub(super) struct Check {
     session: Session,
     /// Read for the first batch, so that an error in the first lines needs no server.
     space: Option<Space>,
-    /// Prefixes whose keys are all writable. None of them can be shortened, so none starts with another.
-    writable: BTreeSet<Vec<u8>>,
+    permissions: Permissions,
     seen: SeenKeys,
     stage: Stage,
 }
@@ -48,7 +42,7 @@ impl Check {
         Check {
             session: session.clone(),
             space: None,
-            writable: BTreeSet::new(),
+            permissions: Permissions::default(),
             seen: SeenKeys::for_input(input_bytes),
             stage: Stage::First,
         }
@@ -61,9 +55,7 @@ impl Check {
             return Ok(());
         }
         if self.space.is_none() {
-            if self.can_write("prefix", b"").await? {
-                self.writable.insert(Vec::new());
-            }
+            self.permissions.try_prefix(&self.session, b"").await?;
             self.space = Some(Space::read_for_import(&self.session).await);
         }
         let mut writes = Vec::new();
@@ -73,8 +65,15 @@ impl Check {
                 Err(why) => report(write, KeyResult::TooLarge(why)),
             }
         }
+        let keys = Vec::from_iter(writes.iter().map(|write| &write.key[..]));
         for write in &writes {
-            self.require_permission(write).await?;
+            if !self.permissions.can_write(&self.session, &write.key, &keys).await? {
+                return Err(CliError::Failed(format!(
+                    "line {}: permission denied: the import requires `write` on the key {} (permission_denied)",
+                    write.origin,
+                    argument(&write.key)
+                )));
+            }
         }
         writes.iter().for_each(|write| report(write, KeyResult::Written));
         if let Some(space) = &mut self.space {
@@ -109,49 +108,6 @@ impl Check {
     /// Valid after the first pass.
     pub(super) fn needs_another_pass(&self) -> bool {
         self.stage == Stage::Overwritten
-    }
-
-    /// Finds the shortest writable prefix of a key, which also covers later keys in any order.
-    async fn require_permission(&mut self, write: &Write<u64>) -> Result<(), CliError> {
-        let key = &write.key[..];
-        let before = self.writable.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back();
-        if before.is_some_and(|prefix| key.starts_with(prefix)) {
-            return Ok(());
-        }
-        if !self.can_write("prefix", key).await? {
-            if self.can_write("key", key).await? {
-                return Ok(());
-            }
-            return Err(CliError::Failed(format!(
-                "line {}: permission denied: the import requires `write` on the key {} (permission_denied)",
-                write.origin,
-                argument(key)
-            )));
-        }
-        let after = self.writable.range::<[u8], _>((Bound::Excluded(key), Bound::Unbounded)).next();
-        let shared = before.into_iter().chain(after).map(|prefix| common_prefix(prefix, key).len());
-        let (mut denied, mut allowed) = (shared.max().unwrap_or(0), key.len());
-        while denied + 1 < allowed {
-            let middle = denied.midpoint(allowed);
-            match self.can_write("prefix", &key[..middle]).await? {
-                true => allowed = middle,
-                false => denied = middle,
-            }
-        }
-        self.writable.insert(key[..allowed].to_vec());
-        Ok(())
-    }
-
-    /// Returns false only if the server denies the permission. `kind` is `key` or `prefix`.
-    async fn can_write(&self, kind: &str, name: &[u8]) -> Result<bool, ClientError> {
-        let mut permission = json!({"access": "write"});
-        set_bytes(&mut permission, kind, name);
-        match self.session.client.check_permission(None, &permission).await {
-            Ok(verdict) => Ok(verdict["allowed"] != false),
-            // An older release or a proxy can reject the question, and accept the writes.
-            Err(ClientError::Refused(_) | ClientError::Protocol(_)) => Ok(true),
-            Err(error) => Err(error),
-        }
     }
 }
 

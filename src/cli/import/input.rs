@@ -4,14 +4,22 @@ use std::fs::File;
 use std::io::{self, Read, Seek as _, SeekFrom, Write as _};
 use std::os::fd::AsFd as _;
 use std::path::Path;
+use std::time::{Duration, Instant};
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::cli::CliError;
+use crate::cli::io::foreign::HEAD_BYTES;
 use crate::cli::io::output::warn;
 
 /// A stream up to this size needs no temporary file.
 const CHUNK_BYTES: u64 = 4 << 20;
 /// Keeps an endless stream from filling the disk.
 const MAX_COPY_BYTES: u64 = 1 << 30;
+/// The total time for which the keys of a stream wait for its end.
+const MAX_PAUSES: Duration = Duration::from_secs(3);
+/// The capacity of a pipe.
+const READ_BYTES: usize = 64 << 10;
 
 /// The part of a stream that was read ahead.
 #[derive(Default)]
@@ -44,6 +52,12 @@ impl ReadAhead {
         self.last_chunk.clear();
         Ok(())
     }
+}
+
+/// Returns false if neither data nor the end has arrived in time. After an error, the next read waits or reports it.
+fn wait_for_input(file: &File, limit: Duration) -> bool {
+    let limit = Timespec::try_from(limit).ok();
+    poll(&mut [PollFd::new(file, PollFlags::IN)], limit.as_ref()) != Ok(0)
 }
 
 pub(super) struct Input {
@@ -89,15 +103,33 @@ impl Input {
         self.start.is_some() || self.ahead.is_complete
     }
 
-    /// Reads a stream to its end, so that it can be read again. If it cannot be stored, it remains a stream.
-    pub(super) fn make_repeatable(&mut self) -> Result<(), CliError> {
+    /// Reads a stream to its end, so that it can be read again. If it cannot be stored, it remains a stream. With `can_stream`, that also
+    /// applies after [`MAX_PAUSES`], because the producer can keep its pipe open, or wait for its first keys.
+    pub(super) fn make_repeatable(&mut self, can_stream: bool) -> Result<(), CliError> {
+        let mut paused = Duration::ZERO;
+        let mut buffer = vec![0; READ_BYTES];
         while !self.is_repeatable() {
-            let read = (&self.file).take(CHUNK_BYTES).read_to_end(&mut self.ahead.last_chunk);
-            let read = read.map_err(|error| unreadable(&self.name, &error))? as u64;
-            if read < CHUNK_BYTES {
+            let read_bytes = self.ahead.file_bytes + self.ahead.last_chunk.len() as u64;
+            // The parser would also wait for the first bytes.
+            if can_stream && read_bytes >= HEAD_BYTES as u64 {
+                let since = Instant::now();
+                let is_readable = wait_for_input(&self.file, MAX_PAUSES.saturating_sub(paused));
+                paused += since.elapsed();
+                if !is_readable {
+                    break;
+                }
+            }
+            let read = match (&self.file).read(&mut buffer) {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+                read => read.map_err(|error| unreadable(&self.name, &error))?,
+            };
+            self.ahead.last_chunk.extend_from_slice(&buffer[..read]);
+            if read == 0 {
                 self.ahead.is_complete = true;
-                self.size = self.ahead.file_bytes + read;
-            } else if let Err(error) = self.ahead.store_chunk() {
+                self.size = read_bytes;
+            } else if self.ahead.last_chunk.len() as u64 >= CHUNK_BYTES
+                && let Err(error) = self.ahead.store_chunk()
+            {
                 warn(&format!(
                     "warning: cannot copy {} to $TMPDIR ({error}). It is written while it is read, so watches receive each value of a \
                      repeated key. To prevent that, import a file",

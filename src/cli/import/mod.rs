@@ -7,7 +7,8 @@
 //! *Invariants*
 //! - All formats except CSV are streamed, with one key and one transaction in memory.
 //! - A regular file is checked in a pass that finds its errors, and writes nothing.
-//! - In a file of settings, a further pass finds the repeated keys before that. A pipe with settings is copied for these passes.
+//! - In a file of settings, a further pass finds the repeated keys before that. A pipe with settings is copied for these passes,
+//!   unless it is too slow or too large.
 //! - An import that fails after a write prints the command that undoes it.
 //! - No data is dropped silently. Unknown fields and truncated exports are errors, and unsupported attributes cause a warning.
 
@@ -21,6 +22,7 @@ mod input;
 mod json;
 mod lists;
 mod live;
+mod permissions;
 pub(super) mod preview;
 mod repeats;
 pub(super) mod space;
@@ -42,7 +44,7 @@ use self::json::InputError;
 use self::lists::{Item, JsonMap, Lists};
 use self::live::LiveArgs;
 use self::preview::{Counts, Preview};
-use self::repeats::{Overridden, Repeats};
+use self::repeats::{Overridden, Repeats, StreamedKeys};
 use self::space::Shortfall;
 use self::table::TableArgs;
 use self::undo::Undo;
@@ -85,7 +87,8 @@ The formats env, properties, json-map and csv hold settings. If they repeat a ke
 the key. YAML, TOML and other nested files are not converted to keys. Store such a file as one value: metcd put KEY - <FILE
 
 Settings and regular files are checked before the first write. A pipe with more than 4 MiB of settings is copied to $TMPDIR for that, if it fits. \
-Other input from a pipe is written while it is read. An import that fails after a write prints the command that undoes it.
+Other input from a pipe is written while it is read, and so are settings after pauses of 3 s in total. Watches then receive each value of \
+a repeated key. An import that fails after a write prints the command that undoes it.
 
 An import is not atomic, and can write a key twice after a lost response. It skips the keys of locks and elections, and values that \
 are too large. A dry run needs read permission, and checks the space. Input can be UTF-8 or UTF-16. CSV can also be Windows-1252, and \
@@ -152,8 +155,9 @@ impl ImportArgs {
     /// Finds the repeated keys of a file of settings. Returns `None` for other input.
     fn find_repeats(&self, input: &mut Input) -> Result<Option<Repeats>, CliError> {
         // The first bytes of a pipe are unknown yet, so this assumes that its name does not mislead.
-        if self.format.unwrap_or_else(|| detect::format(&self.file, b"A=1")).has_settings() {
-            input.make_repeatable()?;
+        let expected = self.format.unwrap_or_else(|| detect::format(&self.file, b"A=1"));
+        if expected.has_settings() {
+            input.make_repeatable(expected != FileFormat::Csv)?;
         }
         if !input.is_repeatable() {
             return Ok(None);
@@ -382,6 +386,8 @@ struct Import<'a> {
     args: &'a ImportArgs,
     repeats: Option<&'a Repeats>,
     overridden: Overridden,
+    /// Set for settings whose repeated keys are not known in advance.
+    streamed: Option<StreamedKeys>,
     sink: Sink,
     prefix: Vec<u8>,
     /// The input has names instead of keys, so `prefix` precedes each of them.
@@ -411,6 +417,7 @@ impl<'a> Import<'a> {
             args,
             repeats,
             overridden: Overridden::default(),
+            streamed: None,
             sink,
             prefix: args.live.prefix.as_ref().map(bytes).unwrap_or_default().to_vec(),
             adds_prefix: false,
@@ -440,6 +447,9 @@ impl<'a> Import<'a> {
         let mut warnings = Vec::new();
         let (format, mut source) = self.args.parse(name, reader, &mut warnings)?;
         self.adds_prefix = matches!(format, FileFormat::Env | FileFormat::Properties);
+        if format.has_settings() && self.repeats.is_none() {
+            self.streamed = Some(StreamedKeys::default());
+        }
         let result = self.read(&mut source).await;
         bar.finish_and_clear();
         if let Source::Flat(flat) = &source {
@@ -594,6 +604,9 @@ impl<'a> Import<'a> {
         if let Some(overriding_line) = overriding_line {
             self.overridden.add(&entry.key, number, overriding_line);
             return Ok(());
+        }
+        if let Some(streamed) = &mut self.streamed {
+            streamed.add(&entry.key, number);
         }
         // Without its lease, an entry would block the clients of etcd permanently.
         if entry.had_lease && crate::v1::lock_of_entry(&entry.key, entry.lease, 1).is_some() {

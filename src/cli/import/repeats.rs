@@ -4,7 +4,7 @@
 //! - The last entry of a key is never skipped.
 //! - The memory is bounded: a filter of fixed size selects the keys that can be repeated, and only these are stored.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use crate::cli::io::output::warn;
 use crate::cli::keys::kv::shortened;
@@ -121,5 +121,27 @@ impl Overridden {
     pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
         let further = (self.count > NAMED).then(|| format!("{} further values are overridden", self.count - NAMED));
         self.named.iter().cloned().chain(further)
+    }
+}
+
+/// Names the repeated keys of a stream, whose earlier values may already be written. It remembers the first [`MAX_SUSPECTS`] keys.
+#[derive(Default)]
+pub(super) struct StreamedKeys {
+    seen: HashSet<Digest>,
+    named: u64,
+}
+
+impl StreamedKeys {
+    pub(super) fn add(&mut self, key: &[u8], line: u64) {
+        let digest = digest(key);
+        if !self.seen.contains(&digest) {
+            self.seen.extend((self.seen.len() < MAX_SUSPECTS).then_some(digest));
+        } else if self.named < NAMED {
+            self.named += 1;
+            warn(&format!(
+                "warning: the key {} is repeated in line {line}, and watches receive each of its values. To prevent that, import a file",
+                shortened(key)
+            ));
+        }
     }
 }

@@ -235,11 +235,10 @@ fn the_undo_covers_a_transaction_that_fills_a_quota_and_loses_its_response() {
     assert_eq!(values(&server), "");
 }
 
-#[test]
-fn the_requests_of_the_check_do_not_grow_with_an_unsorted_file() {
+/// Imports the content as a user who can write the prefixes. Also returns the number of requests.
+fn import_with_grants(prefixes: &[String], content: &str) -> (Done, u64) {
     let server = Server::start();
     prepare(&server, &["role add deploy", "user add bob --role deploy"]);
-    let prefixes = ["app/", "db-", "web/eu/"];
     for prefix in prefixes {
         server.ok(&["role", "grant", "deploy", "write", "--prefix", prefix]);
     }
@@ -253,13 +252,33 @@ fn the_requests_of_the_check_do_not_grow_with_an_unsorted_file() {
             .map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap())
             .sum::<u64>()
     };
-    let content = lines(|name| prefixes.map(|prefix| format!("{prefix}{name}/a=v")).join("\n")).concat();
     let before = requests();
-    assert_eq!(import_file(with_token(&server, &bob), &ENV[..1], &content).code, 0);
-    let count = requests() - before;
-    assert!((8..50).contains(&count), "{count}");
-    let done = import_file(with_token(&server, &bob), &ENV[..1], &(content + "web/e=v\napp=v\n"));
+    let done = import_file(with_token(&server, &bob), &ENV[..1], content);
+    (done, requests() - before)
+}
+
+#[test]
+fn the_requests_of_the_check_do_not_grow_with_an_unsorted_file() {
+    let prefixes = ["app/", "db-", "web/eu/"].map(str::to_owned);
+    let content = lines(|name| prefixes.each_ref().map(|prefix| format!("{prefix}{name}/a=v")).join("\n")).concat();
+    let (done, count) = import_with_grants(&prefixes, &content);
+    assert!(done.code == 0 && (8..50).contains(&count), "{count}");
+    let (done, _) = import_with_grants(&prefixes, &(content + "web/e=v\napp=v\n"));
     assert_nothing_imported(&done, "line 751: permission denied");
+}
+
+#[test]
+fn the_check_needs_at_most_two_requests_per_writable_folder() {
+    let folders = Vec::from_iter((0..30).map(|number| format!("teams/team-{number}/")));
+    let line = |folder: &String, key: usize| format!("{folder}settings/of/the/service/key-{key}=v\n");
+    let single: String = folders.iter().map(|folder| line(folder, 0)).collect();
+    let mixed: String = (0..12)
+        .flat_map(|key| folders.iter().map(move |folder| line(folder, key)))
+        .collect();
+    for content in [single, mixed] {
+        let (done, count) = import_with_grants(&folders, &content);
+        assert!(done.code == 0 && count <= 60, "{count}");
+    }
 }
 
 #[test]

@@ -9,8 +9,8 @@ use super::reload::Schedule;
 use super::{ServerError, backup_destination, certificate, first_admin, join, peer_tls};
 use crate::config::{Config, PeersWithoutCa};
 use crate::tls::{
-    Description, Usage, describe_ca_pem, describe_pem, describe_server_pem, expired_lists, rejection_of_chain, revoked_in_ca_file,
-    unchecked_issuers, unsupported_in_ca_file, without_usage_in_ca_file,
+    Description, Usage, ambiguous_in_ca_file, describe_ca_pem, describe_pem, describe_server_pem, expired_lists, rejection_of_chain,
+    revoked_in_ca_file, unchecked_issuers, unsupported_in_ca_file, without_usage_in_ca_file,
 };
 
 /// Returns an error for each unusable file.
@@ -130,6 +130,12 @@ fn trust_warnings(config: &Config) -> Vec<String> {
         if let Some(ca) = ca {
             let authorities = std::fs::read(ca).unwrap_or_default();
             let ca = ca.display();
+            warnings.extend(ambiguous_in_ca_file(&authorities, &lists).iter().map(|subject| {
+                format!(
+                    "{section}.ca: the certificate {subject} in {ca} still admits clients and peers that omit it, because only another CA \
+                     with the name of its issuer has revoked its serial number: to revoke it, add it to the list of its issuer's key"
+                )
+            }));
             warnings.extend(unchecked_issuers(&authorities, &lists).iter().map(|issuer| {
                 format!(
                     "{section}.ca: {ca} has an intermediate without its issuer {issuer}, so a revocation of that issuer has no effect: \

@@ -36,7 +36,7 @@ pub use peer::{PeerFiles, PeerKeyError, PeerKeys, Verification};
 pub use pem::{KeyError, private_key};
 pub use probe::presented_by;
 pub use revocation::{RevocationError, expired_lists};
-pub(crate) use revocation::{revoked_in_ca_file, unchecked_issuers};
+pub(crate) use revocation::{ambiguous_in_ca_file, revoked_in_ca_file, unchecked_issuers};
 pub use secret::{PeerSecret, SecretError};
 pub use security::{Counted, Gauge, Security};
 pub(crate) use trust::{TLS_FAILED, handshake_failure};

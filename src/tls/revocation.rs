@@ -3,7 +3,7 @@
 //! A list belongs to the CA whose key has signed it, because tools spell the issuer differently than the CA does. An expired list stays in
 //! force, so that it neither locks out all clients nor admits the revoked ones.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use tokio_rustls::rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use x509_parser::certificate::X509Certificate;
@@ -26,15 +26,20 @@ pub enum RevocationError {
     UnknownIssuer(String),
 }
 
-/// Revoked certificates, by the encoded subject of their CA and their serial number.
+/// The serial numbers of the revoked certificates.
 #[derive(Debug, Default)]
-pub(super) struct Revoked(HashSet<(Vec<u8>, BigUint)>);
+pub(super) struct Revoked {
+    /// By the encoded subject of their CA.
+    by_subject: HashSet<(Vec<u8>, BigUint)>,
+    /// By the public key of each CA with a list. Two CAs can have the same subject, and each counts its serial numbers from 1.
+    by_key: HashMap<Vec<u8>, HashSet<BigUint>>,
+}
 
 impl Revoked {
     /// Parses one list in DER, or several in PEM.
     pub(super) fn parse(file: &[u8], authorities: &[CertificateDer<'_>]) -> Result<Revoked, RevocationError> {
         let authorities: Vec<_> = authorities.iter().filter_map(|authority| parse(authority).ok()).collect();
-        let mut revoked = HashSet::new();
+        let mut revoked = Revoked::default();
         for list in lists(file).ok_or(RevocationError::Malformed)? {
             let (_, list) = parse_x509_crl(&list).map_err(|_| RevocationError::Malformed)?;
             let signers: Vec<_> = authorities.iter().filter(|authority| has_signed(authority, &list)).collect();
@@ -42,29 +47,43 @@ impl Revoked {
                 return Err(RevocationError::UnknownIssuer(list.issuer().to_string()));
             }
             for signer in signers {
-                let serials = list.iter_revoked_certificates().map(|one| one.serial().clone());
-                revoked.extend(serials.map(|serial| (signer.subject().as_raw().to_vec(), serial)));
+                let of_key = revoked.by_key.entry(signer.public_key().raw.to_vec()).or_default();
+                for serial in list.iter_revoked_certificates().map(|one| one.serial()) {
+                    revoked.by_subject.insert((signer.subject().as_raw().to_vec(), serial.clone()));
+                    of_key.insert(serial.clone());
+                }
             }
         }
-        Ok(Revoked(revoked))
+        Ok(revoked)
     }
 
     pub(super) fn contains(&self, certificate: &X509Certificate<'_>) -> bool {
-        !self.0.is_empty() && (self.0).contains(&(certificate.issuer().as_raw().to_vec(), certificate.serial.clone()))
+        !self.by_subject.is_empty() && (self.by_subject).contains(&(certificate.issuer().as_raw().to_vec(), certificate.serial.clone()))
+    }
+
+    /// Whether only another CA with the name of its issuer has revoked a certificate's serial number, while the issuer has a list too.
+    /// Without that second list, the other CA counts as the issuer with a new key.
+    fn is_ambiguous(&self, certificate: &X509Certificate<'_>, authorities: &[X509Certificate<'_>]) -> bool {
+        let is_spared_by = |ca: &X509Certificate<'_>| {
+            let serials = self.by_key.get(ca.public_key().raw);
+            serials.is_some_and(|serials| !serials.contains(&certificate.serial)) && has_issued(ca, certificate)
+        };
+        self.contains(certificate) && authorities.iter().any(is_spared_by)
     }
 
     /// Returns the certificates of a CA file that are revoked, or that only such certificates have issued. A chain can end at any
     /// certificate of the file, so the other side could otherwise omit the revoked one.
     pub(super) fn distrusted(&self, authorities: &[CertificateDer<'static>]) -> Vec<CertificateDer<'static>> {
-        if self.0.is_empty() {
+        if self.by_subject.is_empty() {
             return Vec::new();
         }
+        let all = parse_all(authorities);
         let mut trusted = Vec::from_iter(authorities.iter().filter_map(|der| Some((der, parse(der).ok()?))));
         let mut distrusted: Vec<(&CertificateDer<'static>, X509Certificate<'_>)> = Vec::new();
         loop {
             let is_distrusted = |one: &X509Certificate<'_>| {
                 // A root has no issuer that could revoke it, and can share its serial number with a revoked certificate.
-                if self.contains(one) {
+                if self.contains(one) && !self.is_ambiguous(one, &all) {
                     return !has_issued(one, one);
                 }
                 // A CA can have a second certificate for the same key.
@@ -78,13 +97,38 @@ impl Revoked {
     }
 }
 
-/// Returns the subjects of the certificates in a CA file that the lists make unusable.
+fn parse_all<'a>(certificates: &'a [CertificateDer<'static>]) -> Vec<X509Certificate<'a>> {
+    certificates.iter().filter_map(|one| parse(one).ok()).collect()
+}
+
+/// Returns the subjects of the certificates in a CA file that the lists make unusable, unless a valid one has the same subject and key.
 pub(crate) fn revoked_in_ca_file(ca: &[u8], lists: &[u8]) -> Vec<String> {
-    let authorities = pem::leading_certificates(ca);
+    let mut authorities = pem::leading_certificates(ca);
     let distrusted = Revoked::parse(lists, &authorities).unwrap_or_default().distrusted(&authorities);
-    distrusted
-        .iter()
-        .filter_map(|one| Some(parse(one).ok()?.subject().to_string()))
+    authorities.retain(|one| !distrusted.contains(one));
+    let trusted = parse_all(&authorities);
+    let is_replaced = |old: &X509Certificate<'_>| {
+        let is_twin = |new: &&X509Certificate<'_>| new.subject() == old.subject() && new.public_key().raw == old.public_key().raw;
+        let mut twins = trusted.iter().filter(is_twin);
+        twins.any(|new| new.validity().is_valid() && new.is_ca() == old.is_ca())
+    };
+    let unusable = parse_all(&distrusted).into_iter().filter(|one| !is_replaced(one));
+    unusable.map(|one| one.subject().to_string()).collect()
+}
+
+/// Returns the subjects of the trusted certificates in a CA file whose serial number another CA with the name of their issuer has revoked.
+pub(crate) fn ambiguous_in_ca_file(ca: &[u8], lists: &[u8]) -> Vec<String> {
+    let authorities = pem::leading_certificates(ca);
+    let revoked = Revoked::parse(lists, &authorities).unwrap_or_default();
+    let distrusted = revoked.distrusted(&authorities);
+    let all = parse_all(&authorities);
+    let trusted = authorities.iter().filter(|one| !distrusted.contains(one));
+    let named = trusted
+        .filter_map(|one| parse(one).ok())
+        .filter(|one| revoked.is_ambiguous(one, &all));
+    named
+        .filter(|one| !has_issued(one, one))
+        .map(|one| one.subject().to_string())
         .collect()
 }
 
@@ -92,8 +136,8 @@ pub(crate) fn revoked_in_ca_file(ca: &[u8], lists: &[u8]) -> Vec<String> {
 pub(crate) fn unchecked_issuers(ca: &[u8], lists: &[u8]) -> Vec<String> {
     let authorities = pem::leading_certificates(ca);
     let revoked = Revoked::parse(lists, &authorities).unwrap_or_default();
-    let all = Vec::from_iter(authorities.iter().filter_map(|one| parse(one).ok()));
-    let has_revoked = |ca: &X509Certificate<'_>| revoked.0.iter().any(|(issuer, _)| issuer == ca.subject().as_raw());
+    let all = parse_all(&authorities);
+    let has_revoked = |ca: &X509Certificate<'_>| revoked.by_subject.iter().any(|(issuer, _)| issuer == ca.subject().as_raw());
     if !all.iter().any(|ca| ca.subject() == ca.issuer() && has_revoked(ca)) {
         return Vec::new();
     }

@@ -619,8 +619,51 @@ fn revoked_ca_in_the_ca_file_admits_no_certificate_below_it() {
     // The advised step: a new certificate for the same key.
     files.sign("team", "root", ca);
     files.sh("cat team.pem >>ca.pem");
+    let as_etcd = files.check_as_etcd();
+    assert!(as_etcd.code == 0 && !as_etcd.text().contains("revoked"), "{}", as_etcd.text());
     let (_running, ports) = files.serve(1);
     assert_eq!(accepted(ports), [[true; 2]; 5]);
+}
+
+#[test]
+fn list_of_a_root_spares_the_intermediate_of_another_root_with_the_same_name_and_its_own_list() {
+    let Some(files) = Files::new() else { return };
+    let ca = "basicConstraints=critical,CA:TRUE\nkeyUsage=keyCertSign,cRLSign\n";
+    files.create("root", EC, "root", ca);
+    files.create("team", EC, "root", ca);
+    files.create("alice", EC, "team", LEAF);
+    files.sh("mv root.pem old.pem; mv root.key old.key");
+    files.create("root", EC, "root", ca);
+    files.create("own", EC, "root", LEAF);
+    files.write(
+        "ca.cnf",
+        "[ca]\ndefault_ca=own\n[own]\ndatabase=index\ndefault_md=sha256\ndefault_crl_days=9\n",
+    );
+    // A list has only serial numbers, so it can also mean a certificate of the new root.
+    let by = |name: &str| format!("openssl ca -config ca.cnf -cert {name}.pem -keyfile {name}.key");
+    let (root, old) = (by("root"), by("old"));
+    files.sh(&format!(
+        "cat team.pem old.pem root.pem >ca.pem; touch index; {old} -gencrl >old.crl
+         {root} -revoke team.pem; {root} -gencrl >root.crl; cp root.crl all.crl"
+    ));
+    files.configure("own", "ca.pem", "crl = \"all.crl\"");
+    let (running, ports) = files.serve(1);
+    let reload = |lists: &str, is_accepted: bool| {
+        files.sh(&format!("{lists} | cat - root.crl >new.crl; mv new.crl all.crl"));
+        running[0].signal("HUP");
+        until("the reload", || files.is_accepted("alice", ports) == [is_accepted; 2]);
+    };
+    // After a change of its key, a root signs one list for all of its certificates.
+    assert_eq!(files.is_accepted("alice", ports), [false; 2]);
+    assert_eq!(files.check_as_etcd().code, 1);
+
+    reload("cat old.crl", true);
+    assert!(files.check().1.contains("CN=team in ca.pem still admits"));
+    assert_eq!(files.check_as_etcd().code, 0);
+
+    // The advised step.
+    reload(&format!("{old} -gencrl"), false);
+    assert!(!files.check().1.contains("still admits"));
 }
 
 #[test]

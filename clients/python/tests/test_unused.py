@@ -67,6 +67,37 @@ def test_correct_program_gets_no_warning(plain: str, p: str) -> None:
     assert stderr_of(program, plain, p) == ""
 
 
+def test_stored_block_warns_only_if_its_variable_is_never_read(plain: str, p: str) -> None:
+    program = """
+        db = metcd.Client()
+        optional = db.register(p, "a")
+        blocks = [db.watch(p), db.lease()]
+        def run(is_enabled):
+            local = db.register(p, "a")
+            captured = db.lease()
+            unread = db.watch(p)
+            if is_enabled:
+                with optional, local:
+                    return lambda: captured
+        run(False)
+        class Service:
+            def __init__(self):
+                self.registration = db.register(p, "a")
+        Service()
+    """
+    warnings = [line for line in stderr_of(program, plain, p).splitlines() if "Warning" in line]
+    assert len(warnings) == 1 and "watch() was never entered" in warnings[0], warnings
+
+
+def test_block_that_outlives_the_standard_library_causes_no_error(plain: str, p: str) -> None:
+    program = """
+        import dis, sys
+        dis.kept = metcd.AsyncClient().watch(p)
+        sys.kept = (dis, os, metcd.AsyncClient().watch(p))
+    """
+    assert stderr_of(program, plain, p) == ""
+
+
 def test_asynchronous_block_remains_a_decorator(plain: str, p: str) -> None:
     program = """
         async def main():

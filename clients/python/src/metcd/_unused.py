@@ -1,12 +1,12 @@
 """Warns of a call that has no effect because its result is never entered, as Python does for a coroutine that is never awaited."""
 
+import dis
 import os
 import sys
 import warnings
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AsyncContextDecorator
-from opcode import opmap
-from types import FrameType, TracebackType
+from types import CodeType, FrameType, TracebackType
 from typing import ClassVar, Self, TypeVar, cast
 
 T = TypeVar("T")
@@ -19,7 +19,9 @@ class _Reminder:
     forks: ClassVar[int] = 0
     _sys = sys
     _warnings = warnings
-    _pop = opmap["POP_TOP"]
+    _pop = dis.opmap["POP_TOP"]
+    _instructions = staticmethod(dis.get_instructions)
+    _code_type = CodeType
 
     def __init__(self, caller: FrameType, message: str, *, is_reusable: bool) -> None:
         self.is_due = True
@@ -28,22 +30,49 @@ class _Reminder:
         self._forks = self.forks
         self._code, self._offset, self._line = caller.f_code, caller.f_lasti, caller.f_lineno
         self._module = caller.f_globals.get("__name__", "<unknown>")
+        self._is_script = "__file__" in caller.f_globals or self._code.co_filename == "<string>"
         self._registry = caller.f_globals.setdefault("__warningregistry__", {})
 
     def __del__(self) -> None:
         # After a fork, the other process can have used the object.
         if not self.is_due or self._forks != self.forks:
             return
-        # A correct program can define a lock or a mirror, and not need it in this run.
-        if self._is_reusable and not self._is_statement(self._sys._getframe().f_back):
+        try:
+            # A correct program can define a lock or a registration, and not need it in this run.
+            is_mistake = self._is_statement(self._sys._getframe().f_back) or (not self._is_reusable and self._is_never_read())
+        except (AttributeError, NameError, TypeError):
+            # The exit has already cleared the module `dis`.
             return
-        self._warnings.warn_explicit(self._message, RuntimeWarning, self._code.co_filename, self._line, self._module, self._registry)
+        if is_mistake:
+            self._warnings.warn_explicit(self._message, RuntimeWarning, self._code.co_filename, self._line, self._module, self._registry)
 
     def _is_statement(self, frame: FrameType | None) -> bool:
         """Whether `frame` discards the result directly after the call. Only the zeros of inline caches are between both instructions."""
         if frame is None or frame.f_code is not self._code:
             return False
         return self._code.co_code[self._offset + 2 : frame.f_lasti + 1].lstrip(b"\0") == bytes([self._pop])
+
+    def _is_never_read(self) -> bool:
+        """Whether the result is assigned to a variable that no other instruction names. It runs only for an unused object."""
+        following = (one for one in self._instructions(self._code) if one.offset > self._offset and one.opname != "EXTENDED_ARG")
+        store = next(following, None)
+        if store is None:
+            return False
+        if store.opname == "STORE_FAST":
+            return self._mentions(self._code, store.argval, is_global=False) == 1
+        # Another module can import a global variable.
+        is_of_script = store.opname == "STORE_NAME" and self._module == "__main__" and self._code.co_name == "<module>"
+        # The next input of an interactive session is unknown.
+        return is_of_script and self._is_script and self._mentions(self._code, store.argval, is_global=True) == 1
+
+    def _mentions(self, code: CodeType, name: str, *, is_global: bool) -> int:
+        count = 0
+        if name in (code.co_names if is_global else code.co_varnames):
+            # Newer releases of Python combine two variables in one instruction.
+            arguments = (one.argval if isinstance(one.argval, tuple) else (one.argval,) for one in self._instructions(code))
+            count = sum(names.count(name) for names in arguments)
+        nested = (constant for constant in code.co_consts if is_global and isinstance(constant, self._code_type))
+        return count + sum(self._mentions(one, name, is_global=True) for one in nested)
 
 
 def _count_fork() -> None:
@@ -57,7 +86,7 @@ if hasattr(os, "register_at_fork"):
 class NeedsBlock:
     """A result that has no effect until it is entered."""
 
-    # An object for one block warns whenever it stays unused. A reusable one warns only if its call is a statement.
+    # Each object warns if its call is a statement. An object for one block also warns if its variable is never read.
     _is_reusable: ClassVar[bool] = True
     _reminder: _Reminder | None = None
 

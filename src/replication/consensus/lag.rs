@@ -46,7 +46,7 @@ impl Consensus {
         self.commits.requested_term = self.node.raft.term;
     }
 
-    /// A new leader renews no lease until it has applied its log, so it passes the leadership to a peer without a backlog. The election
+    /// A new leader renews no lease until it has applied its log, so it passes the leadership to a peer that has. The election
     /// does not prefer that peer, because it can lack entries, and a wait for it would delay all writes.
     pub(super) fn transfer_because_of_backlog(&mut self, may_lead: impl Fn(u64) -> bool) {
         let raft = &self.node.raft;
@@ -55,7 +55,7 @@ impl Consensus {
             return;
         }
         let health = &self.health;
-        let is_eligible = |id: u64| health.reports_no_fault(id) && !health.reports_backlog(id) && self.log_keeps_up(id) && may_lead(id);
+        let is_eligible = |id: u64| health.reports_no_fault(id) && health.reports_applied_term(id) && self.log_keeps_up(id) && may_lead(id);
         if let Some(to) = select_successor(self.options.id, &self.view().voters, &self.progress(), is_eligible) {
             self.commits.has_tried_transfer = true;
             tracing::info!(to, "this leader still applies missed entries, transferring leadership");

@@ -265,6 +265,25 @@ fn member_with_a_backlog_and_the_only_complete_log_leads_until_its_peer_has_caug
     assert_eq!(absence.world.leader(), Some(other));
 }
 
+/// A backlog is reported only after an election timeout.
+#[test]
+fn member_with_a_backlog_keeps_the_leadership_while_its_peer_has_a_new_one() {
+    for seed in QUICK_SEEDS {
+        let mut absence = with_backlog(seed);
+        let other = 3 - absence.leader - absence.returning;
+        absence.world.hold(other);
+        let enough_bytes = absence.written_bytes + MIB / 2;
+        while absence.written_bytes < enough_bytes {
+            absence.time_a_put();
+        }
+        absence.world.hold(absence.leader);
+        absence.world.machines[other].rates.store = Some(100 * KIB);
+        absence.world.release(other);
+        absence.pass(2 * SECOND);
+        assert_eq!(absence.world.leader(), Some(absence.returning), "seed {seed}");
+    }
+}
+
 /// The former leader can be about to stop.
 #[test]
 fn member_with_a_backlog_keeps_a_leadership_that_was_transferred_to_it() {
@@ -282,7 +301,8 @@ fn member_with_a_backlog_keeps_a_leadership_that_was_transferred_to_it() {
         absence
             .world
             .with_process(absence.returning, |process, world| process.tell(world, event));
-        absence.pass(3 * SECOND);
+        // After two seconds, it resigns because of its stalled store.
+        absence.pass(1500 * MS);
         assert_eq!(absence.world.leader(), Some(absence.returning), "seed {seed}");
     }
 }

@@ -237,6 +237,10 @@ impl Health {
         self.report_of(id).has_backlog
     }
 
+    pub(super) fn reports_applied_term(&self, id: u64) -> bool {
+        self.report_of(id).has_applied_term
+    }
+
     /// Whether the peer has reported in this term that it has no fault.
     pub(super) fn reports_no_fault(&self, id: u64) -> bool {
         let report = self.report_of(id);
@@ -290,6 +294,7 @@ impl Health {
             ..self.measure_progress(vitals, raft, pace)
         };
         self.own_report.commit_index = raft.commit_index;
+        self.own_report.has_applied_term = raft.applied_current_term;
         let leads = raft.leader == Some(self.id);
         // The backoff of the followers must count the reason of a resignation.
         self.own_report.impairment = if leads { self.harm.or(own) } else { own };

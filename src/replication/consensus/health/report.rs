@@ -1,7 +1,7 @@
 //! The health of a member in heartbeats, their responses and `MsgTimeoutNow`.
 //!
-//! The report uses fields that raft-rs and older releases ignore in these messages (`consensus::message_fields`). They are 0 for a
-//! healthy follower, so a member of an older release counts as healthy.
+//! The report uses fields that raft-rs and older releases ignore in these messages (`consensus::message_fields`). A 0 means no
+//! fault, so a member of an older release counts as healthy.
 
 use raft::eraftpb::{Message, MessageType};
 
@@ -21,10 +21,15 @@ pub(super) struct Report {
     pub(super) has_failed_read: bool,
     /// The state machine lags behind the commits. An impairment hides this.
     pub(super) has_backlog: bool,
+    /// The state machine has applied an entry of the current term. An impairment or a backlog hides this.
+    pub(super) has_applied_term: bool,
 }
 
 /// The value of `log_term` for [`Report::has_failed_read`]. It names no resource, so older releases ignore it.
 const FAILED_READ: u64 = 1;
+/// The values of `commit_term` without an impairment.
+const BACKLOG: u64 = 1;
+const APPLIED_TERM: u64 = 2;
 
 fn carries_report(message: &Message) -> bool {
     use MessageType::{MsgHeartbeat, MsgHeartbeatResponse, MsgTimeoutNow};
@@ -44,7 +49,11 @@ impl Report {
             message.commit_term = impairment.seconds;
         } else {
             message.log_term = if self.has_failed_read { FAILED_READ } else { 0 };
-            message.commit_term = u64::from(self.has_backlog);
+            message.commit_term = match (self.has_backlog, self.has_applied_term) {
+                (true, _) => BACKLOG,
+                (false, true) => APPLIED_TERM,
+                (false, false) => 0,
+            };
         }
     }
 
@@ -58,7 +67,8 @@ impl Report {
             is_blocked: message.reject,
             longest_wait_ms: message.reject_hint,
             has_failed_read: message.log_term == FAILED_READ,
-            has_backlog: resource.is_none() && message.commit_term == 1,
+            has_backlog: resource.is_none() && message.commit_term == BACKLOG,
+            has_applied_term: resource.is_none() && message.commit_term == APPLIED_TERM,
             impairment: resource.map(|resource| Impairment {
                 member: message.from,
                 resource,

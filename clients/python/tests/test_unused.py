@@ -75,7 +75,7 @@ def test_stored_block_warns_only_if_its_variable_is_never_read(plain: str, p: st
         def run(is_enabled):
             local = db.register(p, "a")
             captured = db.lease()
-            unread = db.watch(p)
+            watch = db.watch(p)
             if is_enabled:
                 with optional, local:
                     return lambda: captured

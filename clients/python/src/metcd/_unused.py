@@ -69,7 +69,8 @@ class _Reminder:
         count = 0
         if name in (code.co_names if is_global else code.co_varnames):
             # Newer releases of Python combine two variables in one instruction.
-            arguments = (one.argval if isinstance(one.argval, tuple) else (one.argval,) for one in self._instructions(code))
+            uses = (one.argval for one in self._instructions(code) if any(kind in one.opname for kind in ("_FAST", "_GLOBAL", "_NAME")))
+            arguments = (use if isinstance(use, tuple) else (use,) for use in uses)
             count = sum(names.count(name) for names in arguments)
         nested = (constant for constant in code.co_consts if is_global and isinstance(constant, self._code_type))
         return count + sum(self._mentions(one, name, is_global=True) for one in nested)

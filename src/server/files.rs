@@ -133,7 +133,8 @@ fn trust_warnings(config: &Config) -> Vec<String> {
             warnings.extend(ambiguous_in_ca_file(&authorities, &lists).iter().map(|subject| {
                 format!(
                     "{section}.ca: the certificate {subject} in {ca} still admits clients and peers that omit it, because only another CA \
-                     with the name of its issuer has revoked its serial number: to revoke it, add it to the list of its issuer's key"
+                     with the name of its issuer has revoked its serial number: to revoke it, add it to the list of its issuer's key. \
+                     To keep it, issue it again with another serial number"
                 )
             }));
             warnings.extend(unchecked_issuers(&authorities, &lists).iter().map(|issuer| {

@@ -86,7 +86,8 @@ def test_stored_block_warns_only_if_its_variable_is_never_read(plain: str, p: st
         Service()
     """
     warnings = [line for line in stderr_of(program, plain, p).splitlines() if "Warning" in line]
-    assert len(warnings) == 1 and "watch() was never entered" in warnings[0], warnings
+    assert len(warnings) == 1, warnings
+    assert "watch() was never entered" in warnings[0]
 
 
 def test_block_that_outlives_the_standard_library_causes_no_error(plain: str, p: str) -> None:

@@ -145,10 +145,12 @@ async fn quotas_and_top_work_with_a_witness_and_the_continuous_backup() {
 async fn a_filling_store_is_reported_with_its_largest_prefix_and_the_remedy_frees_it() {
     let mut cluster = Cluster::start(Setup::of(1).set("limits.max_store_bytes=100KiB").set("limits.max_range_delete=7")).await;
     let value = "x".repeat(4000);
-    for key in (0..20).map(|number| format!("r/big/{number:02}")).chain(["r/small/1".to_owned()]) {
-        assert_eq!(cluster.put(1, &key, &value).await.unwrap(), 201);
+    for number in 0..19 {
+        assert_eq!(cluster.put(1, &format!("r/big/{number:02}"), &value).await.unwrap(), 201);
     }
-    cluster.put(1, "r/small/2", &value.repeat(2)).await.unwrap();
+    // The member logs only its first usage above 80 %, so one write must reach the expected usage.
+    let puts = [("r/big/19", 1), ("r/small/1", 1), ("r/small/2", 2)].map(|(key, n)| json!({"put": {"key": key, "value": value.repeat(n)}}));
+    assert_eq!(cluster.call(Method::POST, 1, "/v1/txn", Some(json!({"then": puts}))).await.0, 200);
     let largest = "`r/big/` 87 %, `r/small/` 12 %";
     let assert_reported = async |cluster: &mut Cluster, note: &str, warning: &str, largest: &str| {
         let (table, of_status) = command(cluster, 1, &["status"]).await;

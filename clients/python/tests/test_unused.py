@@ -90,6 +90,25 @@ def test_stored_block_warns_only_if_its_variable_is_never_read(plain: str, p: st
     assert "watch() was never entered" in warnings[0]
 
 
+def test_cost_of_an_optional_block_in_a_loop_is_independent_of_the_size_of_its_function(plain: str, p: str) -> None:
+    program = """
+        import sys
+        db = metcd.Client()
+        def calls_with(padding):
+            lines = ["def run(is_enabled):", *["other = 1"] * padding, "block = db.register(p, 'a')", "if is_enabled: block.__enter__()"]
+            exec("\\n    ".join(lines), globals())
+            run(False)
+            events = []
+            sys.setprofile(lambda frame, event, argument: events.append(event))
+            run(False)
+            sys.setprofile(None)
+            return len(events)
+        counts = [calls_with(0), calls_with(200)]
+        assert 0 < counts[0] == counts[1], counts
+    """
+    assert stderr_of(program, plain, p) == ""
+
+
 def test_block_that_outlives_the_standard_library_causes_no_error(plain: str, p: str) -> None:
     program = """
         import dis, sys

@@ -1,6 +1,7 @@
 """Warns of a call that has no effect because its result is never entered, as Python does for a coroutine that is never awaited."""
 
 import dis
+import functools
 import os
 import sys
 import warnings
@@ -30,7 +31,9 @@ class _Reminder:
         self._forks = self.forks
         self._code, self._offset, self._line = caller.f_code, caller.f_lasti, caller.f_lineno
         self._module = caller.f_globals.get("__name__", "<unknown>")
-        self._is_script = "__file__" in caller.f_globals or self._code.co_filename == "<string>"
+        # Another module can import a global variable, and the next input of an interactive session is unknown.
+        is_complete = "__file__" in caller.f_globals or self._code.co_filename == "<string>"
+        self._is_script = is_complete and self._module == "__main__" and self._code.co_name == "<module>"
         self._registry = caller.f_globals.setdefault("__warningregistry__", {})
 
     def __del__(self) -> None:
@@ -39,7 +42,9 @@ class _Reminder:
             return
         try:
             # A correct program can define a lock or a registration, and not need it in this run.
-            is_mistake = self._is_statement(self._sys._getframe().f_back) or (not self._is_reusable and self._is_never_read())
+            is_mistake = self._is_statement(self._sys._getframe().f_back) or (
+                not self._is_reusable and self._is_never_read(self._code, self._offset, is_script=self._is_script)
+            )
         except (AttributeError, NameError, TypeError):
             # The exit has already cleared the module `dis`.
             return
@@ -52,28 +57,31 @@ class _Reminder:
             return False
         return self._code.co_code[self._offset + 2 : frame.f_lasti + 1].lstrip(b"\0") == bytes([self._pop])
 
-    def _is_never_read(self) -> bool:
-        """Whether the result is assigned to a variable that no other instruction names. It runs only for an unused object."""
-        following = (one for one in self._instructions(self._code) if one.offset > self._offset and one.opname != "EXTENDED_ARG")
+    @classmethod
+    @functools.lru_cache(maxsize=1024)
+    def _is_never_read(cls, code: CodeType, offset: int, *, is_script: bool) -> bool:
+        """Whether the result of the call at `offset` is assigned to a variable that no other instruction names.
+
+        The cache spares a loop with an optional block the disassembly, which takes milliseconds for a large function.
+        """
+        following = (one for one in cls._instructions(code) if one.offset > offset and one.opname != "EXTENDED_ARG")
         store = next(following, None)
         if store is None:
             return False
         if store.opname == "STORE_FAST":
-            return self._mentions(self._code, store.argval, is_global=False) == 1
-        # Another module can import a global variable.
-        is_of_script = store.opname == "STORE_NAME" and self._module == "__main__" and self._code.co_name == "<module>"
-        # The next input of an interactive session is unknown.
-        return is_of_script and self._is_script and self._mentions(self._code, store.argval, is_global=True) == 1
+            return cls._mentions(code, store.argval, is_global=False) == 1
+        return store.opname == "STORE_NAME" and is_script and cls._mentions(code, store.argval, is_global=True) == 1
 
-    def _mentions(self, code: CodeType, name: str, *, is_global: bool) -> int:
+    @classmethod
+    def _mentions(cls, code: CodeType, name: str, *, is_global: bool) -> int:
         count = 0
         if name in (code.co_names if is_global else code.co_varnames):
             # Newer releases of Python combine two variables in one instruction.
-            uses = (one.argval for one in self._instructions(code) if any(kind in one.opname for kind in ("_FAST", "_GLOBAL", "_NAME")))
+            uses = (one.argval for one in cls._instructions(code) if any(kind in one.opname for kind in ("_FAST", "_GLOBAL", "_NAME")))
             arguments = (use if isinstance(use, tuple) else (use,) for use in uses)
             count = sum(names.count(name) for names in arguments)
-        nested = (constant for constant in code.co_consts if is_global and isinstance(constant, self._code_type))
-        return count + sum(self._mentions(one, name, is_global=True) for one in nested)
+        nested = (constant for constant in code.co_consts if is_global and isinstance(constant, cls._code_type))
+        return count + sum(cls._mentions(one, name, is_global=True) for one in nested)
 
 
 def _count_fork() -> None:

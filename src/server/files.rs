@@ -134,7 +134,7 @@ fn trust_warnings(config: &Config) -> Vec<String> {
                 format!(
                     "{section}.ca: the certificate {subject} in {ca} still admits clients and peers that omit it, because only another CA \
                      with the name of its issuer has revoked its serial number: to revoke it, add it to the list of its issuer's key. \
-                     To keep it, issue it again with another serial number"
+                     To keep it, replace it in {ca} with a certificate that has the same key and another serial number"
                 )
             }));
             warnings.extend(unchecked_issuers(&authorities, &lists).iter().map(|issuer| {

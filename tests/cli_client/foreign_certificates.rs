@@ -661,9 +661,20 @@ fn list_of_a_root_spares_the_intermediate_of_another_root_with_the_same_name_and
     assert!(files.check().1.contains("CN=team in ca.pem still admits"));
     assert_eq!(files.check_as_etcd().code, 0);
 
-    // The advised step.
+    // The advised step for a revocation.
     reload(&format!("{old} -gencrl"), false);
     assert!(!files.check().1.contains("still admits"));
+
+    // The advised step for a certificate that stays in use.
+    reload("cat old.crl", true);
+    let advice = "To keep it, replace it in ca.pem with a certificate that has the same key and another serial number";
+    assert!(files.check().1.contains(advice), "{}", files.check().1);
+    files.sign("team", "old", ca);
+    files.sh("cat team.pem old.pem root.pem >ca.pem");
+    assert!(!files.check().1.contains("still admits"));
+    drop(running);
+    let (_running, ports) = files.serve(1);
+    assert_eq!(files.is_accepted("alice", ports), [true; 2]);
 }
 
 #[test]

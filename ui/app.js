@@ -123,7 +123,7 @@ const restart = live.serialized(async () => {
   isAsked = false;
   await loadAccount();
   hasAccount = true;
-  fill(account, me.user !== null && h('span', { class: 'key' }, me.user), needsLogin() || me.isAnonymous ? loginButton() : loggedIn() && button('Log out', endSession, { class: 'quiet' }));
+  fill(account, me.user !== null && h('span', { class: 'key', title: me.user }, me.user), needsLogin() || me.isAnonymous ? loginButton() : loggedIn() && button('Log out', endSession, { class: 'quiet' }));
   leasesTab.hidden = !hasRole('root');
   // Request the tree before the layout, because it determines the load time.
   reset(needsLogin() ? { prefixes: [], keys: [] } : me);
@@ -141,7 +141,9 @@ function showState() {
   const { status, lostSince, leaderlessSince, problem } = now;
   const since = start => duration((Date.now() - start) / 1000);
   const member = `Member ${connection.member || ''}`;
-  const faults = lostMembers() + (backupFails(status) ? 'The continuous backup has an error. ' : '');
+  // Without a login, the last status is never updated.
+  const isOutdated = problem?.status === 401;
+  const faults = isOutdated ? '' : lostMembers() + (backupFails(status) ? 'The continuous backup has an error. ' : '');
   let kind = '';
   if (lostSince) kind = problem?.code === 'quarantined' ? 'quarantined' : 'lost';
   else if (leaderlessSince) kind = 'leaderless';
@@ -163,11 +165,12 @@ function showState() {
     fill(banner, kind && [h('span'), kind === 'degraded' && link('Show details', '#/cluster'), lostSince > 0 && others.length > 0 && [' Open this view on ', others.map(other => [link(other.name || `member ${other.id}`, `${other.client_url}/ui${location.hash}`), ' '])]]);
   }
   if (kind) banner.firstChild.textContent = text;
-  if (kind !== banner.dataset.kind) announce(text || faults || 'The member is reachable and has a leader.');
+  if (kind !== banner.dataset.kind && !isOutdated) announce(text || faults || 'The member is reachable and has a leader.');
   banner.dataset.kind = kind;
   const rate = now.rate >= 1 ? ` · ${number(Math.round(now.rate))} changes/s` : '';
   const parts = status && !lostSince ? [`${status.name} · ${status.role}`, ` · revision ${number(status.revision)}`, rate] : ['', '', ''];
   [stateOfMember.textContent, stateOfStore.textContent, stateOfLoad.textContent] = parts;
+  stateOfMember.title = parts[0];
 }
 
 const isPlaintext = location.protocol === 'http:' && !/^(localhost|127\.[\d.]+|\[::1\])$/.test(location.hostname);

@@ -14,9 +14,11 @@ export function unreachable() {
   return down.length ? named(down) : '';
 }
 
-/** Like `unreachable`, with the learners that have run before, and with the effect on the cluster. */
+/** Like `unreachable`, with the permanent learners that have a client URL, and with the effect on the cluster. */
 export function lostMembers() {
-  const down = (now.cluster?.members ?? []).filter(member => member.healthy === false && (member.role === 'voter' || member.client_url));
+  // A learner without a client URL has never run. One that awaits its promotion may have been added a moment ago.
+  const isExpected = member => member.role === 'voter' || (member.client_url && !member.wanted_role);
+  const down = (now.cluster?.members ?? []).filter(member => member.healthy === false && isExpected(member));
   if (!down.length) return '';
   // Without a report of the leader, the tolerance is unknown.
   return named(down) + (now.cluster.isProbed ? '' : `The cluster ${tolerates(voters())}. `);

@@ -80,6 +80,25 @@ export const operations = {
     await until('no banner', async () => !(await page.locator('.banner').textContent()), 90000);
   },
 
+  /** The banner names no member that has yet to join, and none while a missing login prevents its update. */
+  async degradedWithoutFacts({ page, alone }) {
+    const { member } = await startWithUsers(alone);
+    const added = [{ id: 8, name: 'joining', wanted_role: 'voter' }, { id: 9, name: 'replica' }];
+    await page.route(/\/members\?/, async route => {
+      const response = await route.fetch();
+      const json = await response.json();
+      json.members?.push(...added.map(fields => ({ role: 'learner', healthy: false, client_url: member.url, ...fields })));
+      await route.fulfill({ response, json });
+    });
+    await open(page, member, '#/keys');
+    await logIn(page);
+    await page.locator('.banner', { hasText: 'Unreachable' }).waitFor();
+    assert.match(await page.locator('.banner').textContent(), /^Unreachable: replica\. /);
+    await button(page, 'Log out').click();
+    await until('no banner', async () => !(await page.locator('.banner').textContent()));
+    await page.unrouteAll({ behavior: 'ignoreErrors' });
+  },
+
   /** The header has one row in a window of 1,200 pixels, with a user and the revision of a restored cluster. */
   async header({ page, alone }) {
     const { member } = await startWithUsers(alone);
@@ -95,6 +114,9 @@ export const operations = {
     const boxes = await page.locator('header > *, .state .revision').evaluateAll(nodes => nodes.map(node => node.getBoundingClientRect().toJSON()));
     assert.ok(Math.max(...boxes.map(box => box.top)) < Math.min(...boxes.map(box => box.bottom)), JSON.stringify(boxes));
     assert.ok(await page.locator('.state').evaluate(state => state.querySelector('.revision').offsetWidth <= state.offsetWidth));
+    // Both names can be truncated.
+    assert.equal(await page.locator('.account .key').getAttribute('title'), 'alice');
+    assert.equal(await page.locator('.state span').first().getAttribute('title'), 'metcd-0.eu-central-1a · follower');
     await page.unrouteAll({ behavior: 'ignoreErrors' });
   },
 

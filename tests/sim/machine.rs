@@ -24,6 +24,8 @@ pub struct Machine {
     pub is_witness: bool,
     /// An initial member that runs the newest release from its first start.
     pub starts_upgraded: bool,
+    /// Its heartbeat responses say nothing about its apply, like those of 0.7.0.
+    pub omits_apply_report: bool,
     /// Slot of the member that this machine is replacing automatically.
     pub succeeds: Option<usize>,
     /// The process was running when the cluster accepted its successor.

@@ -55,7 +55,9 @@ impl Consensus {
             return;
         }
         let health = &self.health;
-        let is_eligible = |id: u64| health.reports_no_fault(id) && health.reports_applied_term(id) && self.log_keeps_up(id) && may_lead(id);
+        // A peer with 0.7.0 reports no backlog, and is eligible. It rarely has one too, and its limit in a catch-up is usually lower.
+        let is_eligible =
+            |id: u64| health.reports_no_fault(id) && !health.reports_unapplied_log(id) && self.log_keeps_up(id) && may_lead(id);
         if let Some(to) = select_successor(self.options.id, &self.view().voters, &self.progress(), is_eligible) {
             self.commits.has_tried_transfer = true;
             tracing::info!(to, "this leader still applies missed entries, transferring leadership");

@@ -40,6 +40,10 @@ impl Absence {
 
     /// With `has_witness`, the third member is a witness.
     fn beside(seed: u64, has_witness: bool) -> Absence {
+        Absence::among(seed, 3, has_witness)
+    }
+
+    fn among(seed: u64, initial_members: u64, has_witness: bool) -> Absence {
         let settings = Settings {
             faults_until: 0,
             ..Settings::new(seed)
@@ -47,7 +51,7 @@ impl Absence {
         let mut rng = Rng::new(seed);
         let delay = [200, 2 * MS, 25 * MS][rng.range(0, 3) as usize];
         let plan = Plan {
-            initial_members: 3,
+            initial_members,
             has_witness,
             proxies: if rng.chance(250) { Proxies::All } else { Proxies::None },
             starts_upgraded: true,
@@ -79,6 +83,11 @@ impl Absence {
             absence.time_a_put();
         }
         absence
+    }
+
+    /// Returns the followers that were never absent.
+    fn others(&self) -> Vec<usize> {
+        Vec::from_iter((0..self.world.plan.initial_members as usize).filter(|slot| ![self.leader, self.returning].contains(slot)))
     }
 
     fn pass(&mut self, time: Micros) {
@@ -209,9 +218,10 @@ fn with_backlog(seed: u64) -> Absence {
 
 fn after_return(mut absence: Absence, store: Option<u64>) -> Absence {
     // The simulation closes no connection of a stopped process, so the first request for a vote on an old one would be lost.
-    let other = 3 - absence.leader - absence.returning;
-    absence.world.hold(other);
-    absence.world.release(other);
+    for other in absence.others() {
+        absence.world.hold(other);
+        absence.world.release(other);
+    }
     absence.start_member(Rates {
         link: None,
         log: None,
@@ -248,21 +258,30 @@ fn member_that_still_applies_its_log_does_not_stay_the_leader() {
 
 #[test]
 fn member_with_a_backlog_and_the_only_complete_log_leads_until_its_peer_has_caught_up() {
-    let mut absence = with_backlog(0);
-    let other = 3 - absence.leader - absence.returning;
-    absence.world.hold(other);
-    absence.time_a_put();
-    absence.world.hold(absence.leader);
-    absence.world.release(other);
-    for slot in [absence.returning, other] {
-        let deadline = absence.world.now + 3 * SECOND;
-        while absence.world.leader() != Some(slot) {
-            assert!(absence.world.now < deadline, "member {} does not lead", slot + 1);
-            absence.pass(MS);
+    for (voters, has_older_peers) in [(3, false), (5, false), (3, true)] {
+        let case = format!("{voters} voters, older peers {has_older_peers}");
+        let mut absence = after_return(Absence::among(0, voters, false), Some(200 * KIB));
+        let others = absence.others();
+        for slot in &others {
+            absence.world.machines[*slot].omits_apply_report = has_older_peers;
         }
+        // A minority misses a put. It then forms the only quorum with the returning member.
+        let (behind, lost) = others.split_at(others.len().div_ceil(2));
+        behind.iter().for_each(|slot| absence.world.hold(*slot));
+        absence.time_a_put();
+        lost.iter().chain([&absence.leader]).for_each(|slot| absence.world.hold(*slot));
+        behind.iter().for_each(|slot| absence.world.release(*slot));
+        for slots in [&[absence.returning], behind] {
+            let deadline = absence.world.now + 3 * SECOND;
+            while !absence.world.leader().is_some_and(|leader| slots.contains(&leader)) {
+                assert!(absence.world.now < deadline, "{case}: none of the slots {slots:?} leads");
+                absence.pass(MS);
+            }
+        }
+        let successor = absence.world.leader();
+        absence.pass(3 * SECOND);
+        assert_eq!(absence.world.leader(), successor, "{case}");
     }
-    absence.pass(3 * SECOND);
-    assert_eq!(absence.world.leader(), Some(other));
 }
 
 /// A backlog is reported only after an election timeout.

@@ -4,7 +4,7 @@ use metcd::replication::replica;
 use metcd::replication::replica::admission::{Introduction, MEMBER_REMOVED, MemberTable, SenderIdentity};
 use metcd::snapshot::{self, SnapshotReader};
 use metcd::state::level;
-use raft::eraftpb::Message;
+use raft::eraftpb::{Message, MessageType};
 
 use super::start::{CLUSTER_ID, peer_url};
 use super::{File, Process};
@@ -52,6 +52,10 @@ impl Process {
                 if self.level < level::THIRD {
                     // An older release does not recognize a witness and sends it complete snapshots.
                     message.priority = 0;
+                }
+                let is_healthy_response = message.get_msg_type() == MessageType::MsgHeartbeatResponse && message.log_term == 0;
+                if is_healthy_response && world.machines[packet.from_slot].omits_apply_report {
+                    message.commit_term = 0;
                 }
                 self.reached_at.insert(packet.from_member, world.now);
                 self.tell(world, replica::Event::Message(message));

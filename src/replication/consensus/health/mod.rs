@@ -237,8 +237,10 @@ impl Health {
         self.report_of(id).has_backlog
     }
 
-    pub(super) fn reports_applied_term(&self, id: u64) -> bool {
-        self.report_of(id).has_applied_term
+    /// Whether the peer has yet to apply the log of earlier terms, or has a backlog since then. 0.7.0 reports neither.
+    pub(super) fn reports_unapplied_log(&self, id: u64) -> bool {
+        let report = self.report_of(id);
+        report.awaits_term || report.has_backlog
     }
 
     /// Whether the peer has reported in this term that it has no fault.
@@ -294,7 +296,7 @@ impl Health {
             ..self.measure_progress(vitals, raft, pace)
         };
         self.own_report.commit_index = raft.commit_index;
-        self.own_report.has_applied_term = raft.applied_current_term;
+        self.own_report.awaits_term = !raft.applied_current_term;
         let leads = raft.leader == Some(self.id);
         // The backoff of the followers must count the reason of a resignation.
         self.own_report.impairment = if leads { self.harm.or(own) } else { own };

@@ -21,15 +21,15 @@ pub(super) struct Report {
     pub(super) has_failed_read: bool,
     /// The state machine lags behind the commits. An impairment hides this.
     pub(super) has_backlog: bool,
-    /// The state machine has applied an entry of the current term. An impairment or a backlog hides this.
-    pub(super) has_applied_term: bool,
+    /// The state machine has yet to apply an entry of the current term. An impairment or a backlog hides this.
+    pub(super) awaits_term: bool,
 }
 
 /// The value of `log_term` for [`Report::has_failed_read`]. It names no resource, so older releases ignore it.
 const FAILED_READ: u64 = 1;
 /// The values of `commit_term` without an impairment.
 const BACKLOG: u64 = 1;
-const APPLIED_TERM: u64 = 2;
+const AWAITS_TERM: u64 = 2;
 
 fn carries_report(message: &Message) -> bool {
     use MessageType::{MsgHeartbeat, MsgHeartbeatResponse, MsgTimeoutNow};
@@ -49,9 +49,9 @@ impl Report {
             message.commit_term = impairment.seconds;
         } else {
             message.log_term = if self.has_failed_read { FAILED_READ } else { 0 };
-            message.commit_term = match (self.has_backlog, self.has_applied_term) {
+            message.commit_term = match (self.has_backlog, self.awaits_term) {
                 (true, _) => BACKLOG,
-                (false, true) => APPLIED_TERM,
+                (false, true) => AWAITS_TERM,
                 (false, false) => 0,
             };
         }
@@ -68,7 +68,7 @@ impl Report {
             longest_wait_ms: message.reject_hint,
             has_failed_read: message.log_term == FAILED_READ,
             has_backlog: resource.is_none() && message.commit_term == BACKLOG,
-            has_applied_term: resource.is_none() && message.commit_term == APPLIED_TERM,
+            awaits_term: resource.is_none() && message.commit_term == AWAITS_TERM,
             impairment: resource.map(|resource| Impairment {
                 member: message.from,
                 resource,

@@ -207,3 +207,76 @@ mod rocksdb {
         keeps_its_keys_after_a_crash(cluster).await;
     }
 }
+
+/// A store that no member serves must not wait for space. RocksDB would, if a job fails while a write or a sync waits for that job.
+#[cfg(feature = "rocksdb")]
+mod rocksdb_of_a_tool {
+    use std::sync::{Arc, mpsc};
+
+    use metcd::config::StoreBackend;
+    use metcd::storage::store::{self, KvStore, StoreError, Table, WriteBatch};
+
+    use super::*;
+
+    /// Returns the error of `work` on a small disk. The outer result is `None` without permission to mount.
+    fn error_on_disk(megabytes: u64, work: fn(&dyn KvStore, &SmallDisk) -> Result<(), StoreError>) -> Option<Option<String>> {
+        let root = tempfile::tempdir().unwrap();
+        let disk = Arc::new(SmallDisk::mount_at(root.path().join("disk"), megabytes)?);
+        let store = store::open(StoreBackend::RocksDb, &root.path().join("disk/store")).unwrap();
+        let ((sender, result), shared) = (mpsc::channel(), Arc::clone(&disk));
+        std::thread::spawn(move || {
+            let error = work(&*store, &shared).err().map(|error| format!("{error:?}"));
+            drop((store, shared));
+            sender.send(error)
+        });
+        Some(result.recv_timeout(SOON).expect("the store still waits"))
+    }
+
+    fn noise(bytes: usize) -> Arc<[u8]> {
+        Arc::from_iter((0..bytes).map(|_| rand::random::<u8>()))
+    }
+
+    #[test]
+    fn failed_flush_ends_a_stopped_write() {
+        let Some(error) = error_on_disk(4, |store, _| {
+            // The first flush compresses zeros for a while, and then lacks space. Each further batch fills a memtable.
+            let (mut batch, zeros, noise) = (WriteBatch::default(), Arc::<[u8]>::from([0; 4096]), noise(8 << 20));
+            (0..20_000_u32).for_each(|number| batch.put(Table::Revision, number.to_be_bytes(), zeros.clone()));
+            (0..100_u8).try_for_each(|number| {
+                batch.put(Table::Revision, [0xff, number], noise.clone());
+                store.write(std::mem::take(&mut batch))
+            })
+        }) else {
+            return;
+        };
+        assert!(error.as_ref().is_some_and(|error| error.contains("StorageFull")), "{error:?}");
+    }
+
+    #[test]
+    fn failed_compaction_stops_no_sync() {
+        let Some(error) = error_on_disk(16, |store, disk| {
+            let sync_with = |key: u8, value: Arc<[u8]>| {
+                let mut batch = WriteBatch::default();
+                batch.put(Table::Revision, [key], value);
+                // All files overlap, so a compaction must rewrite the large value.
+                [0, 0xff].into_iter().for_each(|key| batch.put(Table::Revision, [key], noise(1)));
+                store.write(batch).and_then(|()| store.sync())
+            };
+            sync_with(1, noise(3700 << 10))?;
+            disk.fill(3 << 20);
+            // RocksDB stops syncs at 20 new files. The compaction can take the space of a flush for a moment.
+            (2..26).try_for_each(|key| {
+                while let Err(error) = sync_with(key, noise(64 << 10)) {
+                    if !format!("{error:?}").contains("StorageFull") {
+                        return Err(error);
+                    }
+                    std::thread::sleep(Duration::from_millis(50));
+                }
+                Ok(())
+            })
+        }) else {
+            return;
+        };
+        assert_eq!(error, None);
+    }
+}

@@ -28,7 +28,7 @@ use rocksdb::{
 };
 
 use self::range_cache::RangeCache;
-use self::space::{Compactions, Sizes, require_writable};
+use self::space::{Compactions, FILES_THAT_STOP_FLUSHES, FILES_THAT_STOP_WRITES, Sizes, require_writable};
 use self::sweeper::{FEW_TOMBSTONES, Sweeper, passed_tombstones};
 use super::files::{StoreDir, io_error};
 use super::tagged::{lower_bound, set_tagged, tagged, upper_bound};
@@ -394,6 +394,9 @@ impl KvStore for RocksDbStore {
 
     fn write(&self, batch: WriteBatch) -> Result<(), StoreError> {
         check_keys(&batch)?;
+        if !self.space.is_enabled() {
+            self.wait_for_background_jobs(FILES_THAT_STOP_WRITES)?;
+        }
         self.sweeper.note_deletes(&batch);
         let stores_number = batch.ops.iter().any(|op| op.table() == Table::Meta);
         let mut sorted = Vec::from_iter(&batch.ops);
@@ -412,6 +415,7 @@ impl KvStore for RocksDbStore {
 
     fn sync(&self) -> Result<(), StoreError> {
         if !self.space.is_enabled() {
+            self.wait_for_background_jobs(FILES_THAT_STOP_FLUSHES)?;
             return self.flush_numbered();
         }
         self.space.retry(|| self.flush_if_it_fits(), StoreError::is_disk_full)

@@ -9,10 +9,11 @@
 
 use std::fs::File;
 use std::path::Path;
+use std::time::Duration;
 
 use rocksdb::{DB, DEFAULT_COLUMN_FAMILY_NAME, Options};
 
-use super::{RocksDbStore, failed, flush_memtables, open_db, options};
+use super::{MAX_MEMTABLES, RocksDbStore, check_writable, failed, flush_memtables, open_db, options};
 use crate::storage::disk::{self, Space};
 use crate::storage::store::files::io_error;
 use crate::storage::store::{SpaceNeed, StoreError};
@@ -23,6 +24,9 @@ const MAX_FILE_BYTES: u64 = 16 << 20;
 const FILES_PER_MARGIN: u64 = 16;
 const FILES_IN_FIRST_LEVEL: u64 = 4;
 const FILES_PER_COMPACTION: u64 = 8;
+/// RocksDB's defaults for the files in level 0. The first one also slows writes down.
+pub(super) const FILES_THAT_STOP_FLUSHES: u64 = 20;
+pub(super) const FILES_THAT_STOP_WRITES: u64 = 36;
 /// The files of a new manifest, of the options and of RocksDB's own log.
 const BYTES_TO_REOPEN: u64 = 2 << 20;
 /// The space that a manual compaction leaves to a log that cannot wait.
@@ -104,6 +108,27 @@ impl RocksDbStore {
         let newest = files.iter().filter(|file| file.level <= first_level.unwrap_or(0));
         let input: u64 = newest.map(|file| file.size as u64).sum();
         input.max(FILES_PER_COMPACTION * self.sizes.file_bytes) + self.sizes.file_bytes
+    }
+
+    /// RocksDB stops a write or a flush until its background jobs have caught up. If a job lacks space, RocksDB waits for that space without
+    /// a limit. A start or a tool must fail instead, so it waits here first. RocksDB stops the next call at `stop_files` in level 0.
+    #[expect(clippy::disallowed_methods, reason = "RocksDB would block this thread as long")]
+    pub(super) fn wait_for_background_jobs(&self, stop_files: u64) -> Result<(), StoreError> {
+        loop {
+            // This reports a failed flush. It also replaces a full memtable, which can stop the writes.
+            check_writable(&self.db.read())?;
+            // After a failed compaction, the remaining records can still fit. A pause lifts the limits of level 0 (rule 2).
+            if self.has_failed_in_background() {
+                self.pause_or_resume_compactions();
+            }
+            // Each memtable can become a file before that call.
+            let files = self.property("rocksdb.num-files-at-level0") + MAX_MEMTABLES as u64;
+            let awaits_compaction = files >= stop_files && *self.maintenance.lock() == Compactions::Running;
+            if !awaits_compaction && self.property("rocksdb.is-write-stopped") == 0 {
+                return Ok(());
+            }
+            std::thread::sleep(Duration::from_millis(1));
+        }
     }
 
     fn has_failed_in_background(&self) -> bool {

@@ -415,13 +415,17 @@ impl KvStore for RocksDbStore {
 
     fn sync(&self) -> Result<(), StoreError> {
         if !self.space.is_enabled() {
-            self.wait_for_background_jobs(FILES_THAT_STOP_FLUSHES)?;
+            // It can flush twice.
+            self.wait_for_background_jobs(FILES_THAT_STOP_FLUSHES - 1)?;
             return self.flush_numbered();
         }
         self.space.retry(|| self.flush_if_it_fits(), StoreError::is_disk_full)
     }
 
     fn close(&self) -> Result<(), StoreError> {
+        if !self.space.is_enabled() {
+            return self.sync();
+        }
         self.space.set_enabled(false);
         self.flush_numbered()
     }

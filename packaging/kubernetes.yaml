@@ -584,7 +584,7 @@ spec:
               app: metcd
       containers:
         - name: metcd
-          image: "metcd:0.8.0"
+          image: "metcd:0.9.0"
           imagePullPolicy: IfNotPresent
           command: [bash, /etc/metcd/member.sh, start]
           lifecycle:

@@ -1,6 +1,6 @@
 //! Opens the files of earlier releases: data directories of each engine after a graceful shutdown and after a crash, a backup, an export,
-//! a configuration, a continuous backup, a cluster with a witness and a log with exchanged journal halves. `tests/released/make` created
-//! them with the program of each release. They are never regenerated.
+//! a configuration, a continuous backup, a cluster with a witness, a log with exchanged journal halves and directories of etcd's
+//! command line. `tests/released/make` created them with the program of each release. They are never regenerated.
 
 #![allow(clippy::print_stdout, reason = "prints member logs when a test fails")]
 #![allow(clippy::disallowed_methods, reason = "processes are polled, with a deadline")]
@@ -28,15 +28,17 @@ use harness::{Cluster, SOON, Setup, eventually};
 
 /// The releases, oldest first.
 const RELEASES: &[&str] = &[
-    "570a4ed", "d0d86a6", "94e306c", "9eb1860", "5695ff3", "a40605f", "ec8a44d", "82d2959",
+    "570a4ed", "d0d86a6", "94e306c", "9eb1860", "5695ff3", "a40605f", "ec8a44d", "82d2959", "5476724",
 ];
 
 /// The releases with a witness and a continuous backup.
-const WITNESS_RELEASES: &[&str] = &["94e306c", "9eb1860", "5695ff3", "a40605f", "ec8a44d", "82d2959"];
+const WITNESS_RELEASES: &[&str] = &["94e306c", "9eb1860", "5695ff3", "a40605f", "ec8a44d", "82d2959", "5476724"];
 
 /// The releases whose data was created by a program with RocksDB.
 #[cfg(feature = "rocksdb")]
-const ROCKSDB_RELEASES: &[&str] = &["570a4ed", "94e306c", "9eb1860", "5695ff3", "a40605f", "ec8a44d", "82d2959"];
+const ROCKSDB_RELEASES: &[&str] = &[
+    "570a4ed", "94e306c", "9eb1860", "5695ff3", "a40605f", "ec8a44d", "82d2959", "5476724",
+];
 
 fn fixture(release: &str, name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -76,7 +78,7 @@ fn unpack(release: &str, name: &str, to: &Path) {
 
 /// Extracts an archived data directory.
 fn extract(release: &str, name: &str, data_dir: &Path) {
-    std::fs::create_dir(data_dir).unwrap();
+    std::fs::create_dir_all(data_dir).unwrap();
     let archive = fixture(release, &format!("{name}.tar.gz"));
     run(Command::new("tar").arg("-C").arg(data_dir).arg("-xzf").arg(archive));
 }
@@ -196,7 +198,7 @@ async fn data_with_the_log_in_sled_is_opened() {
 
 #[tokio::test]
 async fn a_log_with_exchanged_journal_halves_is_opened() {
-    for release in ["5695ff3", "a40605f", "ec8a44d", "82d2959"] {
+    for release in ["5695ff3", "a40605f", "ec8a44d", "82d2959", "5476724"] {
         opens_exchanged_halves(release).await;
     }
 }
@@ -436,7 +438,7 @@ async fn a_witness_is_opened_and_sends_the_writes_that_a_member_lacks() {
 
 #[tokio::test]
 async fn a_converted_directory_of_etcd_is_opened_and_reverted() {
-    for release in ["9eb1860", "5695ff3", "a40605f", "ec8a44d", "82d2959"] {
+    for release in ["9eb1860", "5695ff3", "a40605f", "ec8a44d", "82d2959", "5476724"] {
         opens_and_reverts(release).await;
     }
 }

@@ -200,7 +200,7 @@ fn inspect_wal(command: &WalCommand) -> Result<(), CliError> {
     let mut stdout = std::io::stdout().lock();
     let (WalCommand::Dump { dir } | WalCommand::Verify { dir }) = command;
     // Accept the data directory as well.
-    let inside = crate::datadir::names::locate(dir, "wal");
+    let inside = crate::datadir::names::locate(&crate::config::own_directory(dir, false), "wal");
     let dir = if inside.is_dir() { &inside } else { dir };
     let looked = match command {
         WalCommand::Dump { .. } => wal::dump(dir, &mut stdout),

@@ -174,7 +174,7 @@ impl GeneratedDir {
 }
 
 fn has_data(data_dir: &Path) -> bool {
-    data_dir.join(IDENTITY).exists()
+    super::own_directory(data_dir, false).join(IDENTITY).exists()
 }
 
 fn is_working_directory(path: &Path) -> bool {

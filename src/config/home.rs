@@ -1,8 +1,35 @@
-//! Path resolution for settings: tilde expansion and the owner of a data directory.
+//! Path resolution for settings: tilde expansion, and the place and the owner of a data directory.
 //!
 //! The shell does not expand `~` in files, in the environment or after the `=` of a flag.
 
 use std::path::{Path, PathBuf};
+
+/// The place of metcd's files in a data directory of etcd's command line. `datadir::etcd` has the reasons.
+pub(crate) const BELOW_MEMBER: &str = "member/snap/metcd";
+
+/// Returns the directory with the files of metcd, for the data directory that the operator has given. Each command follows the layout
+/// that it finds, and `is_as_etcd` decides for a new directory.
+pub fn own_directory(given: &Path, is_as_etcd: bool) -> PathBuf {
+    let has = |name: &str| given.join(name).exists();
+    // An interrupted restore and a directory that has lost its identity must be reported, instead of starting an empty member.
+    if given.ends_with(BELOW_MEMBER) || has("identity.toml") || has("restoring") || (has("boot") && has("wal")) {
+        return given.to_owned();
+    }
+    let below = given.join(BELOW_MEMBER);
+    // The error for an unreadable `member` must name that path.
+    match is_as_etcd || (has("member") && below.try_exists().unwrap_or(true)) {
+        true => below,
+        false => given.to_owned(),
+    }
+}
+
+/// Reverses [`own_directory`].
+pub(crate) fn given_directory(own: &Path) -> &Path {
+    match own.ancestors().nth(Path::new(BELOW_MEMBER).iter().count()) {
+        Some(given) if own.ends_with(BELOW_MEMBER) => given,
+        Some(_) | None => own,
+    }
+}
 
 /// Replaces a leading `~` with the home directory.
 ///

@@ -11,7 +11,7 @@ use super::generated::GeneratedDir;
 use super::keys::KEYS;
 use super::layer::{Flag, Layer};
 use super::settings::Settings;
-use super::{Config, InitialMember, check, environment, find_home, member_of};
+use super::{Config, InitialMember, check, environment, find_home, member_of, own_directory};
 use crate::text::to_utf8;
 
 /// Configuration sources in increasing order of precedence. All override the built-in defaults.
@@ -51,7 +51,7 @@ pub fn load(sources: &Sources) -> Result<Loaded, ConfigError> {
 pub(crate) fn data_dir(sources: &Sources) -> Result<PathBuf, ConfigError> {
     let (layers, _warning) = read_layers(sources)?;
     let (config, _settings) = build(layers)?;
-    Ok(config.node.data_dir)
+    Ok(own_directory(&config.node.data_dir, false))
 }
 
 /// Returns the layers above the defaults, and a warning about the data directory.
@@ -108,6 +108,7 @@ fn build(layers: impl IntoIterator<Item = Layer>) -> Result<(Config, Settings), 
 
 fn merge_as(layers: impl IntoIterator<Item = Layer>, as_etcd: Option<AsEtcd>) -> Result<Loaded, ConfigError> {
     let (mut config, settings) = build(layers)?;
+    config.node.data_dir = own_directory(&config.node.data_dir, as_etcd.is_some());
     config.as_etcd = as_etcd;
     complete(&mut config, &settings)?;
     let warnings = check::between_values(&config, &settings)?;

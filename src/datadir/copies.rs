@@ -1,7 +1,7 @@
 //! The directories `before-recovery-N`, which have the content that a recovery or a repair has replaced.
 //!
-//! A *repair* is a start with etcd's command line after `rm -rf member`, or with `--force-new-cluster`. Cluster managers repeat repairs
-//! without an operator, so only the copy of the latest one stays. A copy without the marker is never deleted: it can be from
+//! A *repair* is a start with etcd's `--force-new-cluster`. Cluster managers repeat repairs without an operator,
+//! so only the copy of the latest one stays. A copy without the marker is never deleted: it can be from
 //! `metcd recover`, or have the only data that is newer than a restored snapshot.
 
 use std::fs;
@@ -12,7 +12,7 @@ use super::names;
 use super::replace::remove_tree;
 use crate::storage::disk;
 
-const PREFIX: &str = "before-recovery-";
+pub(super) const PREFIX: &str = "before-recovery-";
 /// Marks the copy of a repair. It contains the name of the copy, so a renamed or duplicated copy stays.
 const MARKER_NAME: &str = "replaced-by-repair";
 

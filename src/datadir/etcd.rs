@@ -1,92 +1,48 @@
-//! A directory under the name `etcd`, which etcd and metcd can own in turn.
+//! The directory `member` of etcd's command line, which etcd and metcd can own in turn.
+//!
+//! Procedures for etcd save, replace and delete either `member`, or its `snap` and `wal`. The data directory of metcd is inside `snap`,
+//! so they act on it as on the database of etcd. These three directories are never renamed, so each can be a link or a mount point.
 //!
 //! ```text
-//! ├─ member/                 the files of etcd, which owns the directory. Or the marker (`marker.rs`): metcd owns the directory
-//! ├─ member.sealed           metcd has written the marker, so its absence is a request to empty the member
-//! ├─ member.scratch          a marker, while it is written or deleted
-//! ├─ member.exchange-trial/  scratch files, while the exchange of two names is tried
-//! ├─ member.converting/      etcd's files, until the converted cluster has committed an entry
-//! ├─ member.before-metcd-1/  etcd's files, until the operator deletes them
-//! ├─ member.reverting/       the files for etcd, while they are written
-//! ├─ reverted.toml           `member/` was written from the files of metcd, which are still here
+//! member/
+//! ├─ wal/                          the log of etcd, or a part of the marker (`marker.rs`)
+//! ├─ snap/db                       the database of etcd, which owns the directory. Or the marker: metcd owns the directory
+//! ├─ snap/metcd/                   the data directory of metcd, and:
+//!    ├─ member.converting/         etcd's database, until the converted cluster has committed an entry. Its other files stay in place
+//!    ├─ member.outdated/           etcd's files, while they are collected
+//!    ├─ member.before-metcd-1/     etcd's files, until the operator deletes them
+//!    ├─ member.reverting/          the database for etcd, while it is written
+//!    ├─ reverted.toml              the files of etcd were written from those of metcd, which are still here
 //! ```
 //!
 //! *Invariants*
-//! - One exchange of two names changes the owner. etcd would create an empty cluster if `member` were missing. A file system without a
-//!   trusted exchange gets two renames.
+//! - One rename of `snap/db` changes the owner. etcd never finds both its database and its log missing, and so creates no empty cluster.
 //! - The marker is durable before Raft runs. An unbound directory has acknowledged nothing, so it can always return to etcd.
 //! - metcd never changes or deletes the files that etcd has written.
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::identity::{IDENTITY_NAME, hex_always, read_toml, write_toml};
-use super::marker::{self, Layout, Owner};
-use super::replace::{is_mounted, remove_tree};
+use super::identity::{hex_always, read_toml, write_toml};
+pub use super::marker::Marker;
+use super::marker::{self, DATABASE};
+use super::replace::remove_tree;
 use super::unbound::remove_durably;
-use super::{DataDir, DataDirError, Identity, names};
-use crate::config::Config;
-use crate::state::level::MARKER_DIRECTORY;
-use crate::storage::disk::{self, Exchanger};
+use super::{DataDir, DataDirError};
+use crate::config::{BELOW_MEMBER, given_directory};
+use crate::storage::disk;
 
-const MEMBER_NAME: &str = "member";
-const CONVERTING_NAME: &str = "member.converting";
-const REVERTING_NAME: &str = "member.reverting";
-const SCRATCH_NAME: &str = "member.scratch";
-const TRIAL_NAME: &str = "member.exchange-trial";
-pub(super) const SEALED_NAME: &str = "member.sealed";
-const KEPT_PREFIX: &str = "member.before-metcd-";
+pub(super) const CONVERTING_NAME: &str = "member.converting";
+pub(super) const REVERTING_NAME: &str = "member.reverting";
+pub(super) const OUTDATED_NAME: &str = "member.outdated";
+pub(super) const KEPT_PREFIX: &str = "member.before-metcd-";
 pub(super) const REVERTED_NAME: &str = "reverted.toml";
 /// The default of etcd's `--quota-backend-bytes`.
 pub(crate) const DEFAULT_QUOTA_BYTES: i64 = 2 << 30;
-
-/// The content of the marker: the settings of the last start that a return to etcd needs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Marker {
-    /// For an operator who opens the file.
-    note: String,
-    /// Whether the peer URLs have the scheme `https`.
-    pub has_peer_tls: bool,
-    /// etcd's `--wal-dir`.
-    pub wal_dir: Option<String>,
-    /// etcd's `--quota-backend-bytes`, or 0 without a quota. Missing in the files of 0.3.0.
-    pub(crate) quota_bytes: Option<u64>,
-    /// `cluster.feature_level` does not keep a rollback to 0.3.0 possible.
-    #[serde(default)]
-    allows_directory: bool,
-}
-
-impl Marker {
-    /// Returns the marker for these settings.
-    pub fn of(config: &Config) -> Marker {
-        let wal_dir = config.as_etcd.as_ref().and_then(|etcd| etcd.wal_dir.as_ref());
-        Marker {
-            note: "This file stops etcd, because metcd has the data. To return to etcd, run `metcd etcd revert --data-dir DIR`.".into(),
-            has_peer_tls: config.tls_peer.is_enabled(),
-            wal_dir: wal_dir.map(|path| path.display().to_string()),
-            quota_bytes: config.as_etcd.as_ref().map(|_| config.limits.max_store_bytes),
-            allows_directory: config.cluster.feature_level.is_none_or(|level| level >= MARKER_DIRECTORY),
-        }
-    }
-
-    /// Returns `None` if the marker is missing or corrupted.
-    pub fn read(data_dir: &Path) -> Option<Marker> {
-        let member = data_dir.join(MEMBER_NAME);
-        if !marker::exists(&member) {
-            return None;
-        }
-        read_toml(&marker::settings_file(&member)).ok().flatten()
-    }
-
-    /// Returns the marker that a revert has removed, even if a crash has interrupted that revert.
-    pub(crate) fn before_revert(data_dir: &Path) -> Option<Marker> {
-        let reverted: Reverted = read_toml(&data_dir.join(REVERTED_NAME)).ok()??;
-        Some(reverted.marker)
-    }
-}
 
 /// The content of `reverted.toml`. It identifies the files for etcd as they were written.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,95 +56,135 @@ pub struct Reverted {
     pub marker: Marker,
 }
 
-/// Returns the directory with the data of etcd, if etcd owns `data_dir` or a conversion is incomplete.
-pub fn files_of_etcd(data_dir: &Path) -> Option<PathBuf> {
-    let member = [MEMBER_NAME, CONVERTING_NAME].map(|name| data_dir.join(name));
-    member.into_iter().find(|member| is_for_etcd(member))
+/// Returns the marker that a revert has removed, even if a crash has interrupted that revert.
+pub(crate) fn marker_before_revert(data_dir: &Path) -> Option<Marker> {
+    let reverted: Reverted = read_toml(&data_dir.join(REVERTED_NAME)).ok()??;
+    Some(reverted.marker)
 }
 
-fn is_for_etcd(path: &Path) -> bool {
-    path.is_dir() && !marker::exists(path)
+/// Returns the directory `member` that belongs to a data directory of metcd or etcd.
+pub(crate) fn member(data_dir: &Path) -> PathBuf {
+    given_directory(data_dir).join("member")
+}
+
+/// Returns `member` if etcd owns it. It can be without data.
+pub fn files_of_etcd(data_dir: &Path) -> Option<PathBuf> {
+    is_owned_by_etcd(data_dir).then(|| member(data_dir))
 }
 
 /// Whether etcd could start on the directory with its files.
 pub fn is_owned_by_etcd(data_dir: &Path) -> bool {
-    is_for_etcd(&data_dir.join(MEMBER_NAME))
+    let member = member(data_dir);
+    if !member.is_dir() || marker::exists(&member) {
+        return false;
+    }
+    if member.join(DATABASE).exists() {
+        return true;
+    }
+    if is_converting(data_dir) {
+        return false;
+    }
+    // etcd rebuilds a missing database from its log. If metcd has created `member`, a log in a --wal-dir is from an earlier member.
+    let is_from_etcd = !given_directory(data_dir).join(BELOW_MEMBER).exists() || data_dir.join(REVERTED_NAME).exists();
+    is_from_etcd || has_other_files_of_etcd(&member)
+}
+
+/// Creates a missing database as an empty file, which has the same meaning for etcd. The directory then stays with etcd although metcd
+/// adds its own files.
+pub(crate) fn create_missing_database(member: &Path) -> io::Result<()> {
+    let database = member.join(DATABASE);
+    if database.exists() {
+        return Ok(());
+    }
+    disk::create_dir_durably(disk::parent_of(&database))?;
+    disk::write_atomically(&database, b"")
 }
 
 /// Whether the files of etcd can still be needed.
 pub fn is_converting(data_dir: &Path) -> bool {
-    is_for_etcd(&data_dir.join(CONVERTING_NAME))
+    has_database_of_etcd(&data_dir.join(CONVERTING_NAME))
 }
 
-/// Whether `member` was deleted or emptied, which leaves etcd without its data. An unreadable file does not count as deleted.
-pub(crate) fn is_erased(data_dir: &Path) -> bool {
-    let member = data_dir.join(MEMBER_NAME);
-    let lacks_database = member.join("snap/db").try_exists().is_ok_and(|exists| !exists);
-    data_dir.join(SEALED_NAME).exists() && lacks_database && !marker::exists(&member)
-}
-
-/// Makes the data of metcd independent of `member`, until the next start under the name `etcd`.
-pub(crate) fn detach_marker(data_dir: &Path) -> Result<(), DataDirError> {
-    remove_durably(data_dir, SEALED_NAME).map_err(|source| DataDirError::io(data_dir, source))
-}
-
-/// Rejects a marker that was copied or moved back without its data. etcd would serve that data, so the member must not start without it.
-pub(super) fn check_marker(data_dir: &Path) -> Result<(), DataDirError> {
-    let Some(Layout::Directory(owner)) = marker::layout(&data_dir.join(MEMBER_NAME)) else {
-        return Ok(());
-    };
-    let is_own = Identity::read(data_dir)?.is_some_and(|identity| identity.incarnation == owner.incarnation);
-    // A recovery replaces the data next to the marker.
-    let is_recovered = DataDir::is_bound(data_dir) && !data_dir.join(SEALED_NAME).exists();
-    if is_own || is_recovered {
-        return Ok(());
-    }
-    Err(DataDirError::Mismatch {
-        path: data_dir.display().to_string(),
-        what: "the member",
-        theirs: "whose marker is in `member`".to_owned(),
-        ours: "a directory without its data".to_owned(),
-        remedy: "metcd keeps its data next to `member`. Restore the entire data directory, or move the content of before-recovery-N \
-                 back. For an empty member, delete `member`",
-    })
-}
-
-/// Replaces the regular file of 0.3.0 with the directory, when that release can no longer open the data.
-pub(super) fn upgrade_marker(data_dir: &Path, identity: &Identity) -> Result<(), DataDirError> {
-    match Marker::read(data_dir) {
-        Some(marker) if identity.format >= MARKER_DIRECTORY && data_dir.join(MEMBER_NAME).is_file() => seal(data_dir, identity, &marker),
-        Some(_) | None => Ok(()),
-    }
+pub(super) fn has_database_of_etcd(member: &Path) -> bool {
+    member.join(DATABASE).exists() && !marker::exists(member)
 }
 
 /// Whether `metcd etcd revert` has completed, and metcd has not taken the directory again.
 pub(super) fn is_reverted(data_dir: &Path) -> bool {
-    data_dir.join(REVERTED_NAME).exists() && !marker::exists(&data_dir.join(MEMBER_NAME)) && !is_for_etcd(&data_dir.join(REVERTING_NAME))
+    let is_installed = !marker::exists(&member(data_dir)) && !has_database_of_etcd(&data_dir.join(REVERTING_NAME));
+    is_installed && data_dir.join(REVERTED_NAME).exists()
 }
 
-/// Fails if metcd cannot use a directory that etcd accepts. Changes nothing.
-///
-/// # Errors
-/// `member` is a mount point, so the data of metcd would be outside of that volume. Or another file has a name that metcd needs.
-pub fn obstacle(data_dir: &Path) -> Result<(), DataDirError> {
-    let member = data_dir.join(MEMBER_NAME);
-    if member.is_dir() && is_mounted(&member).map_err(|source| DataDirError::io(&member, source))? {
-        return Err(DataDirError::PartMounted(member.display().to_string()));
-    }
-    match names::collision(data_dir).filter(|_| !data_dir.join(IDENTITY_NAME).exists()) {
-        Some(name) => Err(DataDirError::Collision(data_dir.join(name).display().to_string())),
-        None => Ok(()),
+/// Rejects a marker without its data, for example a copy of `member` from a release before 0.9.0. The member must not start empty.
+pub(crate) fn check_marker(data_dir: &Path) -> Result<(), DataDirError> {
+    let member = member(data_dir);
+    match marker::exists(&member) && data_dir.try_exists().is_ok_and(|exists| !exists) {
+        true => Err(DataDirError::MarkerWithoutData(member.display().to_string())),
+        false => Ok(()),
     }
 }
 
-/// Ends a conversion, and returns the new path of etcd's files.
+/// Returns the paths of etcd's log and snapshot files, relative to `member`. Scripts save other files in the same directories.
+fn other_files_of_etcd(member: &Path) -> io::Result<Vec<PathBuf>> {
+    let is_of_etcd = |name: &str| {
+        let is_numbered = name.get(..16).is_some_and(|number| u64::from_str_radix(number, 16).is_ok());
+        is_numbered || name.starts_with("db.tmp.") || ["0.tmp", "1.tmp"].contains(&name)
+    };
+    let mut files = Vec::new();
+    for directory in ["snap", "wal"].map(Path::new) {
+        if !member.join(directory).is_dir() {
+            continue;
+        }
+        for entry in fs::read_dir(member.join(directory))? {
+            let entry = entry?;
+            if entry.file_name().to_str().is_some_and(is_of_etcd) && !marker::is_placeholder(&entry.path()) {
+                files.push(directory.join(entry.file_name()));
+            }
+        }
+    }
+    Ok(files)
+}
+
+/// Unreadable directories count as files.
+pub(super) fn has_other_files_of_etcd(member: &Path) -> bool {
+    !other_files_of_etcd(member).is_ok_and(|files| files.is_empty())
+}
+
+/// Moves one file between two directories with the structure of `member`.
+fn move_file(relative: &Path, from: &Path, to: &Path) -> io::Result<()> {
+    disk::create_dir_durably(disk::parent_of(&to.join(relative)))?;
+    disk::move_durably(&from.join(relative), &to.join(relative))
+}
+
+/// Ends a conversion.
 ///
 /// # Errors
-/// The directory cannot be renamed.
-pub fn keep_files_of_etcd(data_dir: &Path) -> io::Result<PathBuf> {
-    let kept = unused_name(data_dir, KEPT_PREFIX)?;
-    fs::rename(data_dir.join(CONVERTING_NAME), &kept)?;
-    disk::sync_dir(data_dir).map(|()| kept)
+/// The files cannot be moved. The next start continues.
+pub fn keep_files_of_etcd(data_dir: &Path) -> Result<Option<PathBuf>, DataDirError> {
+    let converting = data_dir.join(CONVERTING_NAME);
+    disk::move_durably(&converting, &data_dir.join(OUTDATED_NAME)).map_err(|source| DataDirError::io(&converting, source))?;
+    complete_marker(data_dir)
+}
+
+/// Moves the outdated files of etcd out of the way, and returns their new path. The database must be the marker.
+fn complete_marker(data_dir: &Path) -> Result<Option<PathBuf>, DataDirError> {
+    let member = member(data_dir);
+    let outdated = data_dir.join(OUTDATED_NAME);
+    let collect = || {
+        for file in other_files_of_etcd(&member)? {
+            move_file(&file, &member, &outdated)?;
+        }
+        outdated.exists().then(|| keep(&outdated)).transpose()
+    };
+    let kept = collect().map_err(|source| DataDirError::io(&outdated, source))?;
+    marker::write_log(&member)?;
+    Ok(kept)
+}
+
+/// Renames a directory with files of etcd to the next `member.before-metcd-N`.
+pub(super) fn keep(files: &Path) -> io::Result<PathBuf> {
+    let kept = unused_name(disk::parent_of(files), KEPT_PREFIX)?;
+    disk::move_durably(files, &kept).map(|()| kept)
 }
 
 /// Returns the first path in `directory` with this prefix and a number that does not exist.
@@ -206,20 +202,50 @@ impl DataDir {
         action(&path).map_err(|source| DataDirError::io(&path, source))
     }
 
-    /// Replaces the directory of etcd with the marker. [`unseal`](Self::unseal) reverses this.
+    /// Replaces the database of etcd with the marker. [`unseal`](Self::unseal) reverses this.
     ///
     /// # Errors
     /// The files cannot be written or renamed.
     pub fn seal_for_conversion(&self, marker: &Marker) -> Result<(), DataDirError> {
-        replace_with_marker(&self.path, &self.identity, &self.path.join(CONVERTING_NAME), marker)
+        let member = member(&self.path);
+        self.at(CONVERTING_NAME, |converting| {
+            let (database, moved) = (member.join(DATABASE), converting.join(DATABASE));
+            disk::create_dir_durably(disk::parent_of(&moved))?;
+            // Without hard links, a crash can leave no database. etcd then rebuilds it from its log, or exits.
+            match fs::hard_link(&database, &moved) {
+                Ok(()) => disk::sync_dir(disk::parent_of(&moved)),
+                Err(_) => disk::move_durably(&database, &moved),
+            }
+        })?;
+        marker::write_database(&member, Some(marker))
     }
 
-    /// Writes or updates the marker. A `member` directory, which must be without data, is kept under another name.
+    /// Writes or updates the marker. Files of etcd, which must be outdated or without data, are kept under another name.
     ///
     /// # Errors
-    /// The files cannot be written or renamed.
+    /// The marker cannot be written.
     pub fn seal(&self, marker: &Marker) -> Result<(), DataDirError> {
-        seal(&self.path, &self.identity, marker)
+        self.seal_database(marker)?;
+        if is_converting(&self.path) {
+            return Ok(());
+        }
+        match complete_marker(&self.path) {
+            Ok(None) => {}
+            Ok(Some(kept)) => tracing::info!(kept = %kept.display(), "moved outdated files of etcd, which can be deleted"),
+            Err(error) => tracing::warn!(%error, "cannot move the outdated files of etcd; the next start tries again"),
+        }
+        Ok(())
+    }
+
+    fn seal_database(&self, marker: &Marker) -> Result<(), DataDirError> {
+        let member = member(&self.path);
+        if has_database_of_etcd(&member) {
+            self.at(OUTDATED_NAME, |outdated| move_file(DATABASE.as_ref(), &member, outdated))?;
+        }
+        match Marker::read(&member).as_ref() == Some(marker) {
+            true => Ok(()),
+            false => marker::write_database(&member, Some(marker)),
+        }
     }
 
     /// Returns an unbound directory to its state before [`seal_for_conversion`](Self::seal_for_conversion). Idempotent.
@@ -227,48 +253,49 @@ impl DataDir {
     /// # Errors
     /// The files cannot be renamed.
     pub fn unseal(&self) -> Result<(), DataDirError> {
-        self.at(CONVERTING_NAME, |moved| match (is_for_etcd(moved), is_owned_by_etcd(&self.path)) {
-            (true, false) => self.replace_marker(CONVERTING_NAME),
-            // The operator has provided other files.
-            (true, true) => keep_files_of_etcd(&self.path).map(drop),
-            (false, _) => remove_marker(moved),
+        let member = member(&self.path);
+        let inode = |member: &Path| member.join(DATABASE).metadata().map(|file| (file.dev(), file.ino())).ok();
+        self.at(CONVERTING_NAME, |converting| {
+            if is_converting(&self.path) {
+                if !has_database_of_etcd(&member) {
+                    move_file(DATABASE.as_ref(), converting, &member)?;
+                } else if inode(&member) != inode(converting) {
+                    // The operator has provided other files.
+                    keep(converting)?;
+                }
+            }
+            remove_tree(converting)?;
+            disk::sync_dir(&self.path)
         })
     }
 
-    fn replace_marker(&self, name: &str) -> io::Result<()> {
-        let member = self.path.join(MEMBER_NAME);
-        let directory = self.path.join(name);
-        remove_durably(&self.path, SEALED_NAME)?;
-        if member.exists() && exchange_member(&self.path, &directory)? {
-            return remove_marker(&directory);
-        }
-        clear_scratch(&self.path)?;
-        // No sync separates the renames, because etcd would create an empty cluster after a crash between them.
-        if member.try_exists()? {
-            fs::rename(&member, self.path.join(SCRATCH_NAME))?;
-        }
-        fs::rename(directory, member)?;
-        disk::sync_dir(&self.path)?;
-        clear_scratch(&self.path)
-    }
-
-    /// Returns a new empty directory for the files of etcd.
+    /// Clears `member` except for the marker's database, and returns a new directory for the content of its `snap`.
     ///
     /// # Errors
-    /// Leftovers of an earlier attempt cannot be deleted.
-    pub fn begin_revert(&self) -> Result<PathBuf, DataDirError> {
+    /// Earlier files cannot be moved or deleted.
+    pub fn begin_revert(&self, marker: &Marker) -> Result<PathBuf, DataDirError> {
+        self.seal_database(marker)?;
         self.clear_revert()?;
-        self.at(REVERTING_NAME, |path| disk::create_dir_durably(path).map(|()| path.to_owned()))
+        complete_marker(&self.path)?;
+        self.at(REVERTING_NAME, |reverting| {
+            marker::remove_log(&member(&self.path))?;
+            disk::create_dir_durably(&reverting.join("snap")).map(|()| reverting.join("snap"))
+        })
     }
 
-    /// Replaces the marker with the directory of [`begin_revert`](Self::begin_revert), which must be complete and durable.
+    /// Replaces the marker with the files of [`begin_revert`](Self::begin_revert). They and the log must be complete and durable.
     ///
     /// # Errors
     /// The files cannot be written or renamed.
     pub fn finish_revert(&self, reverted: &Reverted) -> Result<(), DataDirError> {
-        self.seal(&reverted.marker)?;
         write_toml(&self.path.join(REVERTED_NAME), reverted)?;
-        self.at(REVERTING_NAME, |_| self.replace_marker(REVERTING_NAME))
+        self.at(REVERTING_NAME, |reverting| {
+            disk::give_to(&self.path.metadata()?, &self.path.canonicalize()?)?;
+            for file in other_files_of_etcd(reverting)?.into_iter().chain([DATABASE.into()]) {
+                move_file(&file, reverting, &member(&self.path))?;
+            }
+            remove_tree(reverting)
+        })
     }
 
     /// Returns the record of [`finish_revert`](Self::finish_revert), unless metcd has taken the directory again.
@@ -285,9 +312,9 @@ impl DataDir {
     /// Reverses [`finish_revert`](Self::finish_revert). etcd must not have added an entry.
     ///
     /// # Errors
-    /// The files cannot be renamed or deleted.
+    /// The files cannot be written or deleted.
     pub fn undo_revert(&self, reverted: &Reverted) -> Result<(), DataDirError> {
-        replace_with_marker(&self.path, &self.identity, &self.path.join(REVERTING_NAME), &reverted.marker)?;
+        marker::write_database(&member(&self.path), Some(&reverted.marker))?;
         self.clear_revert()
     }
 
@@ -297,99 +324,6 @@ impl DataDir {
     /// The files cannot be deleted.
     pub fn clear_revert(&self) -> Result<(), DataDirError> {
         self.at(REVERTED_NAME, |_| remove_durably(&self.path, REVERTED_NAME))?;
-        self.at(REVERTING_NAME, |path| match is_for_etcd(path) {
-            true => remove_tree(path),
-            false => remove_marker(path),
-        })
+        self.at(REVERTING_NAME, remove_tree)
     }
-}
-
-fn layout(data_dir: &Path, identity: &Identity, marker: &Marker) -> Layout {
-    // 0.3.0 would take a directory for the data of etcd.
-    let can_roll_back = identity.format < MARKER_DIRECTORY && (!marker.allows_directory || data_dir.join(MEMBER_NAME).is_file());
-    if can_roll_back {
-        return Layout::File;
-    }
-    Layout::Directory(Owner {
-        incarnation: identity.incarnation,
-    })
-}
-
-fn seal(data_dir: &Path, identity: &Identity, marker: &Marker) -> Result<(), DataDirError> {
-    let io_error = |source| DataDirError::io(data_dir, source);
-    let member = data_dir.join(MEMBER_NAME);
-    let layout = layout(data_dir, identity, marker);
-    let is_marker = marker::exists(&member);
-    if !is_marker || member.is_file() != (layout == Layout::File) {
-        let kept = unused_name(data_dir, KEPT_PREFIX).map_err(io_error)?;
-        replace_with_marker(data_dir, identity, &kept, marker)?;
-        if is_marker {
-            remove_marker(&kept).map_err(io_error)?;
-        }
-    } else if marker::layout(&member) != Some(layout) || Marker::read(data_dir).as_ref() != Some(marker) {
-        marker::write(&member, marker, layout)?;
-    }
-    if !data_dir.join(SEALED_NAME).exists() {
-        let text = b"If `member` is deleted, the next start under the name etcd is that of an empty member.\n";
-        disk::write_atomically(&data_dir.join(SEALED_NAME), text).map_err(io_error)?;
-    }
-    Ok(())
-}
-
-/// Puts a new marker in the place of `member`, whose content gets the path `moved`.
-fn replace_with_marker(data_dir: &Path, identity: &Identity, moved: &Path, marker: &Marker) -> Result<(), DataDirError> {
-    let member = data_dir.join(MEMBER_NAME);
-    let scratch = data_dir.join(SCRATCH_NAME);
-    let io_error = |source| DataDirError::io(&member, source);
-    // Without an atomic exchange, a crash can leave no `member`. That must not empty the member.
-    detach_marker(data_dir)?;
-    if marker::exists(moved) {
-        remove_marker(moved).map_err(io_error)?;
-    }
-    clear_scratch(data_dir).map_err(io_error)?;
-    // Under another name, an incomplete marker would count as the files of etcd.
-    marker::write(&scratch, marker, layout(data_dir, identity, marker))?;
-    let install = || {
-        if member.symlink_metadata().is_ok() {
-            fs::rename(&scratch, moved)?;
-            disk::sync_dir(data_dir)?;
-            if exchange_member(data_dir, moved)? {
-                return Ok(());
-            }
-            fs::rename(moved, &scratch)?;
-            fs::rename(&member, moved)?;
-        }
-        fs::rename(&scratch, &member)?;
-        disk::sync_dir(data_dir)
-    };
-    install().map_err(io_error)
-}
-
-/// Exchanges the names of `member` and `other`. Returns false if the file system is not trusted with that.
-fn exchange_member(data_dir: &Path, other: &Path) -> io::Result<bool> {
-    match Exchanger::after_trial(&data_dir.join(TRIAL_NAME)) {
-        Some(exchanger) => exchanger.exchange(&data_dir.join(MEMBER_NAME), other),
-        None => Ok(false),
-    }
-}
-
-/// Deletes a marker atomically and durably, if it exists.
-fn remove_marker(path: &Path) -> io::Result<()> {
-    let data_dir = disk::parent_of(path);
-    clear_scratch(data_dir)?;
-    if !path.try_exists()? {
-        return Ok(());
-    }
-    fs::rename(path, data_dir.join(SCRATCH_NAME))?;
-    disk::sync_dir(data_dir)?;
-    clear_scratch(data_dir)
-}
-
-fn clear_scratch(data_dir: &Path) -> io::Result<()> {
-    let scratch = data_dir.join(SCRATCH_NAME);
-    // Scripts save snapshots below `member`.
-    if !marker::remove(&scratch)? {
-        fs::rename(scratch, unused_name(data_dir, "member.other-files-")?)?;
-    }
-    Ok(())
 }

@@ -1,89 +1,102 @@
-//! The files of the marker that takes the place of etcd's directory `member`. etcd exits on both layouts.
-//!
-//! The directory has the paths that scripts test to find an existing member. Release 0.3.0 accepts only the regular file.
+//! The marker: two files in the place of etcd's database and log, on which etcd exits. They have the paths that scripts test to find an
+//! existing member.
 
 use std::fs;
-use std::io::{self, Read as _};
-use std::path::{Path, PathBuf};
+use std::io::Read as _;
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
 use super::DataDirError;
-use super::identity::{HEADER, hex_always, read_toml, write_toml};
+use super::identity::{HEADER, read_toml, write_verified};
+use crate::config::Config;
 use crate::storage::disk;
 
-const DATABASE: &str = "snap/db";
+pub(super) const DATABASE: &str = "snap/db";
 const LOG: &str = "wal/0000000000000000-0000000000000000.wal";
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Layout {
-    File,
-    Directory(Owner),
+/// The start of both files. Releases before 0.9.0 look for their data next to a marker that starts with [`HEADER`], and would start
+/// empty. They take this one for a corrupted database of etcd.
+const NOTE: &str = "# This file stops etcd, because metcd has the data, in member/snap/metcd. `metcd etcd revert` returns to etcd.\n";
+
+/// The content of the marker: the settings of the last start that a return to etcd needs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Marker {
+    /// Whether the peer URLs have the scheme `https`.
+    pub has_peer_tls: bool,
+    /// etcd's `--wal-dir`.
+    pub wal_dir: Option<String>,
+    /// etcd's `--quota-backend-bytes`, or 0 without a quota. Missing in the files of 0.3.0.
+    pub(crate) quota_bytes: Option<u64>,
 }
 
-/// Identifies the data that a marker stands for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Owner {
-    #[serde(with = "hex_always")]
-    pub incarnation: u64,
-}
-
-/// Whether a path is a marker, which can lack one of its files. Any other database belongs to etcd.
-pub(super) fn exists(path: &Path) -> bool {
-    if path.join(DATABASE).exists() {
-        return is_written_by_metcd(&path.join(DATABASE));
+impl Marker {
+    /// Returns the marker for these settings.
+    pub fn of(config: &Config) -> Marker {
+        let wal_dir = config.as_etcd.as_ref().and_then(|etcd| etcd.wal_dir.as_ref());
+        Marker {
+            has_peer_tls: config.tls_peer.is_enabled(),
+            wal_dir: wal_dir.map(|path| path.display().to_string()),
+            quota_bytes: config.as_etcd.as_ref().map(|_| config.limits.max_store_bytes),
+        }
     }
-    path.is_file() || is_written_by_metcd(&path.join(LOG))
+
+    /// Returns `None` if the marker is missing or corrupted, or has no settings.
+    pub(crate) fn read(member: &Path) -> Option<Marker> {
+        let file = if member.is_file() {
+            member.to_owned()
+        } else {
+            member.join(DATABASE)
+        };
+        if !is_placeholder(&file) {
+            return None;
+        }
+        read_toml(&file).ok().flatten()
+    }
 }
 
-fn is_written_by_metcd(file: &Path) -> bool {
+/// Whether `member` has a marker, which can lack one of its files. In 0.3.0, `member` itself was the marker.
+pub(super) fn exists(member: &Path) -> bool {
+    if member.join(DATABASE).exists() {
+        return is_placeholder(&member.join(DATABASE));
+    }
+    member.is_file() || is_placeholder(&member.join(LOG))
+}
+
+/// Whether a file is part of a marker of any release.
+pub(super) fn is_placeholder(file: &Path) -> bool {
     let mut head = [0; HEADER.len()];
-    fs::File::open(file).and_then(|mut file| file.read_exact(&mut head)).is_ok() && head == HEADER.as_bytes()
+    let is_read = fs::File::open(file).and_then(|mut file| file.read_exact(&mut head)).is_ok();
+    is_read && (NOTE.as_bytes().starts_with(&head) || head == HEADER.as_bytes())
 }
 
-/// Returns `None` for a missing or incomplete marker.
-pub(super) fn layout(path: &Path) -> Option<Layout> {
-    if path.is_file() {
-        return Some(Layout::File);
-    }
-    if !exists(path) {
-        return None;
-    }
-    read_toml(&path.join(LOG)).ok()?.map(Layout::Directory)
+/// Replaces the database atomically and durably. That alone stops etcd.
+pub(super) fn write_database(member: &Path, settings: Option<&Marker>) -> Result<(), DataDirError> {
+    let path = member.join(DATABASE);
+    let settings = settings.map(toml::to_string).transpose();
+    let settings = settings.map_err(|error| DataDirError::io(&path, std::io::Error::other(error)))?;
+    write(&path, &settings.unwrap_or_default())
 }
 
-/// Returns the file with the settings.
-pub(super) fn settings_file(path: &Path) -> PathBuf {
-    if path.is_dir() { path.join(DATABASE) } else { path.to_owned() }
+/// Adds the log, unless its name is in use.
+pub(super) fn write_log(member: &Path) -> Result<(), DataDirError> {
+    match member.join(LOG).exists() {
+        true => Ok(()),
+        false => write(&member.join(LOG), ""),
+    }
 }
 
-/// Writes a new marker, or updates one with the same kind of layout.
-pub(super) fn write(path: &Path, settings: &impl Serialize, layout: Layout) -> Result<(), DataDirError> {
-    if let Layout::Directory(owner) = layout {
-        for file in [DATABASE, LOG] {
-            disk::create_dir_durably(disk::parent_of(&path.join(file))).map_err(|source| DataDirError::io(path, source))?;
-        }
-        write_toml(&path.join(LOG), &owner)?;
+/// Makes way for a log of etcd.
+pub(super) fn remove_log(member: &Path) -> std::io::Result<()> {
+    let log = member.join(LOG);
+    if !is_placeholder(&log) {
+        return Ok(());
     }
-    write_toml(&settings_file(path), settings)
+    fs::remove_file(&log)?;
+    disk::sync_dir(disk::parent_of(&log))
 }
 
-/// Deletes a marker, which can be incomplete or missing. Returns false if files of another program remain in it.
-pub(super) fn remove(path: &Path) -> io::Result<bool> {
-    let tolerate = |result: io::Result<()>| match result {
-        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::DirectoryNotEmpty) => Ok(()),
-        other => other,
-    };
-    if !path.is_dir() {
-        return tolerate(fs::remove_file(path)).map(|()| true);
-    }
-    for file in [DATABASE, LOG].map(|file| path.join(file)) {
-        if is_written_by_metcd(&file) {
-            fs::remove_file(&file)?;
-        }
-        tolerate(fs::remove_file(disk::temporary_name(&file)))?;
-        tolerate(fs::remove_dir(disk::parent_of(&file)))?;
-    }
-    tolerate(fs::remove_dir(path))?;
-    Ok(!path.exists())
+fn write(path: &Path, settings: &str) -> Result<(), DataDirError> {
+    disk::create_dir_durably(disk::parent_of(path)).map_err(|source| DataDirError::io(path, source))?;
+    write_verified(path, &format!("{NOTE}{settings}"))
 }

@@ -18,8 +18,9 @@
 //! ├─ restored-open       marker: restored from a backup with authentication disabled
 //! ├─ wal/  store/  snapshots/
 //! ├─ before-recovery-1/  content before a recovery or a repair (`replace.rs`, `copies.rs`)
-//! ├─ member/             under the name `etcd`: the marker that stops etcd (`etcd.rs`)
 //! ```
+//!
+//! With etcd's command line, this directory is `member/snap/metcd` in the `--data-dir` (`etcd.rs`, `relocate.rs`).
 //!
 //! *Invariants*
 //! - At most one process opens a directory.
@@ -40,6 +41,7 @@ mod marker;
 pub mod names;
 pub mod nearby;
 pub mod origin;
+pub(crate) mod relocate;
 mod replace;
 pub mod reserve;
 mod store_change;
@@ -51,7 +53,7 @@ use std::path::{Path, PathBuf};
 
 use xxhash_rust::xxh3::Xxh3Default;
 
-use crate::config::{Config, InitialMember};
+use crate::config::{Config, InitialMember, given_directory};
 use crate::storage::disk::{self, Locked};
 pub use boot::is_outdated;
 pub use identity::{FORMAT, Identity};
@@ -88,9 +90,24 @@ pub enum DataDirError {
         "{0} contains data of etcd: start metcd with etcd's flags (`metcd etcd FLAGS`), which converts it, or choose another --data-dir"
     )]
     OfEtcd(String),
-    /// Another program uses the name of one of metcd's files.
-    #[error("{0} exists, and metcd needs that name in its data directory: rename it")]
-    Collision(String),
+    /// `member` stops etcd, but metcd has no files there.
+    #[error(
+        "{0} has only the placeholders of metcd, without its data in snap/metcd: put a complete copy back. Releases before 0.9.0 kept \
+         the data next to `member`, so a copy from them needs the entire data directory. For an empty member, delete or empty `member`"
+    )]
+    MarkerWithoutData(String),
+    /// The move below `member` has failed.
+    #[error(
+        "cannot move the files of metcd in {path} to member/snap/metcd: {source}. No data is lost: make `member` writable, provide \
+         disk space there, and repeat the command"
+    )]
+    Move { path: String, source: io::Error },
+    /// The move below `member` was interrupted.
+    #[error("the move of the files in {0} to member/snap/metcd is incomplete: start the member with etcd's flags, which completes it")]
+    PartlyMoved(String),
+    /// Both layouts have a member.
+    #[error("{0} contains two members of metcd, one at the top and one in member/snap/metcd: move either `member` or all other files away")]
+    TwoMembers(String),
     /// An offline command was given a directory without an identity.
     #[error("{0} is not the data directory of a member: it has no identity.toml. Specify the --data-dir of `metcd serve`")]
     NoMembers(String),
@@ -178,24 +195,17 @@ impl DataDir {
     fn open_as(config: &Config, restores: bool) -> Result<Self, DataDirError> {
         let path = &config.node.data_dir;
         let io_error = |source| DataDirError::io(path, source);
-        let is_etcds = etcd::is_reverted(path) || (!Self::is_bound(path) && etcd::files_of_etcd(path).is_some());
+        relocate::reject_split(path)?;
+        let is_etcds = etcd::is_reverted(path) || (!Self::is_bound(path) && (etcd::is_owned_by_etcd(path) || etcd::is_converting(path)));
         if is_etcds && config.as_etcd.is_none() {
-            return Err(DataDirError::OfEtcd(path.display().to_string()));
+            return Err(DataDirError::OfEtcd(given_directory(path).display().to_string()));
         }
         reject_foreign(path, config)?;
-        if config.as_etcd.is_some() {
-            etcd::obstacle(path)?;
-        }
         disk::create_dir_durably(path).map_err(io_error)?;
         let lock = lock(path)?;
         replace::complete_or_discard(path)?;
         unbound::complete_discard(path)?;
-        if config.as_etcd.is_some() {
-            etcd::check_marker(path)?;
-        } else if etcd::is_erased(path) {
-            // `metcd serve` needs no marker. A later start under the name `etcd` must keep its writes.
-            etcd::detach_marker(path)?;
-        }
+        relocate::ignore_erasure(path).map_err(io_error)?;
         let found = Identity::read(path)?;
         if let Some(identity) = &found {
             check(path, identity, config)?;
@@ -207,10 +217,8 @@ impl DataDir {
         let identity = match found {
             Some(identity) if identity.cluster_id.is_some() => identity,
             unfinished => {
-                match (&unfinished, &config.as_etcd) {
-                    (Some(_), _) => unbound::clear_data(path).map_err(io_error)?,
-                    (None, Some(etcd)) => names::choose(path, etcd.wal_dir.as_deref())?,
-                    (None, None) => {}
+                if unfinished.is_some() {
+                    unbound::clear_data(path).map_err(io_error)?;
                 }
                 begin(path, config, unfinished)?
             }
@@ -234,6 +242,11 @@ impl DataDir {
     /// # Errors
     /// As [`open`](Self::open), or [`DataDirError::NoMembers`] if the directory has no identity.
     pub fn open_offline(path: &Path) -> Result<Self, DataDirError> {
+        relocate::reject_split(path)?;
+        Self::lock_offline(path)
+    }
+
+    fn lock_offline(path: &Path) -> Result<Self, DataDirError> {
         let foreign = || DataDirError::NoMembers(path.display().to_string());
         if !path.join(identity::IDENTITY_NAME).exists() {
             return Err(foreign());
@@ -357,11 +370,7 @@ impl DataDir {
     /// The identity cannot be read or written.
     pub fn note_feature_level(path: &Path, level: u32) -> Result<(), DataDirError> {
         match Identity::read(path)? {
-            Some(identity) if identity.format < level => {
-                let identity = Identity { format: level, ..identity };
-                identity.write(path)?;
-                etcd::upgrade_marker(path, &identity)
-            }
+            Some(identity) if identity.format < level => Identity { format: level, ..identity }.write(path),
             Some(_) | None => Ok(()),
         }
     }

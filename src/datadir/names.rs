@@ -1,13 +1,12 @@
-//! The entries of a data directory that belong to metcd. Under the name `etcd`, the directory can also contain other files.
+//! The entries of a data directory that belong to metcd.
 //!
-//! If another program uses `wal`, `store` or `snapshots`, such as etcd with `--wal-dir`, that part has the prefix `metcd-`.
+//! Releases before 0.9.0 shared the directory with etcd. If another program used `wal`, `store` or `snapshots`, they gave that part the
+//! prefix `metcd-`, which it keeps.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::{ADMIN_TOKEN, DEPARTED_NAME, DataDirError, OUTDATED_NAME, SNAPSHOTS_NAME, STORE_NAME, WAL_NAME};
-use super::{address, advertised, etcd, identity, origin, replace, reserve, unbound};
-use crate::storage::disk;
+use super::{ADMIN_TOKEN, DEPARTED_NAME, OUTDATED_NAME, SNAPSHOTS_NAME, STORE_NAME, WAL_NAME};
+use super::{address, advertised, etcd, identity, origin, relocate, replace, reserve, unbound};
 
 /// The subdirectory for the temporary files of the continuous backup.
 pub const BACKUP_SCRATCH: &str = "backup-scratch";
@@ -26,7 +25,7 @@ const OTHERS: [&str; 18] = [
     reserve::NAME,
     replace::RESTORING_NAME,
     etcd::REVERTED_NAME,
-    etcd::SEALED_NAME,
+    relocate::SEALED_NAME,
     DEPARTED_NAME,
     OUTDATED_NAME,
     ADMIN_TOKEN,
@@ -55,29 +54,4 @@ pub(super) fn is_prefixed_part(name: &str) -> bool {
 pub(super) fn is_own(name: &str) -> bool {
     let name = name.strip_suffix(".tmp").filter(|name| OTHERS.contains(name)).unwrap_or(name);
     PARTS.contains(&name) || is_prefixed_part(name) || OTHERS.contains(&name)
-}
-
-/// Returns an entry of another program that metcd would overwrite or delete. The directory has no identity.
-pub(super) fn collision(data_dir: &Path) -> Option<&'static str> {
-    let names = OTHERS.into_iter().chain([replace::NEXT_NAME, replace::MARKER_NAME]);
-    names
-        .filter(|name| *name != replace::RESTORING_NAME)
-        .find(|name| data_dir.join(name).exists())
-}
-
-/// Selects the names of the parts, before the directory gets its identity. `wal_dir` is etcd's flag.
-pub(super) fn choose(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
-    let resolved = |path: &Path| fs::canonicalize(path).or_else(|_| std::path::absolute(path)).ok();
-    for part in PARTS {
-        let (usual, other) = (data_dir.join(part), data_dir.join(prefixed(part)));
-        let has_files = match fs::read_dir(&usual) {
-            Ok(entries) => entries.flatten().any(|entry| entry.file_name() != "lost+found"),
-            Err(_) => usual.exists(),
-        };
-        let is_for_etcd = (wal_dir.and_then(resolved).zip(resolved(&usual))).is_some_and(|(wal_dir, usual)| wal_dir.starts_with(usual));
-        if has_files || is_for_etcd {
-            disk::create_dir_durably(&other).map_err(|source| DataDirError::io(&other, source))?;
-        }
-    }
-    Ok(())
 }

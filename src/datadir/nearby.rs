@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use super::{DataDirError, Identity, etcd, identity};
-use crate::config::Config;
+use crate::config::{Config, given_directory, own_directory};
 
 /// Rejects a new cluster inside or directly above the data directory of another. Only a start calls this: a restore, a recovery and a
 /// conversion prepare their own data, often inside the old directory.
 pub(crate) fn reject_nested(config: &Config) -> Result<(), DataDirError> {
-    let path = &config.node.data_dir;
+    let path = given_directory(&config.node.data_dir);
     if !creates_cluster(config) {
         return Ok(());
     }
@@ -31,7 +31,7 @@ pub(crate) fn reject_nested(config: &Config) -> Result<(), DataDirError> {
 
 /// Returns a warning about other data that may be the intended one. Several clusters can share a parent directory on purpose.
 pub fn warning(config: &Config) -> Option<String> {
-    let path = &config.node.data_dir;
+    let path = given_directory(&config.node.data_dir);
     let mut candidates = Vec::new();
     if !creates_cluster(config) {
         candidates = ancestors(path);
@@ -57,7 +57,7 @@ fn creates_cluster(config: &Config) -> bool {
 }
 
 fn member_of(path: &Path) -> Option<u64> {
-    let identity = Identity::read(path).ok()??;
+    let identity = Identity::read(&own_directory(path, false)).ok()??;
     identity.cluster_id.and(identity.node_id)
 }
 

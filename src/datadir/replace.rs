@@ -22,7 +22,7 @@ use super::{DataDir, DataDirError, LOCK_NAME, copies, names, reserve};
 use crate::storage::{disk, linux};
 
 pub(super) const NEXT_NAME: &str = "next";
-pub(super) const MARKER_NAME: &str = "replacing";
+const MARKER_NAME: &str = "replacing";
 /// Exists while a backup is being restored.
 pub(super) const RESTORING_NAME: &str = "restoring";
 
@@ -126,7 +126,7 @@ fn swap(path: &Path, next: &Path, kept: &Path, new: &[&str]) -> io::Result<()> {
     disk::sync_dir(path)
 }
 
-fn names_in(dir: &Path) -> io::Result<Vec<String>> {
+pub(super) fn names_in(dir: &Path) -> io::Result<Vec<String>> {
     let name = |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into_owned());
     fs::read_dir(dir)?.map(name).collect()
 }

@@ -138,14 +138,7 @@ pub(super) fn complete_discard(path: &Path) -> Result<(), DataDirError> {
         let cluster_id = None;
         super::Identity { cluster_id, ..identity }.write(path)?;
     }
-    for name in [
-        ORIGIN_NAME,
-        CLAIM_NAME,
-        SOURCE_NAME,
-        super::etcd::SEALED_NAME,
-        advertised::ADVERTISED_NAME,
-        DISCARDED_NAME,
-    ] {
+    for name in [ORIGIN_NAME, CLAIM_NAME, SOURCE_NAME, advertised::ADVERTISED_NAME, DISCARDED_NAME] {
         remove_durably(path, name).map_err(io_error)?;
     }
     Ok(())

@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use super::RecoveryError;
-use crate::config::{Config, parse_etcd_peer_url};
-use crate::datadir::etcd::{self, Marker, Reverted};
-use crate::datadir::{DataDir, copies, origin};
+use crate::config::{Config, given_directory, parse_etcd_peer_url};
+use crate::datadir::etcd::{self, Reverted};
+use crate::datadir::{DataDir, origin};
 use crate::member_url::MemberUrl;
 use crate::snapshot::etcd::{Directory, EtcdFile, EtcdFileError, EtcdMember, Import, log_directory};
 use crate::snapshot::{self, files};
@@ -17,7 +17,7 @@ const FIRST_TERM: u64 = 1;
 
 fn in_directory(data_dir: &Path) -> impl Fn(EtcdFileError) -> RecoveryError {
     move |source| RecoveryError::EtcdFile {
-        file: data_dir.to_owned(),
+        file: given_directory(data_dir).to_owned(),
         source,
     }
 }
@@ -35,7 +35,7 @@ pub(super) fn open_files(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Opti
     };
     let (database, has_log) = (member.join("snap/db"), has_log_of_etcd(&member, wal_dir));
     let open = || {
-        if !has_log && (!database.exists() || Import::read(EtcdFile::open(&database)?, data_dir)?.summary.revision <= 1) {
+        if !has_log && (!database.exists() || Import::read(EtcdFile::open(&database)?, &member)?.summary.revision <= 1) {
             return Ok(None);
         }
         Directory::open(&member, wal_dir).map(Some)
@@ -50,25 +50,21 @@ pub(super) fn open_files(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Opti
 /// etcd is running, its files are unusable, or both programs have data that the other lacks.
 pub fn find_data_of_etcd(config: &Config) -> Result<Option<Directory>, RecoveryError> {
     let Some(settings) = &config.as_etcd else { return Ok(None) };
-    let (path, wal_dir) = (&config.node.data_dir, settings.wal_dir.as_deref());
+    let found = select_data(config, settings.wal_dir.as_deref())?;
+    if found.is_some() {
+        etcd::create_missing_database(&etcd::member(&config.node.data_dir))?;
+    }
+    Ok(found)
+}
+
+fn select_data(config: &Config, wal_dir: Option<&Path>) -> Result<Option<Directory>, RecoveryError> {
+    let path = &config.node.data_dir;
     if !DataDir::is_bound(path) {
         return open_files(path, wal_dir);
     }
     let data_dir = DataDir::open_offline(path)?;
-    let is_erased = etcd::is_erased(path);
-    // These files were a part of `member`.
-    if is_erased && etcd::is_converting(path) {
-        etcd::keep_files_of_etcd(path)?;
-    }
-    let found = match etcd::is_owned_by_etcd(path) {
-        true => open_files(path, wal_dir)?,
-        false => None,
-    };
-    let reverted = data_dir.reverted()?;
-    // A further conversion after `metcd etcd revert` is an upgrade. A restored snapshot can be older than the data that it replaces.
-    let is_repair = reverted.is_none() && found.is_none();
-    match (reverted, &found) {
-        (None, None) if is_erased => tracing::warn!("`member` was deleted from the data directory; as in etcd, this member starts empty"),
+    let found = open_files(path, wal_dir)?;
+    match (data_dir.reverted()?, &found) {
         (None, None) => {
             data_dir.clear_revert()?;
             return Ok(None);
@@ -79,8 +75,6 @@ pub fn find_data_of_etcd(config: &Config) -> Result<Option<Directory>, RecoveryE
             return Ok(None);
         }
         (None, Some(directory)) if !is_restored_snapshot(directory, path)? => {
-            // The first remedy must not empty the member.
-            etcd::detach_marker(path)?;
             return Err(RecoveryError::Refused(data_of_both(path)));
         }
         (Some(_), _) | (None, Some(_)) => {}
@@ -89,25 +83,23 @@ pub fn find_data_of_etcd(config: &Config) -> Result<Option<Directory>, RecoveryE
     next.node.data_dir = data_dir.begin_next()?;
     drop(DataDir::open(&next)?);
     let kept = data_dir.finish_next()?;
-    if is_repair {
-        copies::mark_as_repair(&kept);
-    }
     tracing::warn!(kept = %kept.display(), "the earlier data of metcd is outdated and was moved; it can be deleted");
     Ok(found)
 }
 
 fn data_of_both(path: &Path) -> String {
-    let path = path.display();
+    let member = etcd::member(path);
+    let member = member.display();
     format!(
-        "{path} contains a member of metcd, and data that etcd has written without `metcd etcd revert`. To keep the data of metcd, move \
-         {path}/member away. To keep the data of etcd, move all other files away"
+        "{member} contains a member of metcd, and data that etcd has written without `metcd etcd revert`. To keep the data of metcd, move \
+         snap/db and wal out of that directory. To keep the data of etcd, move snap/metcd out of it"
     )
 }
 
 /// Returns the error of [`find_data_of_etcd`] if etcd has run next to a member of metcd. Changes nothing.
 pub(crate) fn competing_data(path: &Path, directory: &Directory) -> Option<String> {
     let has_both = DataDir::is_bound(path) && etcd::is_owned_by_etcd(path);
-    if has_both && directory.last.term > FIRST_TERM && Marker::before_revert(path).is_none() {
+    if has_both && directory.last.term > FIRST_TERM && etcd::marker_before_revert(path).is_none() {
         return Some(data_of_both(path));
     }
     None
@@ -115,7 +107,7 @@ pub(crate) fn competing_data(path: &Path, directory: &Directory) -> Option<Strin
 
 /// Returns the reason why this member cannot take part in a conversion, with the remedy.
 pub(crate) fn conversion_obstacle(config: &Config, directory: &Directory) -> Option<String> {
-    let path = config.node.data_dir.display();
+    let path = given_directory(&config.node.data_dir).display();
     if config.node.witness {
         return Some(format!(
             "{path} contains data of etcd, which a witness does not store: convert it without node.witness, or use an empty directory"

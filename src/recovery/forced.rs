@@ -55,6 +55,7 @@ fn write_next(
         }
         // The files of etcd are the only data, so they are converted again.
         data_dir.discard()?;
+        data_dir.unseal()?;
         return Ok(false);
     }
     if old.recovered_from.is_some() && members.iter().map(|member| member.id).eq([id]) {

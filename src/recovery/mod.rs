@@ -32,7 +32,7 @@ pub use from_etcd::restore_from_etcd;
 pub use log::reconcile;
 pub use new_cluster::{REVISION_JUMP, Restored, create, prepare_restore, random_cluster_id, restore};
 pub use replay::replay;
-pub use revert::{RevertOptions, RevertedCluster, revert, revert_unbound};
+pub use revert::{RevertOptions, RevertedCluster, revert};
 pub(crate) use start::open_checked;
 pub use start::{RecoveredMember, check_formats, open};
 pub use survivor::force_new_cluster;

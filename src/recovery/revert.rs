@@ -5,7 +5,6 @@
 //! - The result has a new cluster ID, so it forms no cluster with a directory from before the conversion, or with another member list.
 //! - The files of metcd stay. They are current until etcd adds an entry.
 
-use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -46,23 +45,6 @@ pub struct RevertedCluster {
     pub warnings: Vec<String>,
 }
 
-/// Returns a directory that belongs to no cluster of metcd to etcd.
-///
-/// # Errors
-/// The directory has no files of etcd.
-pub fn revert_unbound(path: &Path) -> Result<(), RecoveryError> {
-    if etcd::files_of_etcd(path).is_none() {
-        let path = path.display();
-        return Err(RecoveryError::Refused(format!(
-            "{path} contains no member of metcd or etcd: specify the --data-dir of a member"
-        )));
-    }
-    match etcd::is_converting(path) {
-        true => Ok(DataDir::open_offline(path)?.unseal()?),
-        false => Ok(()),
-    }
-}
-
 /// Writes the files of etcd. Returns `None` if the files from before the conversion are current and in place again.
 ///
 /// # Errors
@@ -72,19 +54,17 @@ pub fn revert(config: &Config, options: &RevertOptions) -> Result<Option<Reverte
     let data_dir = DataDir::open_offline(path)?;
     data_dir.check_marks()?;
     let earlier = data_dir.reverted()?;
-    let last_start = Marker::read(path).or_else(|| Marker::before_revert(path));
-    let wal_dir = wal_directory(path, options, last_start.as_ref())?;
+    let member = etcd::member(path);
+    let last_start = Marker::read(&member).or_else(|| etcd::marker_before_revert(path));
+    let wal_dir = wal_directory(&member, options, last_start.as_ref())?;
     let wal_dir = wal_dir.as_deref();
-    let found = match etcd::is_owned_by_etcd(path) {
-        true => open_files(path, wal_dir)?,
-        false => None,
-    };
+    let found = open_files(path, wal_dir)?;
     if earlier.is_some() || found.is_some() {
         let repeated = earlier.as_ref().zip(found.as_ref());
         if !repeated.is_some_and(|(earlier, found)| is_unchanged(earlier, found)) {
             return Err(RecoveryError::Refused(format!(
                 "{} has been used by etcd since metcd stopped, so the data of metcd can be outdated: start etcd",
-                path.display()
+                member.display()
             )));
         }
     }
@@ -129,20 +109,19 @@ pub fn revert(config: &Config, options: &RevertOptions) -> Result<Option<Reverte
     if let Some(earlier) = &earlier {
         data_dir.undo_revert(earlier)?;
     }
-    let member = data_dir.begin_revert()?;
+    let snap = data_dir.begin_revert(&marker)?;
     let wal = etcd_snapshot::log_directory(&member, wal_dir);
     let write = || {
-        bootstrap.write_database(export, &member.join("snap"))?;
+        bootstrap.write_database(export, &snap)?;
         move_log_away(&wal)?;
         bootstrap.write_log(&wal)?;
-        let owner = path.metadata()?;
-        [member.as_path(), &wal].into_iter().try_for_each(|tree| give(tree, &owner))?;
-        member.join("snap/db").metadata()
+        disk::give_to(&path.metadata()?, &wal.canonicalize()?)?;
+        snap.join("db").metadata()
     };
     let database = write().map_err(|error| {
         RecoveryError::Refused(format!(
             "cannot write the files of etcd to {}: {error}: check the permissions and the disk space, and repeat the command",
-            path.display()
+            member.display()
         ))
     })?;
     warnings.extend(quota_warning(database.len(), &marker));
@@ -186,12 +165,16 @@ fn is_housekeeping(entry: &Entry) -> bool {
     entry.get_entry_type() == EntryType::EntryNormal && payload.is_ok_and(|payload| payload.commands.iter().all(is_internal))
 }
 
-fn wal_directory(data_dir: &Path, options: &RevertOptions, last_start: Option<&Marker>) -> Result<Option<PathBuf>, RecoveryError> {
+fn wal_directory(member: &Path, options: &RevertOptions, last_start: Option<&Marker>) -> Result<Option<PathBuf>, RecoveryError> {
     let (None, Some(flag)) = (&options.wal_dir, last_start.and_then(|marker| marker.wal_dir.as_ref())) else {
         return Ok(options.wal_dir.clone());
     };
     // Another path can depend on the working directory or the container of the member.
-    if etcd_snapshot::path_in_member(data_dir, flag.as_ref()).is_some() {
+    let is_member = |part: &Path| {
+        part.canonicalize()
+            .is_ok_and(|part| member.canonicalize().is_ok_and(|member| part == member))
+    };
+    if Path::new(flag).ancestors().any(is_member) {
         return Ok(Some(flag.into()));
     }
     Err(RecoveryError::Refused(format!(
@@ -289,19 +272,4 @@ fn move_log_away(wal: &Path) -> io::Result<()> {
         fs::rename(&file, kept.join(file.file_name().unwrap_or_default()))?;
     }
     disk::sync_dir(&kept).and_then(|()| disk::sync_dir(wal))
-}
-
-/// If root runs the command, the new files get the owner of the data directory, as which etcd runs.
-fn give(path: &Path, owner: &fs::Metadata) -> io::Result<()> {
-    let found = path.symlink_metadata()?;
-    if !rustix::process::geteuid().is_root() || owner.uid() == 0 {
-        return Ok(());
-    }
-    if found.uid() == 0 {
-        lchown(path, Some(owner.uid()), Some(owner.gid()))?;
-    }
-    match found.is_dir() {
-        true => fs::read_dir(path)?.try_for_each(|entry| give(&entry?.path(), owner)),
-        false => Ok(()),
-    }
 }

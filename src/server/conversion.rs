@@ -45,10 +45,10 @@ pub async fn follow(data_dir: PathBuf, election_timeout: Duration, shared: Arc<N
     }
     match tokio::task::spawn_blocking(move || etcd::keep_files_of_etcd(&data_dir)).await {
         Ok(Ok(kept)) => tracing::info!(
-            kept = %kept.display(),
+            kept = %kept.unwrap_or_default().display(),
             "the conversion is complete; the files of etcd are outdated and can be deleted. `metcd etcd revert` returns to etcd"
         ),
-        Ok(Err(error)) => tracing::warn!(%error, "cannot rename the files of etcd; the next start tries again"),
+        Ok(Err(error)) => tracing::warn!(%error, "cannot move the files of etcd; the next start tries again"),
         // The process is exiting.
         Err(_) => {}
     }

@@ -5,7 +5,7 @@
 //! cannot serve in that cluster.
 
 use crate::api::{Api, Caller};
-use crate::config::Config;
+use crate::config::{Config, given_directory};
 use crate::datadir::DataDirError;
 use crate::replication::replica::Verdict;
 
@@ -14,7 +14,7 @@ pub(super) fn settings(config: &Config) {
     if config.etcd.drop_in {
         tracing::info!(
             name = config.node.name,
-            "data-dir" = %config.node.data_dir.display(),
+            "data-dir" = %given_directory(&config.node.data_dir).display(),
             "quota-backend-bytes" = config.limits.max_store_bytes,
             "max-request-bytes" = config.etcd.max_request_bytes,
             "snapshot-catchup-entries" = super::memory::raft_settings(config).keep_entries,

@@ -17,11 +17,10 @@ use crate::replication::replica::Fatal;
 const INTERVAL: Duration = Duration::from_millis(250);
 
 /// The paths that a restart needs, for all engines. A parent precedes its content, so that the error names the cause.
-const NEEDED: [(&str, Rule); 17] = [
+const NEEDED: [(&str, Rule); 16] = [
     ("", Rule::Exists),
     ("identity.toml", Rule::Exists),
     ("boot", Rule::Exists),
-    ("member", Rule::Exists),
     ("snapshots", Rule::Exists),
     ("store", Rule::Exists),
     ("store/STORE", Rule::Exists),
@@ -88,11 +87,9 @@ impl Anchor {
 }
 
 /// Records the current files, and returns the task that stops the member after their loss.
-pub(super) fn watch(data_dir: &Path, is_etcd: bool, shared: Arc<NodeShared>) -> impl Future<Output = ()> + use<> {
+pub(super) fn watch(data_dir: &Path, shared: Arc<NodeShared>) -> impl Future<Output = ()> + use<> {
     let anchor = |(name, rule): &(&str, Rule)| Anchor::new(names::locate(data_dir, name), *rule);
-    // Only a start under the name `etcd` needs the marker.
-    let needed = NEEDED.iter().filter(|(name, _)| is_etcd || *name != "member");
-    let anchors: Arc<[Anchor]> = needed.filter_map(anchor).collect();
+    let anchors: Arc<[Anchor]> = NEEDED.iter().filter_map(anchor).collect();
     async move {
         loop {
             tokio::time::sleep(INTERVAL).await;

@@ -370,7 +370,7 @@ fn spawn_maintenance(config: &Arc<Config>, data_dir: &DataDir, shared: &Arc<Node
         shared,
         backup_peers::follow(config.backup.max_lag, shared.clone(), transport.clone()),
     );
-    tokio::spawn(lost_files::watch(data_dir.path(), config.as_etcd.is_some(), shared.clone()));
+    tokio::spawn(lost_files::watch(data_dir.path(), shared.clone()));
     tokio::spawn(free_space::watch(
         config.clone(),
         [data_dir.wal_dir(), data_dir.snapshot_dir()],

@@ -205,6 +205,19 @@ impl Node {
         strace
     }
 
+    /// Replaces the flags with those of etcd, which derives the IDs from the sorted names in `initial_cluster`.
+    pub fn use_etcds_flags(&mut self, initial_cluster: &str, wal: &str, store: &str) {
+        let (url, peer_url) = (self.url(), &self.peer_url);
+        let flags = format!(
+            "etcd --name=n{} --listen-client-urls={url} --advertise-client-urls={url} --listen-peer-urls={peer_url} \
+             --initial-advertise-peer-urls={peer_url} --initial-cluster={initial_cluster} --snapshot-count=2000 --data-dir",
+            self.id
+        );
+        self.args = Vec::from_iter(flags.split(' ').map(str::to_owned).chain([self.data_dir.display().to_string()]));
+        self.envs
+            .extend([("METCD__WAL__ENGINE", wal.into()), ("METCD__STORE__BACKEND", store.into())]);
+    }
+
     pub fn log_text(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }

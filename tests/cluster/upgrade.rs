@@ -143,14 +143,19 @@ async fn compared(cluster: &Cluster, load: &Load) {
     println!("the states of all members were compared at index {}", until - 100);
 }
 
-/// Starts three members of the older release. Returns the cluster, the older program and this build.
-pub async fn start_old(has_witness: bool) -> (Cluster, OsString, OsString) {
-    let old = std::env::var_os("METCD_OLD").expect("METCD_OLD names the older program");
-    let (wal, store) = match std::env::var("METCD_UPGRADE_ENGINES").as_deref() {
+/// Returns the log and the store that `scripts/upgrade` has selected.
+fn engines() -> (&'static str, &'static str) {
+    match std::env::var("METCD_UPGRADE_ENGINES").as_deref() {
         Ok("raft-engine") => ("raft-engine", "sled"),
         Ok("rocksdb") => ("rocksdb", "rocksdb"),
         Ok(_) | Err(_) => ("sled", "memory"),
-    };
+    }
+}
+
+/// Starts three members of the older release. Returns the cluster, the older program and this build.
+pub async fn start_old(has_witness: bool) -> (Cluster, OsString, OsString) {
+    let old = std::env::var_os("METCD_OLD").expect("METCD_OLD names the older program");
+    let (wal, store) = engines();
     // Low thresholds also exercise snapshot creation and transfer.
     let setup = Setup::of(3)
         .engines(wal, store)
@@ -268,6 +273,60 @@ async fn rolling_upgrade_and_rollback_fail_no_request() {
     none_quarantined(&cluster).await;
     assert_no_new_warnings(&cluster);
     println!("{acknowledged} writes acknowledged, none failed, none lost");
+}
+
+/// Runs the commands of the changelog that return the files of a stopped member to the top of its data directory.
+fn move_files_back(node: &Node) {
+    let (_, rest) = include_str!("../../CHANGELOG.md").split_once("cd /var/lib/etcd\n").unwrap();
+    let script = rest.split_once("```").unwrap().0;
+    let status = program("sh").args(["-ec", script]).current_dir(&node.data_dir).status();
+    assert!(status.unwrap().success(), "{script}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "upgrade: needs METCD_OLD"]
+async fn members_with_etcds_flags_are_upgraded_and_rolled_back() {
+    let old = std::env::var_os("METCD_OLD").expect("METCD_OLD names the older program");
+    let (wal, store) = engines();
+    let mut cluster = Cluster::prepare(Setup::of(3)).await;
+    let list = Vec::from_iter(cluster.nodes.iter().map(|node| format!("n{}={}", node.id, node.peer_url))).join(",");
+    for node in &mut cluster.nodes {
+        node.use_etcds_flags(&list, wal, store);
+        node.run_as(old.clone());
+        node.start();
+    }
+    cluster.all_ready().await;
+    let load = Load::start(&cluster.urls(), CLIENTS);
+    for id in cluster.ids() {
+        change(&mut cluster, &load, id, &binary()).await;
+        let names = std::fs::read_dir(&cluster.node(id).data_dir).unwrap();
+        assert_eq!(Vec::from_iter(names.map(|entry| entry.unwrap().file_name())), ["member"]);
+    }
+    for id in [1, 2] {
+        let node = cluster.node(id);
+        node.terminate();
+        assert!(node.ended(SOON).await.success());
+        node.run_as(old.clone());
+        node.start();
+        assert!(!node.ended(SOON).await.success(), "the older release must reject the new layout");
+        // Another program has taken the name of a part.
+        if id == 2 {
+            std::fs::create_dir_all(node.data_dir.join("snapshots/other")).unwrap();
+        }
+        move_files_back(node);
+        node.start();
+        cluster.ready(id).await;
+        load.progress(100).await;
+    }
+    change(&mut cluster, &load, 2, &binary()).await;
+    assert!(cluster.node(2).data_dir.join("snapshots/other").exists());
+
+    let acknowledged = load.end().await;
+    for id in cluster.ids() {
+        assert_eq!(cluster.all(id, "load/").await.len() as u64, acknowledged, "member {id}");
+    }
+    cluster.same_content(&cluster.ids()).await;
+    none_quarantined(&cluster).await;
 }
 
 /// Checks that both data members have all writes of the load, and deletes these keys for the next load.

@@ -8,15 +8,17 @@
 
 #[path = "../cluster/harness.rs"]
 mod harness;
-mod paths;
 #[path = "../common/ports.rs"]
 mod ports;
 #[path = "../common/program.rs"]
 mod program;
 #[path = "../cluster/proxy.rs"]
 mod proxy;
+mod relocation;
 #[path = "../cluster/secrets.rs"]
 mod secrets;
+#[path = "../cluster/small_disk.rs"]
+mod small_disk;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -160,7 +160,7 @@ pub fn recover(args: &RecoverArgs) -> Result<(), CliError> {
              repeat the command with --force-new-cluster; otherwise restart the other members",
         ));
     }
-    let config = config_of(&data_dir)?;
+    let config = config_of(&config::own_directory(&data_dir, false))?;
     let peer_url = args.peer_url.as_deref().map(config::parse_peer_url).transpose();
     let peer_url = peer_url.map_err(|why| CliError::Usage(format!("--peer-url: {why}")))?;
     let restored = recovery::force_new_cluster(&config, peer_url.as_deref()).map_err(CliError::failed)?;

@@ -59,7 +59,10 @@ pub(in crate::cli) fn is_image() -> bool {
 
 /// Returns the only subdirectory on which a member runs.
 fn running_inside(directory: &Path) -> Option<PathBuf> {
-    let children = std::fs::read_dir(directory).ok()?.flatten().map(|entry| entry.path());
+    let children = std::fs::read_dir(directory)
+        .ok()?
+        .flatten()
+        .map(|entry| config::own_directory(&entry.path(), false));
     let running: Vec<PathBuf> = children.filter(|child| LocalAddress::read(child).is_some()).collect();
     match running.as_slice() {
         [only] => Some(only.clone()),

@@ -9,7 +9,7 @@ use super::input::{self, Input, Request};
 use super::{load, translate};
 use crate::cli::io::output::{hint, size};
 use crate::cli::{CliError, print};
-use crate::config::{Config, StoreBackend};
+use crate::config::{Config, StoreBackend, own_directory};
 use crate::datadir::{DataDir, etcd};
 use crate::recovery;
 use crate::server::{files, obstacles_at_peers};
@@ -102,25 +102,25 @@ impl Report {
 
     fn data(&mut self, input: &Input, config: Option<&Config>) {
         let name = translate::data_dir(input);
-        let path = Path::new(&name);
-        if let Err(error) = path.join("member").try_exists() {
+        let path = &own_directory(name.as_ref(), true);
+        if let Err(error) = etcd::member(path).try_exists() {
             return self
                 .problems
                 .push(format!("cannot read {name}: {error}: run the command as the user of etcd"));
         }
+        if let Err(error) = etcd::check_marker(path) {
+            return self.problems.push(error.to_string());
+        }
         let wal_dir = translate::wal_dir(input);
         let has_data = |member: &PathBuf| member.join("snap/db").exists() || recovery::has_log_of_etcd(member, wal_dir.as_deref());
         let Some(member) = etcd::files_of_etcd(path).filter(has_data) else {
-            return self.warnings.push(match DataDir::is_bound(path) {
+            return self.warnings.push(match DataDir::is_bound(path) || etcd::is_converting(path) {
                 true => format!("{name} already belongs to metcd, so no keys were checked"),
                 false => format!("{name} has no data of etcd, so no keys were checked: for an existing member, check --data-dir"),
             });
         };
-        if let Err(error) = etcd::obstacle(path) {
-            self.problems.push(error.to_string());
-        }
         // The check itself can run on a read-only mount of the directory.
-        if let Err(error) = rustix::fs::access(path, rustix::fs::Access::WRITE_OK) {
+        if let Err(error) = rustix::fs::access(&member, rustix::fs::Access::WRITE_OK) {
             self.warnings
                 .push(format!("cannot write to {name}: {error}: start the member with write access"));
         }
@@ -136,7 +136,7 @@ impl Report {
                     }
                 }
                 self.members(&survey);
-                self.estimate(&survey, path, config);
+                self.estimate(&survey, &member, config);
                 self.problems.extend(survey.problems);
                 self.warnings.extend(survey.warnings);
             }

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use super::flags::DEFAULT_PEER_URL;
 use super::input::Input;
+use crate::config::own_directory;
 use crate::datadir::advertised::Advertised;
 use crate::datadir::origin::Origin;
 use crate::datadir::{DataDir, Identity, etcd};
@@ -23,10 +24,8 @@ pub(super) struct Directory {
 
 impl Directory {
     /// Changes nothing. The start reports unreadable files.
-    pub(super) fn find(path: &Path, wal_dir: Option<&Path>, input: &Input) -> Option<Directory> {
-        if etcd::is_erased(path) {
-            return None;
-        }
+    pub(super) fn find(given: &Path, wal_dir: Option<&Path>, input: &Input) -> Option<Directory> {
+        let path = &own_directory(given, true);
         let identity = Identity::read(path).ok().flatten().filter(|_| DataDir::is_bound(path));
         let of_metcd = identity.map(|identity| Directory {
             peer_url: Advertised::read(path).peer_url().map(str::to_owned),

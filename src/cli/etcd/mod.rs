@@ -24,6 +24,7 @@ use std::path::Path;
 
 use super::{CliError, print, serve};
 use crate::config::{self, Loaded};
+use crate::datadir::relocate;
 use crate::telemetry::advice;
 use input::{Input, Request};
 
@@ -81,7 +82,14 @@ pub(super) fn run(args: &[OsString]) -> Result<(), CliError> {
         Request::Version => print(&version()),
         Request::Serve(input) => {
             let failed = |message| CliError::Failed(advice::adapt(message));
-            let (loaded, notes) = load(&input, env).map_err(failed)?;
+            let data_dir = translate::data_dir(&input);
+            // After a mistake in the flags, the previous release must still start.
+            if relocate::would_begin(data_dir.as_ref()) {
+                load(&input, env.clone()).map_err(failed)?;
+            }
+            let warnings = relocate::prepare(data_dir.as_ref()).map_err(|error| failed(error.to_string()))?;
+            let (mut loaded, notes) = load(&input, env).map_err(failed)?;
+            loaded.warnings.extend(warnings);
             tls::generate(&loaded.config).map_err(failed)?;
             serve::run_with(loaded, &notes).map_err(|error| failed(error.to_string()))
         }

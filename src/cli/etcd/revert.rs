@@ -8,7 +8,8 @@ use clap::Parser;
 use crate::cli::backup::offline::config_of;
 use crate::cli::io::output::warn;
 use crate::cli::{CliError, print};
-use crate::datadir::DataDir;
+use crate::config::own_directory;
+use crate::datadir::{DataDir, etcd, relocate};
 use crate::recovery::{self, RevertOptions};
 
 /// Convert the data directory of a stopped member for etcd 3.4 to 3.7.
@@ -21,7 +22,7 @@ use crate::recovery::{self, RevertOptions};
                   then. The members can have stopped at different revisions. The command warns if uncommitted writes can fail etcd's \
                   initial corruption check, or if the database fills 90 % of etcd's quota.\n\n\
                   A later start of metcd continues with its own files if etcd has not written. Otherwise it moves them to \
-                  before-recovery-1, and converts the directory again."
+                  member/snap/metcd/before-recovery-1, and converts the directory again."
 )]
 struct Revert {
     /// Data directory of the member.
@@ -56,11 +57,20 @@ pub(super) fn run(args: &[OsString]) -> Result<(), CliError> {
         has_peer_tls: args.peer_scheme.map(|scheme| scheme == "https"),
         without: args.without,
     };
-    let reverted = match DataDir::is_bound(&path) {
-        true => recovery::revert(&config_of(&path)?, &options),
-        false => recovery::revert_unbound(&path).map(|()| None),
+    let warnings = relocate::prepare(&path).map_err(CliError::failed)?;
+    warnings.iter().for_each(|warning| warn(&format!("warning: {warning}")));
+    let own = own_directory(&path, true);
+    let reverted = if DataDir::is_bound(&own) {
+        recovery::revert(&config_of(&own)?, &options).map_err(CliError::failed)?
+    } else if etcd::is_owned_by_etcd(&own) {
+        None
+    } else {
+        return Err(CliError::Failed(format!(
+            "{} contains no member of metcd or etcd: specify the --data-dir of a member",
+            path.display()
+        )));
     };
-    let Some(cluster) = reverted.map_err(CliError::failed)? else {
+    let Some(cluster) = reverted else {
         return print(&format!(
             "{} has its original files of etcd, because metcd has stored no write there. If a majority of the voters has its \
              original files, start etcd only on those members, and add the other members again with empty directories. Otherwise omit \

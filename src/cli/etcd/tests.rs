@@ -44,7 +44,7 @@ fn program_name_or_first_argument_selects_the_mode() {
 #[test]
 fn defaults_match_etcd() {
     let config = config("");
-    assert_eq!(config.node.data_dir, Path::new("default.etcd"));
+    assert_eq!(config.node.data_dir, Path::new("default.etcd/member/snap/metcd"));
     assert_eq!(
         texts([config.listen.client, config.listen.peer]),
         ["127.0.0.1:2379", "127.0.0.1:2380"]
@@ -136,7 +136,7 @@ fn configuration_file_replaces_flags_and_variables() {
         std::fs::write(&file, text).unwrap();
         let line = format!("--config-file={} --name=flag", file.path().display());
         let Loaded { config, warnings, .. } = try_load(&line, &[("ETCD_DATA_DIR", "variable")]).unwrap().0;
-        assert_eq!(config.node.data_dir, Path::new("rke2.etcd"));
+        assert_eq!(config.node.data_dir, Path::new("rke2.etcd/member/snap/metcd"));
         assert_eq!(
             texts(config.client_listeners()),
             ["https://127.0.0.1:2379", "https://127.0.0.1:2382"]
@@ -305,7 +305,7 @@ fn data_directory_takes_precedence_over_missing_or_changed_initial_flags() {
         client_url: first.advertise.client_url.clone(),
         peer_url: Some(first.advertise.peer_url.clone()),
     };
-    advertised.write(directory.path()).unwrap();
+    advertised.write(&first.node.data_dir).unwrap();
 
     assert_eq!(config(&format!("{common} {initial}")), first);
     for (flags, peers) in [
@@ -456,7 +456,7 @@ fn values_beyond_the_ranges_of_metcd_are_accepted() {
     let Loaded { config, warnings, .. } = try_load(line, &[]).unwrap().0;
     assert_eq!((config.limits.max_txn_ops, config.etcd.max_request_bytes), (16_384, 32 << 20));
     assert_eq!(config.raft.tick * config.raft.election_ticks as u32, Duration::from_secs(50));
-    assert_eq!(config.node.data_dir, Path::new("./~/absent"));
+    assert_eq!(config.node.data_dir, Path::new("./~/absent/member/snap/metcd"));
     assert!(
         warnings.len() == 1 && warnings[0].starts_with("--max-request-bytes is above"),
         "{warnings:?}"

@@ -17,7 +17,6 @@ use super::log::{self, Content, Log, Position};
 use super::members::{Change, EtcdMember, Members};
 use super::replay::replay_alarms;
 use super::{EtcdFile, EtcdFileError, corrupt, file, schema};
-use crate::storage::disk::parent_of;
 
 const REBUILT: &str = "snap/db is missing or empty, so the keys come only from the log, as in etcd. If a snapshot was copied to that \
                        file, its keys are missing: restore it again";
@@ -243,22 +242,9 @@ fn open_unlocked(path: &Path) -> Result<(EtcdFile, Stored), EtcdFileError> {
     })
 }
 
-/// Returns the rest of a path that is inside `data_dir/member`, which need not exist.
-pub(crate) fn path_in_member(data_dir: &Path, path: &Path) -> Option<PathBuf> {
-    let data_dir = data_dir.canonicalize().ok()?;
-    let path = std::path::absolute(path).ok()?;
-    let is_member = |part: &&Path| part.ends_with("member") && parent_of(part).canonicalize().is_ok_and(|parent| parent == data_dir);
-    let member = path.ancestors().find(is_member)?;
-    path.strip_prefix(member).ok().map(Path::to_owned)
-}
-
-/// Returns the directory of the log. `member` has another name during a conversion or a revert, and a `--wal-dir` inside it moves along.
+/// Returns the directory of the log.
 pub(crate) fn log_directory(member: &Path, wal_dir: Option<&Path>) -> PathBuf {
-    let Some(wal_dir) = wal_dir else { return member.join("wal") };
-    match path_in_member(parent_of(member), wal_dir) {
-        Some(rest) => member.join(rest),
-        None => wal_dir.to_owned(),
-    }
+    wal_dir.map_or_else(|| member.join("wal"), Path::to_owned)
 }
 
 /// Returns the files of the log, of which there is at least one.

@@ -37,7 +37,7 @@ pub use self::accounts::NoAdministrator;
 pub use self::bootstrap::Bootstrap;
 pub use self::digests::{Comparison, Digests, Reached, Sample};
 pub use self::directory::Directory;
-pub(crate) use self::directory::{log_directory, path_in_member};
+pub(crate) use self::directory::log_directory;
 pub use self::export::{Chunk, Export};
 pub use self::file::EtcdFile;
 pub use self::import::{Import, KeyRecords, Summary};

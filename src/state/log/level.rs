@@ -103,8 +103,6 @@ pub(crate) const CLOCK_ALIGNED_RESTORE: u32 = FIFTH;
 pub const COMPARED_CONVERSION: u32 = FIFTH;
 /// Members distinguish the mark of a retry from the confirmation of a lock entry.
 pub(crate) const MARKED_LOCK_ENTRIES: u32 = FIFTH;
-/// Under the name `etcd`, `member` in the data directory is a directory.
-pub(crate) const MARKER_DIRECTORY: u32 = FIFTH;
 
 /// A command needs a higher level than the cluster has. It was not proposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -4,6 +4,7 @@
 
 mod exchange;
 mod gradual;
+mod moves;
 mod space_wait;
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -14,6 +15,7 @@ use std::path::{Path, PathBuf};
 use super::linux;
 pub(crate) use exchange::Exchanger;
 pub use gradual::{GradualWriter, Unflushed, remove_gradually};
+pub(crate) use moves::{give_to, link_durably, move_durably};
 pub(crate) use space_wait::{Reservation, SpaceWait, is_full, is_space_awaited};
 
 /// Disk space that snapshots leave free for the log.

@@ -1,6 +1,7 @@
 //! etcd and metcd take turns on the same data directories and flags.
 
 mod copies;
+mod runbooks;
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -167,8 +168,13 @@ impl Member {
         self
     }
 
+    /// Returns the path of a file of metcd.
+    fn own(&self, name: &str) -> PathBuf {
+        self.dir.join("member/snap/metcd").join(name)
+    }
+
     fn is_owned_by_etcd(&self) -> bool {
-        metcd::datadir::etcd::is_owned_by_etcd(&self.dir)
+        metcd::datadir::etcd::is_owned_by_etcd(&self.own(""))
     }
 }
 
@@ -332,10 +338,12 @@ fn single_member_with_users_other_files_and_a_wal_directory() {
     assert!(a.try_revert(&["--wal-dir", &wal]).stderr.contains("has been used by etcd"));
     assert_eq!(a.start(Metcd).log_in().keys(), "first second third with-etcd with-metcd");
     // No later repair deletes the copy of an upgrade.
-    let kept = a.dir.join("before-recovery-1");
+    let kept = a.own("before-recovery-1");
     assert!(kept.exists() && !kept.join("replaced-by-repair").exists());
 
-    // The usual restore replaces only the files of etcd.
+    assert!(a.own("member.before-metcd-1/snap/db").exists());
+
+    // The usual restore replaces only `member`.
     a.kill();
     let restored = root.path().join("restored");
     offline(&[
@@ -351,7 +359,7 @@ fn single_member_with_users_other_files_and_a_wal_directory() {
     a.token.clear();
     assert_eq!(a.start(Metcd).keys(), "first");
     assert_eq!(a.members()[0]["peerURLs"], json!([a.peer_url]));
-    assert!(backup.exists() && a.dir.join("member.before-metcd-1/snap/db").exists());
+    assert!(backup.exists());
 }
 
 #[test]
@@ -394,10 +402,10 @@ fn a_conversion_without_a_majority_is_discarded() {
     a.put("second");
     kill([&mut a, &mut c]);
     // b supports the log of a, and cannot join: the name of a file is in use.
-    std::fs::create_dir_all(b.dir.join("origin.toml.tmp")).unwrap();
+    std::fs::create_dir_all(b.own("origin.toml.tmp")).unwrap();
     a.start(Metcd);
     b.start(Metcd).exits("origin.toml");
-    std::fs::remove_dir(b.dir.join("origin.toml.tmp")).unwrap();
+    std::fs::remove_dir(b.own("origin.toml.tmp")).unwrap();
     a.reports("has got no majority");
     until("a has returned its directory", || a.is_owned_by_etcd());
     b.start(Etcd);
@@ -483,80 +491,76 @@ fn a_kill_at_each_change_of_the_owner_loses_no_write() {
     let (mut a, saved) = (Member::new(root.path(), "a"), root.path().join("saved"));
     a.start(Etcd).put("first");
     a.kill();
-    // The call, its path, the number of such calls up to the kill, and whether etcd then owns the directory.
-    let rename = "?rename,?renameat";
-    let forth = [
-        ("renameat2", "member", 1, true),
-        (rename, "identity.toml.tmp", 2, false),
-        (rename, "member.converting", 1, false),
-    ];
-    let back = [
-        (rename, "reverted.toml.tmp", 1, false),
-        ("renameat2", "member", 1, false),
-        ("fsync", "member.reverting/wal", 2, false),
-    ];
-    for (arguments, steps) in [(&["etcd"][..], forth), (&["etcd", "revert"][..], back)] {
-        copy(&a.dir, &saved);
-        for (call, path, number, is_etcds) in steps {
-            copy(&saved, &a.dir);
-            let mut strace = program("strace");
-            strace.args(["-f", "-o/dev/null", &format!("-einject={call}:signal=KILL:when={number}"), "-P"]);
-            strace.arg(a.dir.join(path)).arg(METCD).args(arguments);
-            let flags = if arguments.len() == 1 { &a.flags[..] } else { &a.flags[1..2] };
-            assert_ne!(run(strace.args(flags), b"").code, 0, "{call} {path}");
-            assert_eq!(a.is_owned_by_etcd(), is_etcds, "{call} {path}");
-            if !is_etcds {
-                a.start(Etcd).exits("member");
-            }
-            // Each direction can be the next step.
-            let killed = root.path().join("killed");
-            copy(&a.dir, &killed);
-            assert_eq!(a.revert(&[]).start(Etcd).keys(), "first", "{call} {path}");
-            a.kill();
-            copy(&killed, &a.dir);
-            assert_eq!(a.start(Metcd).keys(), "first", "{call} {path}");
-            // Until then, a revert only returns the original files and skips the steps of `back`.
-            until("the conversion is complete", || !a.dir.join("member.converting").exists());
+    // Both directions sync after each step. Without hard links, a conversion renames the database.
+    for (arguments, fault) in [
+        (&["etcd"][..], "-einject=linkat:error=EPERM"),
+        (&["etcd"][..], "-etrace=fsync"),
+        (&["etcd", "revert"][..], "-etrace=fsync"),
+    ] {
+        if arguments.len() > 1 {
+            a.start(Metcd).reports("the conversion is complete");
             a.kill();
         }
+        copy(&a.dir, &saved);
+        let mut owners = Vec::new();
+        for path in ["member/snap", "member/wal", "member/snap/metcd/member.converting/snap"] {
+            for number in 1.. {
+                copy(&saved, &a.dir);
+                let mut strace = program("strace");
+                strace.args(["-f", "-o/dev/null", fault, &format!("-einject=fsync:signal=KILL:when={number}")]);
+                strace
+                    .arg("-P")
+                    .arg(a.dir.join(path))
+                    .arg("-P")
+                    .arg(a.own("member.converting/snap/db"));
+                if !is_killed(&mut a, strace.arg(METCD).args(arguments), arguments.len() > 1) {
+                    break;
+                }
+                let step = format!("{arguments:?} {fault} {path} {number}");
+                owners.push(a.is_owned_by_etcd());
+                // Each program can be the next one. etcd has all keys, or exits.
+                let killed = root.path().join("killed");
+                copy(&a.dir, &killed);
+                if a.is_owned_by_etcd() || !a.dir.join("member/snap/db").exists() {
+                    assert_eq!(a.start(Etcd).keys(), "first", "{step}");
+                } else {
+                    a.start(Etcd).exits("member");
+                }
+                assert_eq!(a.start(Metcd).keys(), "first", "{step}");
+                a.kill();
+                copy(&killed, &a.dir);
+                assert_eq!(a.revert(&[]).start(Etcd).keys(), "first", "{step}");
+                a.kill();
+                copy(&killed, &a.dir);
+                assert_eq!(a.start(Metcd).keys(), "first", "{step}");
+                a.kill();
+            }
+        }
+        assert!(
+            owners.contains(&true) && owners.contains(&false),
+            "{arguments:?} {fault}: {owners:?}"
+        );
+        copy(&saved, &a.dir);
     }
 }
 
-/// Without an atomic exchange, `member` is missing between two renames.
-#[test]
-fn a_kill_between_the_two_renames_loses_no_write() {
-    if !has_etcd("a conversion that is killed") {
-        return;
+/// Runs a revert or a conversion under strace. Returns false if it ends without the kill.
+fn is_killed(member: &mut Member, strace: &mut Command, is_revert: bool) -> bool {
+    if is_revert {
+        return run(strace.arg(&member.flags[1]), b"").code != 0;
     }
-    if !is_installed("strace") {
-        let _ = writeln!(std::io::stderr(), "!!! NOT TESTED: a conversion that is killed. It needs strace");
-        return;
+    member.spawn(strace);
+    until("the end of the conversion", || {
+        member.has_exited() || member.log().contains("the conversion is complete")
+    });
+    if member.has_exited() {
+        return true;
     }
-    let root = tempfile::tempdir().unwrap();
-    let (mut a, killed) = (Member::new(root.path(), "a"), root.path().join("killed"));
-    a.start(Etcd).put("first");
-    a.kill();
-    // The source of the second rename, and the number of the renames of `member` and that source up to the kill.
-    for (arguments, source, number) in [
-        (&["etcd"][..], "member.scratch", 3),
-        (&["etcd", "revert"][..], "member.reverting", 2),
-    ] {
-        let mut strace = program("strace");
-        strace.args(["-f", "-o/dev/null", "-einject=renameat2:error=EINVAL"]);
-        strace.arg(format!("-einject=?rename,?renameat:signal=KILL:when={number}"));
-        strace.arg("-P").arg(a.dir.join("member")).arg("-P").arg(a.dir.join(source));
-        let flags = if arguments.len() == 1 { &a.flags[..] } else { &a.flags[1..2] };
-        assert_ne!(run(strace.arg(METCD).args(arguments).args(flags), b"").code, 0, "{source}");
-        assert!(!a.dir.join("member").exists(), "{source}");
-        // Each direction can be the next step.
-        copy(&a.dir, &killed);
-        assert_eq!(a.revert(&[]).start(Etcd).keys(), "first", "{source}");
-        a.kill();
-        copy(&killed, &a.dir);
-        assert_eq!(a.start(Metcd).keys(), "first", "{source}");
-        until("the conversion is complete", || !a.dir.join("member.converting").exists());
-        a.kill();
-    }
+    // The member would outlive strace.
+    let pid = std::fs::read_to_string(member.own("LOCK")).unwrap();
+    crate::program::signal(pid.trim().parse().unwrap(), "KILL");
+    member.process.as_mut().unwrap().end();
+    false
 }
 
 #[test]
@@ -733,7 +737,7 @@ fn interrupted_transfer(root: &Path) -> [Member; 3] {
     b.start(Metcd).reports("waits for a majority");
     // The names of the files for the snapshot are in use.
     for attempt in 0..1000 {
-        std::fs::create_dir_all(b.dir.join(format!("snapshots/incoming-{id}-1-{attempt}.tmp"))).unwrap();
+        std::fs::create_dir_all(b.own(&format!("snapshots/incoming-{id}-1-{attempt}.tmp"))).unwrap();
     }
     a.start(Metcd).reports("Is a directory");
     [a, b, c]
@@ -763,7 +767,7 @@ fn a_crash_during_the_transfer_names_the_member_and_both_remedies_work() {
         let root = tempfile::tempdir().unwrap();
         let [mut a, mut b, mut c] = interrupted_transfer(root.path());
         kill([&mut a, &mut b]);
-        metcd::datadir::unbound::empty(&b.dir.join("snapshots")).unwrap();
+        metcd::datadir::unbound::empty(&b.own("snapshots")).unwrap();
         b.start(Metcd).reports(&format!("(a) at {} has not finished", a.peer_url));
         if returns {
             a.start(Metcd);
@@ -869,46 +873,6 @@ fn a_copy_detects_an_original_that_starts_later() {
 }
 
 #[test]
-fn scripts_can_test_and_delete_the_directory_member() {
-    let root = tempfile::tempdir().unwrap();
-    let mut a = Member::new(root.path(), "a");
-    let shell = |member: &mut Member, script: &str| {
-        member.kill();
-        assert_eq!(
-            run(program("sh").args(["-ec", script]).current_dir(&member.dir), b"").code,
-            0,
-            "{script}"
-        );
-    };
-    // Release 0.3.0 needs the regular file.
-    a.spawn(program("env").args(["METCD__CLUSTER__FEATURE_LEVEL=4", METCD, "etcd"]))
-        .put("first");
-    shell(&mut a, "test -f member");
-    a.start(Metcd);
-    until("the marker is a directory", || a.dir.join("member").is_dir());
-    for (script, keys) in [
-        ("rm member/snap/db", "first"),
-        ("rm -r member/wal", "first"),
-        ("rm -r member", ""),
-        ("rm -r member/*", ""),
-        ("mv member saved", ""),
-    ] {
-        shell(&mut a, &format!("test -f member/snap/db; ls member/wal/*.wal; {script}"));
-        assert_eq!(a.start(Metcd).keys(), keys, "{script}");
-        a.put("first");
-    }
-    a.put("second");
-    shell(&mut a, "rm -r member; mv saved member");
-    a.start(Metcd).exits("keeps its data next to `member`");
-    shell(
-        &mut a,
-        "rm -rf wal store snapshots; mv before-recovery-3/* .; touch member/snap/monday.db",
-    );
-    assert_eq!(a.start(Metcd).keys(), "first");
-    assert!(a.revert(&[]).dir.join("member.other-files-1/snap/monday.db").exists());
-}
-
-#[test]
 fn check_and_start_accept_the_databases_on_which_etcd_runs() {
     if !has_etcd("the conversion of unusual databases") {
         return;
@@ -937,7 +901,7 @@ fn check_and_start_accept_the_databases_on_which_etcd_runs() {
 
     // A revert of an unfinished conversion can return the original files.
     a.start(Metcd).put("second");
-    until("the conversion is complete", || !metcd::datadir::etcd::is_converting(&a.dir));
+    until("the conversion is complete", || !metcd::datadir::etcd::is_converting(&a.own("")));
     a.kill();
 
     // The keys of a revert are in no entry.
@@ -947,9 +911,14 @@ fn check_and_start_accept_the_databases_on_which_etcd_runs() {
     a.check(1, "the log does not have all writes");
     a.start(Metcd).exits("the log does not have all writes");
 
-    shell("rm -r a converted/member; mv converted a; cp -a original/member a");
+    shell("rm -r a; mv converted a; cp -a original/member a; cp -a a both");
     a.check(1, "contains a member of metcd");
     a.start(Metcd).exits("contains a member of metcd");
+    shell("mkdir away; mv a/member/snap/db a/member/wal away");
+    assert_eq!(a.start(Metcd).keys(), "first second");
+    a.kill();
+    shell("rm -r a; mv both a; mv a/member/snap/metcd away");
+    assert_eq!(a.start(Metcd).keys(), "first");
 }
 
 #[test]

@@ -1,0 +1,152 @@
+//! Procedures for etcd that save, move, replace and delete `member`.
+
+use super::*;
+use crate::support::succeeds;
+
+impl Member {
+    /// Stops the member, and runs a script in its data directory.
+    #[track_caller]
+    pub(super) fn shell(&mut self, script: &str) -> &mut Member {
+        self.kill();
+        succeeds(program("sh").args(["-ec", script]).current_dir(&self.dir));
+        self
+    }
+}
+
+#[test]
+fn whatever_happens_to_member_happens_to_the_data() {
+    let root = tempfile::tempdir().unwrap();
+    let mut a = Member::new(root.path(), "a");
+    a.start(Metcd).put("old");
+    a.shell("cp -a member ../saved");
+    for (script, keys) in [
+        ("rm member/snap/db", "new old"),
+        ("rm -r member/wal", "new old"),
+        ("rm -r member; test -z \"$(ls -A)\"", ""),
+        ("rm -r member/*", ""),
+        ("rm -r member/snap member/wal", ""),
+        ("rm -r member; cp -a ../saved member", "old"),
+        ("rm -r member/*; cp -a ../saved/snap ../saved/wal member", "old"),
+        ("mv member ../elsewhere; ln -s ../elsewhere member", "new old"),
+    ] {
+        a.shell("rm -r member; cp -a ../saved member").start(Metcd).put("new");
+        a.shell(&format!("test -f member/snap/db; ls member/wal/*.wal; {script}"));
+        assert_eq!(a.start(Metcd).keys(), keys, "{script}");
+        a.shell("test \"$(ls -A)\" = member; ! ls member/snap/metcd/before-recovery-1");
+    }
+
+    // etcd does not start empty without its `snap` either.
+    a.shell("mv member/snap ..").check(1, "only the placeholders");
+    a.start(Metcd).exits("only the placeholders");
+    assert_eq!(a.shell("mv ../snap member").start(Metcd).keys(), "new old");
+    assert_eq!(a.shell("rm -r member/snap; rm -r member/*").start(Metcd).keys(), "");
+}
+
+#[test]
+fn a_restored_member_and_the_saved_one_can_be_swapped() {
+    if !has_etcd("the restore of a runbook") {
+        return;
+    }
+    let root = tempfile::tempdir().unwrap();
+    let mut a = Member::new(root.path(), "a");
+    let file = root.path().join("snapshot").display().to_string();
+    a.start(Etcd).put("old");
+    ok(&a.url, &format!("snapshot save {file}"));
+    a.start(Metcd).put("new");
+    a.reports("the conversion is complete");
+    // etcd 3.4 also rejects an empty directory.
+    a.shell("mv member ../saved; rmdir \"$PWD\"");
+    let flags = a
+        .flags
+        .iter()
+        .filter(|flag| ["--name", "--data-dir", "--initial-"].iter().any(|name| flag.starts_with(name)));
+    offline(&Vec::from_iter(
+        ["snapshot", "restore", &file].into_iter().chain(flags.map(String::as_str)),
+    ));
+    a.shell("cp -a member ../restored");
+    assert_eq!(a.start(Metcd).keys(), "old");
+    assert_eq!(a.shell("rm -r member; mv ../saved member").start(Metcd).keys(), "new old");
+
+    // A restore that only overwrites the files of etcd leaves a copy of the newer data.
+    assert_eq!(a.shell("cp -a ../restored/. member").start(Metcd).keys(), "old");
+    assert!(a.own("before-recovery-1/identity.toml").exists());
+}
+
+#[test]
+fn member_and_its_log_can_be_links_during_a_conversion_and_a_revert() {
+    if !has_etcd("a conversion with links") {
+        return;
+    }
+    let root = tempfile::tempdir().unwrap();
+    // Usually another file system.
+    let other = tempfile::tempdir_in("/dev/shm").unwrap();
+    let mut a = Member::new(root.path(), "a");
+    a.start(Etcd).put("first");
+    let wal = other.path().join("wal").display().to_string();
+    a.shell(&format!(
+        "touch member/snap/monday.db; rm -f member/wal/*.tmp; mv member/wal {wal}; ln -s {wal} member; mv member ..; ln -s ../member ."
+    ));
+    a.start(Metcd).put("second");
+    a.reports("the conversion is complete");
+    assert_eq!(a.revert(&[]).start(Etcd).keys(), "first second");
+    a.shell("test -L member; test -L member/wal; ls member/snap/monday.db");
+    let kept = a.own("member.before-metcd-1");
+    assert!(
+        succeeds(metcd().args(["snapshot", "status", "-o", "json"]).arg(kept))
+            .text()
+            .contains("\"keys\":1")
+    );
+}
+
+#[test]
+fn an_outdated_wal_directory_is_not_converted_after_a_wipe() {
+    if !has_etcd("a wipe with --wal-dir") {
+        return;
+    }
+    let root = tempfile::tempdir().unwrap();
+    let mut a = Member::new(root.path(), "a");
+    a.flags.push(format!("--wal-dir={}", root.path().join("wal").display()));
+    a.start(Etcd).put("first");
+    // Only the log has the keys.
+    assert_eq!(a.shell("rm -r member/snap").start(Metcd).keys(), "first");
+    let absent = Member::new(root.path(), "absent");
+    let both = list([&a, &absent]);
+    a.shell("rm -r member").flags.push(both);
+    a.start(Metcd).reports("waiting for a majority");
+    a.flags.pop();
+    assert_eq!(a.start(Metcd).keys(), "");
+}
+
+#[test]
+fn the_commands_of_metcd_find_the_files_below_member() {
+    let root = tempfile::tempdir().unwrap();
+    let mut a = Member::new(root.path(), "a");
+    let (dir, snapshot) = (a.dir.clone(), root.path().join("snapshot"));
+    a.start(Metcd).put("first");
+    let local = || {
+        let mut command = metcd();
+        command.env("METCD__NODE__DATA_DIR", &dir).arg("--local");
+        command
+    };
+    assert_eq!(succeeds(local().args(["get", "first"])).text().trim(), "first");
+    succeeds(local().args(["snapshot", "save"]).arg(&snapshot));
+    a.put("second");
+    a.kill();
+    succeeds(metcd().args(["wal", "verify"]).arg(&dir));
+    let restore = || {
+        run(
+            metcd().args(["snapshot", "restore"]).arg(&snapshot).arg("--data-dir").arg(&dir),
+            b"",
+        )
+    };
+    assert!(restore().stderr.contains("belongs to a cluster"), "{}", restore().stderr);
+    let nested = run(metcd().args(["serve", "--data-dir"]).arg(dir.join("member")), b"");
+    assert!(nested.stderr.contains("an existing cluster"), "{}", nested.stderr);
+    succeeds(metcd().args(["recover", "--force-new-cluster", "--data-dir"]).arg(&dir));
+    assert_eq!(a.start(Metcd).keys(), "first second");
+
+    a.shell("rm -r member");
+    assert_eq!(restore().code, 0);
+    assert_eq!(a.start(Metcd).keys(), "first");
+    a.shell("test \"$(ls -A)\" = member");
+}

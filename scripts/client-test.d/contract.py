@@ -63,7 +63,7 @@ def _clients() -> dict[str, Client]:
         "rust": _driver(BINARY.parent / "examples/contract"),
         "command": Client(
             [BINARY, "--timeout=10s", "watch", "config/web", "--from-revision=1"],
-            lambda election, name: [BINARY, "--timeout=10s", "elect", "--prefix=", f"--ttl={TTL}s", election, name],
+            lambda election, name: [BINARY, "--timeout=10s", "elect", f"--ttl={TTL}s", election, name],
             at_other_cluster="another cluster",
         ),
         "javascript": Client(["node", HERE / "driver.mjs"]),

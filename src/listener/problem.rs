@@ -78,7 +78,7 @@ fn document(status: u16, title: &str, code: &str, detail: &str, more: &str, memb
         id => format!("metcd-member: {id}\r\n"),
     };
     format!(
-        "HTTP/1.1 {status} {title}\r\ndate: {}\r\ncontent-type: application/problem+json\r\ncache-control: no-store\r\n\
+        "HTTP/1.1 {status} {title}\r\ndate: {}\r\ncontent-type: application/problem+json\r\ncache-control: no-store, no-transform\r\n\
          x-content-type-options: nosniff\r\n{member}{more}\
          connection: close\r\ncontent-length: {}\r\n\r\n{body}",
         date::now(),
@@ -239,7 +239,7 @@ mod tests {
             let (head, body) = text.split_once("\r\n\r\n").expect("headers and a body");
             assert!(head.starts_with(&format!("HTTP/1.1 {status} ")), "{head}");
             let length = format!("content-length: {}", body.len());
-            for field in [&length, "metcd-member: 7", "cache-control: no-store"] {
+            for field in [&length, "metcd-member: 7", "cache-control: no-store, no-transform"] {
                 assert!(
                     head.contains(&format!("\r\n{field}\r\n")) || head.ends_with(&format!("\r\n{field}")),
                     "{field}: {head}"

@@ -187,7 +187,7 @@ fn suggested_commands_work_as_printed_with_local_and_authentication() {
     follow("del --prefix ''", "compaction: ");
     assert_eq!(local("get k").text(), "v");
     follow("role revoke monitor k", "see `");
-    local("put lock/l/ff00000000000001 v --ttl 1h");
+    local("put l/ff00000000000001 v --ttl 1h");
     follow("lock l --wait 0s -- true", "release it with `");
     assert_eq!(local("lock l --wait 0s -- true").code, 0);
 }
@@ -273,7 +273,7 @@ fn blocked_lock_reports_holder_acquisition_time_and_release_command() {
     let try_once = ["lock", "l", "--wait", "0s", "--", "true"];
     server.ok(&try_once);
     let value_of = |process: &Running| {
-        let list = server.ok(&["ls", "lock/", "--values"]);
+        let list = server.ok(&["ls", "l/", "--values"]);
         let mut values = list
             .lines()
             .map(|line| serde_json::from_str::<Value>(line.split_once('\t').unwrap().1).unwrap());

@@ -169,7 +169,7 @@ fn a_candidate_and_a_keepalive_survive_an_outage() {
     let mut keepalive = start(&["lease", "keepalive", &lease, "--forever", "--timeout", "5s"]);
     let mut renewals = BufReader::new(keepalive.0.stdout.take().unwrap()).lines();
     renewals.next().unwrap().unwrap();
-    let held = crate::program::request(client, "POST /v1/locks/elect/e?ttl=1h", "").unwrap();
+    let held = crate::program::request(client, "POST /v1/locks/e?ttl=1h", "").unwrap();
     assert!(held.starts_with("HTTP/1.1 200"), "{held}");
     let holder = server.json(&["elect", "e"])["key"].as_str().unwrap().to_owned();
     // The candidate reports the outage after 90 % of its TTL, when a renewal of the keepalive has failed too.
@@ -243,7 +243,7 @@ fn a_lock_runs_one_command_at_a_time_with_growing_tokens_and_passes_exit_codes_o
     assert!(tokens.len() == 4 && tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
     assert!(server.fails(7, &["lock", "l", "--", "sh", "-c", "exit 7"]).contains("exit code 7"));
     server.fails(1, &["lock", "l", "--", "/nonexistent"]);
-    assert_eq!(server.ok(&["ls", "lock/", "--count"]), "0\n", "every lease was revoked");
+    assert_eq!(server.ok(&["ls", "l/", "--count"]), "0\n", "every lease was revoked");
 }
 
 #[test]
@@ -318,7 +318,7 @@ fn held_lock_is_exit_code_3_and_a_signal_releases_it() {
                 .contains("held by process")
         );
         assert_eq!(
-            server.ok(&["ls", "lock/", "--count"]),
+            server.ok(&["ls", "l/", "--count"]),
             "1\n",
             "a timed-out candidate must leave the queue"
         );
@@ -408,15 +408,15 @@ fn a_command_is_stopped_when_its_key_is_deleted_or_loses_its_lease() {
             server.ok(&["put", key, "a note", "--lease", variable(environment, "METCD_LEASE_ID")]);
             server.ok(&[&[verb, key], value].concat());
         });
-        assert!(stderr.contains("or the key lock/l/"), "{stderr}");
+        assert!(stderr.contains("or the key l/"), "{stderr}");
     }
 }
 
 #[test]
 fn data_below_the_name_is_no_holder() {
     let server = Server::start();
-    server.ok(&["put", "elect/e/1001", "data"]);
-    server.ok(&["put", "elect/e/cafe", "data", "--ttl", "1h"]);
+    server.ok(&["put", "e/1001", "data"]);
+    server.ok(&["put", "e/cafe", "data", "--ttl", "1h"]);
     server.fails(3, &["elect", "e"]);
     server.ok(&["elect", "e", "me", "--wait", "0s", "--", "true"]);
     assert_eq!(
@@ -437,7 +437,7 @@ fn a_leaders_command_knows_token_key_and_lease_and_is_stopped_when_the_lease_is_
     let stderr = stopped_when_it_is_taken_away(&["elect", "e", "one"], |server, environment| {
         let key = variable(environment, "METCD_LOCK_KEY");
         let lease = variable(environment, "METCD_LEASE_ID");
-        assert_eq!(key, format!("elect/e/{:x}", lease.parse::<u64>().unwrap()));
+        assert_eq!(key, format!("e/{:x}", lease.parse::<u64>().unwrap()));
         assert_eq!(server.ok(&["lease", "list"]), format!("{lease}\n"));
         let kv = server.json(&["get", key]);
         assert_eq!((&kv["value"], &kv["lease"]), (&"one".into(), &lease.into()));
@@ -457,7 +457,7 @@ fn elect_passes_on_the_exit_code_and_resigns() {
             .contains("exit code 7")
     );
     assert!(server.fails(3, &["elect", "e"]).contains("no leader"));
-    assert_eq!(server.ok(&["ls", "elect/", "--count"]), "0\n", "its lease was revoked");
+    assert_eq!(server.ok(&["ls", "e/", "--count"]), "0\n", "its lease was revoked");
 }
 
 /// The key that is written last.
@@ -548,7 +548,7 @@ fn watches_resume_on_another_member_without_gaps_or_duplicates() {
 fn locks_with_a_slash_in_their_names_are_locks_of_their_own() {
     let server = Server::start();
     let inner = server.ok(&["lock", "a/b", "--", "sh", "-c", "echo $METCD_LOCK_KEY"]);
-    assert!(inner.starts_with("lock/a/b/"), "{inner}");
+    assert!(inner.starts_with("a/b/"), "{inner}");
     let mut holder = Running(server.command().args(["lock", "a/b"]).stdout(Stdio::piped()).spawn().unwrap());
     let mut lines = BufReader::new(holder.0.stdout.take().unwrap()).lines();
     assert!(lines.next().unwrap().unwrap().starts_with("acquired, "));
@@ -557,9 +557,9 @@ fn locks_with_a_slash_in_their_names_are_locks_of_their_own() {
 
     // An import must not restore the lock.
     let before = server.ok(&["export"]);
-    assert!(before.contains("lock/a/b/"), "{before}");
+    assert!(before.contains("a/b/"), "{before}");
     drop(holder);
-    server.ok(&["del", "lock/", "--prefix", "--yes"]);
+    server.ok(&["del", "a/", "--prefix", "--yes"]);
     let imported = server.metcd_with(&["import"], before.as_bytes());
     assert!(
         imported.stderr.contains("keys of locks and elections are not imported"),
@@ -576,18 +576,18 @@ fn the_command_line_shares_locks_and_elections_with_the_other_apis() {
     let post = |path: &str, body: &str| crate::program::request(port, &format!("POST {path}"), body).unwrap();
     let printed = server.ok(&["lock", "l", "--", "printenv", "METCD_LOCK_KEY", "METCD_LEASE_ID"]);
     let (key, lease) = printed.trim_end().split_once('\n').unwrap();
-    assert_eq!(key, format!("lock/l/{:x}", lease.parse::<u64>().unwrap()));
-    assert!(post("/v1/locks/lock/l", "curl").starts_with("HTTP/1.1 200"));
+    assert_eq!(key, format!("l/{:x}", lease.parse::<u64>().unwrap()));
+    assert!(post("/v1/locks/l", "curl").starts_with("HTTP/1.1 200"));
     assert!(
         server
             .fails(3, &["lock", "l", "--wait", "0s", "--", "true"])
             .contains("held by curl")
     );
-    // A note on `lock/l` precedes each result.
-    let without_prefix = || server.metcd(&["lock", "--prefix", "", "l", "--wait", "0s", "--", "true"]).code;
-    assert_eq!(without_prefix(), 0);
-    assert!(post("/v3/lock/lock", r#"{"name":"bA=="}"#).starts_with("HTTP/1.1 200"));
-    assert_eq!(without_prefix(), 3);
+    let try_once = |prefix: &str| server.metcd(&["lock", "--prefix", prefix, "m", "--wait", "0s", "--", "true"]).code;
+    assert!(post("/v3/lock/lock", r#"{"name":"bQ=="}"#).starts_with("HTTP/1.1 200"));
+    assert_eq!((try_once(""), try_once("lock/")), (3, 0));
+    post("/v1/elections/scheduler", "node-1");
+    assert_eq!(server.ok(&["elect", "scheduler"]), "node-1");
 
     let mut observer = server.command();
     observer.args(["elect", "--prefix", "app/", "e", "--observe"]);
@@ -609,13 +609,13 @@ fn etcdctl_and_the_command_line_wait_for_each_other() {
     let server = Server::start();
     let contenders = |count: &str| until("the contenders", || server.ok(&["ls", "job/", "--count"]).trim() == count);
     let mut first = server.command();
-    let mut first = Running(first.args(["lock", "--prefix", "", "job"]).stdout(Stdio::null()).spawn().unwrap());
+    let mut first = Running(first.args(["lock", "job"]).stdout(Stdio::null()).spawn().unwrap());
     contenders("1");
     let mut etcdctl = crate::program::program("etcdctl");
     etcdctl.args(["--endpoints", &server.url, "--dial-timeout=60s", "lock", "job"]);
     let mut etcdctl = Running(etcdctl.stdout(Stdio::piped()).spawn().unwrap());
     contenders("2");
-    let try_once = ["lock", "--prefix", "", "job", "--wait", "0s", "--", "true"];
+    let try_once = ["lock", "job", "--wait", "0s", "--", "true"];
     assert!(server.fails(3, &try_once).contains("held by process"));
     first.signal("TERM");
     first.end();
@@ -630,7 +630,7 @@ fn election_has_one_observable_leader() {
     let leader = Running(server.command().args(["elect", "e", "one"]).stdout(Stdio::null()).spawn().unwrap());
     until("one leads", || server.metcd(&["elect", "e"]).stdout == b"one");
     let _second = Running(server.command().args(["elect", "e", "two"]).stdout(Stdio::null()).spawn().unwrap());
-    until("two candidates", || server.ok(&["ls", "elect/", "--count"]) == "2\n");
+    until("two candidates", || server.ok(&["ls", "e/", "--count"]) == "2\n");
     assert_eq!(server.ok(&["elect", "e"]), "one");
     // The killed leader cannot resign, so its lease must expire.
     drop(leader);

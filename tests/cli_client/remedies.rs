@@ -357,7 +357,7 @@ fn a_restored_lock_key_is_deleted() {
     let [mut only] = Machine::cluster(&[]);
     let revision = only.ok("lock job -- printenv METCD_FENCING_TOKEN");
     let flag = format!("--revision={}", revision.trim());
-    let key = only.ok(&format!("ls lock/job/ {flag}"));
+    let key = only.ok(&format!("ls job/ {flag}"));
     assert!(
         only.metcd(&format!("restore {} {flag}", key.trim()))
             .stderr

@@ -31,7 +31,7 @@ fn a_value_may_begin_with_a_dash() {
         ("-5".to_owned(), "5".to_owned())
     );
     let led = server.ok(&["elect", "e", "-7", "--", "sh", "-c", "echo $METCD_LOCK_KEY"]);
-    assert!(led.starts_with("elect/e/"), "{led}");
+    assert!(led.starts_with("e/"), "{led}");
     // A misspelled flag is not a value.
     assert!(server.fails(2, &["put", "e", "--if-absnt"]).contains("'--if-absent'"));
     assert!(server.fails(2, &["put", "e", "5", "--tll", "10m"]).contains("'--ttl'"));

@@ -331,7 +331,7 @@ async fn event_source_waits_for_a_leader_and_ndjson_watch_fails() {
         .unwrap();
     assert_eq!(
         (watch.status().as_u16(), &watch.headers()["content-type"]),
-        (200, &"text/event-stream".parse().unwrap())
+        (200, &"text/event-stream; charset=utf-8".parse().unwrap())
     );
     let mut text = String::new();
     let mut read_until = async |wanted: &str| {

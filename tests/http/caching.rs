@@ -9,18 +9,26 @@ const JSON: (&str, &str) = ("Accept", "application/json");
 const NDJSON: (&str, &str) = ("Accept", "application/x-ndjson");
 
 #[test]
-fn values_are_revalidated_and_other_responses_are_not_cached() {
+fn no_response_is_cached_or_compressed() {
     let server = Server::start();
     let found = |headers: &[(&str, &str)], target: &str| {
         for method in ["GET", "HEAD"] {
             let response = server.send(method, target, headers, b"");
-            assert_eq!(response.header("cache-control"), "no-cache", "{method} {target}: {response:?}");
+            assert_eq!(
+                response.header("cache-control"),
+                "no-store, no-transform",
+                "{method} {target}: {response:?}"
+            );
             assert!(!response.header("etag").is_empty(), "{method} {target}: {response:?}");
         }
     };
     let kept_by_nobody = |method: &str, target: &str, headers: &[(&str, &str)], body: &str| {
         let response = server.send(method, target, headers, body.as_bytes());
-        assert_eq!(response.header("cache-control"), "no-store", "{method} {target}: {response:?}");
+        assert_eq!(
+            response.header("cache-control"),
+            "no-store, no-transform",
+            "{method} {target}: {response:?}"
+        );
         response.status
     };
     assert_eq!(kept_by_nobody("GET", "/a", &[], ""), 404);
@@ -80,7 +88,7 @@ fn streams_disable_proxy_buffering() {
         let head = server.begin("GET", target, &[("Accept", accept)], b"").head();
         assert_eq!(
             (head.status, head.header("x-accel-buffering"), head.header("cache-control")),
-            (200, "no", "no-store"),
+            (200, "no", "no-store, no-transform"),
             "{target} as {accept}"
         );
     }
@@ -108,7 +116,7 @@ fn connection_errors_are_not_cached() {
     ] {
         let text = send(server, request.as_bytes());
         assert!(text.starts_with(&format!("http/1.1 {status} ")), "{status}: {text}");
-        assert!(text.contains("\r\ncache-control: no-store\r\n"), "{status}: {text}");
+        assert!(text.contains("\r\ncache-control: no-store, no-transform\r\n"), "{status}: {text}");
     }
 }
 

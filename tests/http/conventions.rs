@@ -100,7 +100,14 @@ fn unsupported_conditions_are_rejected() {
     server
         .send("PUT", "/a", &[("Content-Range", "bytes 0-2/5")], b"abc")
         .refused(400, "invalid_request");
+    for (method, target) in [("PUT", "/a"), ("POST", "/v1/elections/a")] {
+        for coding in ["gzip", "identity, br"] {
+            let response = server.send(method, target, &[("Content-Encoding", coding)], b"abc");
+            response.refused(400, "invalid_request");
+        }
+    }
     assert_eq!(server.get("/a").status, 404);
+    assert_eq!(server.send("PUT", "/a", &[("Content-Encoding", "Identity")], b"abc").status, 201);
 }
 
 #[test]

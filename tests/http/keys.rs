@@ -158,7 +158,7 @@ fn the_error_for_a_weak_tag_names_it() {
 fn the_raw_parameter_overrides_accept() {
     let server = Server::start();
     server.put("/a", "x");
-    let get = |target| server.send("GET", target, &[("Accept", "application/json, text/plain, */*")], b"");
+    let get = |target| server.send("GET", target, &[("Accept", "application/json")], b"");
     for target in ["/a?raw=true", "/v1/kv/a?raw"] {
         let response = get(target);
         assert_eq!(

@@ -404,7 +404,7 @@ fn an_election_is_observed_from_campaign_to_resignation() {
     assert_eq!(observed(), "bob");
     assert_eq!(server.get("/v1/elections/job?raw=true").text(), "bob");
     let mut events = server.begin("GET", "/v1/elections/job?observe=true", &[], b"");
-    assert_eq!(events.head().header("content-type"), "text/event-stream");
+    assert_eq!(events.head().header("content-type"), "text/event-stream; charset=utf-8");
     assert!(events.chunk().unwrap().starts_with(b"event: leader\ndata: {"));
     release(&server, token(&bob.finish(false)));
     assert_eq!(observed(), Value::Null);

@@ -192,7 +192,7 @@ fn a_large_stream_is_complete_and_consistent() {
     }
     let mut stream = server.begin("GET", "/v1/kv", &[NDJSON], b"");
     let head = stream.head();
-    assert_eq!(server.delete("/v1/kv?prefix=").json()["deleted"], 1200);
+    assert_eq!(server.delete("/v1/kv?start=%00").json()["deleted"], 1200);
     let mut body = Vec::new();
     while let Some(chunk) = stream.chunk() {
         body.extend(chunk);
@@ -212,14 +212,14 @@ fn a_range_delete_requires_a_range_and_enforces_its_limit() {
         server.put(&format!("/{key}"), "");
     }
     server.delete("/v1/kv").refused(400, "invalid_request");
-    server.delete("/v1/kv?prefix=").refused(400, "invalid_request");
+    server.delete("/v1/kv?start=%00").refused(400, "invalid_request");
     // An unset variable must not delete all keys. Check the message, because the limit would also cause a 400.
-    let bare = server.delete("/v1/kv?start=");
-    bare.refused(400, "invalid_request");
-    assert!(bare.text().contains("`start` is empty"), "{bare:?}");
-    let bare = server.delete("/v1/kv?prefix");
-    bare.refused(400, "invalid_request");
-    assert!(bare.text().contains("use `prefix=`"), "{bare:?}");
+    for query in ["prefix=", "prefix", "start=", "start", "start=&end=b", "start=c&end="] {
+        let bare = server.delete(&format!("/v1/kv?{query}"));
+        bare.refused(400, "invalid_request");
+        let form = if query.ends_with("end=") { "omit it" } else { "`start=%00`" };
+        assert!(bare.text().contains("is empty") && bare.text().contains(form), "{bare:?}");
+    }
     let bare = server.post("/v1/txn", &json!({"then": [{"delete": {"start": ""}}]}));
     assert!(bare.text().contains("`start` is empty"), "{bare:?}");
     assert_eq!(keys(&server.get("/v1/kv")).len(), 3);
@@ -302,7 +302,7 @@ fn a_stream_continues_while_its_revision_is_compacted() {
     let server = large(100);
     let mut stream = server.begin("GET", "/v1/kv", &[NDJSON], b"");
     let revision = stream.head().revision();
-    assert_eq!(server.delete("/v1/kv?prefix=").json()["deleted"], 10_000);
+    assert_eq!(server.delete("/v1/kv?start=%00").json()["deleted"], 10_000);
     let now = server.get("/a").revision();
     assert_eq!(server.post("/v1/compact", &json!({"revision": now})).status, 200);
     server.get(&format!("/v1/kv?revision={}", revision - 1)).refused(410, "compacted");

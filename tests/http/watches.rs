@@ -18,7 +18,7 @@ impl Lines {
     fn open(server: &Server, target: &str, headers: &[(&str, &str)]) -> Lines {
         let mut exchange = server.begin("GET", target, headers, b"");
         let head = exchange.head();
-        assert_eq!((head.status, head.header("cache-control")), (200, "no-store"));
+        assert_eq!((head.status, head.header("cache-control")), (200, "no-store, no-transform"));
         Lines {
             exchange,
             buffered: Vec::new(),

@@ -58,6 +58,30 @@ def test_tokens_permissions_and_certificates(cluster: Cluster, p: str) -> None:
         assert db.get(p) is None
 
 
+def test_ca_files_of_the_command_line_are_accepted(cluster: Cluster, p: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    create = ssl.create_default_context
+
+    def as_in_python_3_13(**options: str) -> ssl.SSLContext:
+        context = create(cadata=options["cadata"])
+        context.verify_flags |= ssl.VERIFY_X509_STRICT
+        return context
+
+    monkeypatch.setattr(ssl, "create_default_context", as_in_python_3_13)
+    pem, file = Path(cluster.cacert).read_text(), tmp_path / "ca.pem"
+    for saved in (pem.encode("utf-8-sig"), pem.encode("utf-16"), f"# Zürich\n{pem}".replace("\n", "\r\n  ").encode()):
+        file.write_bytes(saved)
+        with metcd.Client(cluster.urls(), cacert=file) as db:
+            assert db.get(p) is None
+    for cacert in (file, None):
+        monkeypatch.delenv("METCD_CACERT", raising=False)
+        tls = read_settings("https://db", token="", cacert=cacert, cert=None, key=None, timeout=1).tls
+        assert tls
+        assert tls.verify_flags & (ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN) == ssl.VERIFY_X509_PARTIAL_CHAIN
+    file.write_bytes(b"")
+    with pytest.raises(ValueError, match="CA certificate"):
+        metcd.Client(cacert=file)
+
+
 def test_untrusted_certificate_fails_without_retries(cluster: Cluster) -> None:
     trusts_nobody = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     with metcd.Client(cluster.urls(), cacert=trusts_nobody, timeout=300) as db, pytest.raises(metcd.Unavailable, match="METCD_CACERT"):

@@ -51,9 +51,9 @@ async def test_holder_that_is_cancelled_twice_still_releases(adb: metcd.AsyncCli
 
 
 def test_application_role_locks_and_excludes_the_command_line(cluster: Cluster, p: str) -> None:
-    token = cluster.new_token("dave", "readwrite", f"lock/{p}a b+/")
+    token = cluster.new_token("dave", "readwrite", f"{p}a b+/")
     with metcd.Client(cluster.urls(), token=token, cacert=cluster.cacert) as db:
-        with db.lock(f"lock/{p}a b+") as lock:
+        with db.lock(f"{p}a b+") as lock:
             for wait in (0, 0.05):
                 with pytest.raises(metcd.LockBusy), db.lock(lock.name, wait=wait):
                     pytest.fail("two holders")

@@ -92,6 +92,15 @@ impl Range {
         Range::Prefix(prefix.as_ref().to_vec())
     }
 
+    /// Returns the range of all keys, in the form that [`Client::delete_range`] accepts.
+    #[must_use]
+    pub fn all() -> Range {
+        Range::Between {
+            start: Some(vec![0]),
+            end: None,
+        }
+    }
+
     pub(super) fn set(&self, target: &mut Target) {
         match self {
             Self::Prefix(prefix) => target.set("prefix", prefix),
@@ -200,7 +209,7 @@ impl Client {
     /// Deletes all keys of a range in one revision.
     ///
     /// # Errors
-    /// See [`ClientError`].
+    /// See [`ClientError`]. An empty prefix or bound is rejected: to delete all keys, pass [`Range::all`].
     pub async fn delete_range(&self, range: &Range) -> Result<Deleted, ClientError> {
         let mut target = Target::new("/v1/kv");
         range.set(&mut target);

@@ -201,7 +201,7 @@ impl Reply for RawResponse {
 
 impl Reply for Streaming {
     async fn receive(client: &Client, call: &ClientRequest, opened: Streaming) -> Result<Streaming, AttemptError> {
-        if opened.response.status().is_success() {
+        if opened.response.status().is_success() && is_from_metcd(opened.response.headers()) {
             return Ok(opened);
         }
         let status = RawResponse::receive(client, call, opened).await?.status;
@@ -369,9 +369,14 @@ impl AttemptError {
     }
 }
 
+/// A gateway can send its login page with the status 200.
+fn is_from_metcd(headers: &HeaderMap) -> bool {
+    headers.contains_key("metcd-member") || headers.contains_key("metcd-revision")
+}
+
 /// Classifies a response as a success, a retryable error or a final error.
 fn classify(call: &ClientRequest, status: StatusCode, headers: HeaderMap, body: Bytes) -> Result<RawResponse, AttemptError> {
-    if status.is_success() || status == StatusCode::NOT_MODIFIED {
+    if (status.is_success() || status == StatusCode::NOT_MODIFIED) && is_from_metcd(&headers) {
         return Ok(RawResponse { status, headers, body });
     }
     let problem = Problem::read(status, &headers, &body);

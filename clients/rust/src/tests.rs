@@ -99,7 +99,11 @@ async fn read_request(stream: &mut TcpStream) -> Option<String> {
 }
 
 async fn answer(stream: &mut TcpStream, status: u16, headers: &str, body: &str) {
-    let text = format!("HTTP/1.1 {status} x\r\n{headers}content-length: {}\r\n\r\n{body}", body.len());
+    let member = if body.starts_with("<html") { "" } else { "metcd-member: 1\r\n" };
+    let text = format!(
+        "HTTP/1.1 {status} x\r\n{member}{headers}content-length: {}\r\n\r\n{body}",
+        body.len()
+    );
     stream.write_all(text.as_bytes()).await.unwrap();
 }
 
@@ -434,6 +438,17 @@ async fn page_of_a_proxy_is_retried_and_is_no_result() {
 }
 
 #[tokio::test]
+async fn login_page_of_a_gateway_is_no_success() {
+    const LOGIN: Step = Step::Answer(200, "", "<html>Log in</html>");
+    let server = Scripted::new(&[LOGIN, Step::Answer(204, "", ""), LOGIN]).await;
+    client(&[&server.url]).remove_user("bob").await.unwrap();
+    assert_eq!(server.requests().len(), 2);
+    let hurried = client(&[&server.url]).with_timeout(Duration::from_millis(500));
+    assert!(!hurried.remove_user("bob").await.unwrap_err().is_not_met());
+    assert!(hurried.watch(WatchOptions::prefix("a")).await.is_err());
+}
+
+#[tokio::test]
 async fn single_endpoint_gets_a_second_attempt_while_the_first_continues() {
     let revision_after = async |second: Step| {
         let server = Scripted::new(&[Step::Hang, second]).await;
@@ -541,7 +556,7 @@ async fn membership_marks_a_witness() {
         {"id":1,"name":"a","peer_url":"http://a:1","client_url":"http://a:2","role":"voter","healthy":null},
         {"id":2,"name":"b","peer_url":"http://b:1","client_url":"","role":"voter","healthy":false,"match_index":7,"witness":true,
          "impairment":{"member":2,"resource":"disk","stalled":true,"seconds":4,"detail":"d"},"version":null}]}"#;
-    let server = Scripted::new(&[Step::Answer(200, "metcd-member: 1\r\n", LIST)]).await;
+    let server = Scripted::new(&[Step::Answer(200, "", LIST)]).await;
     let client = Client::new([&server.url]).unwrap().with_timeout(TIMEOUT);
     let members = client.membership().await.unwrap().members;
     assert!(!members[0].witness && members[0].impairment.is_none());

@@ -30,7 +30,8 @@ impl Form {
 type Rank = (u16, u8, std::cmp::Reverse<usize>);
 
 /// Returns the preferred representation. The default wins ties, and is used instead of a 406 if the client accepts neither. An exact type
-/// beats a wildcard of the same quality, so `application/json, */*` selects JSON.
+/// beats a wildcard of the same quality, except that only a higher quality beats a raw value: axios sends `application/json, */*`, and its
+/// user would take the JSON for the value.
 pub(crate) fn negotiate(headers: &HeaderMap, default: Form, other: Form) -> Form {
     // Most clients have no preference.
     if headers.get_all(ACCEPT).iter().all(|line| line == "*/*") {
@@ -39,6 +40,7 @@ pub(crate) fn negotiate(headers: &HeaderMap, default: Form, other: Form) -> Form
     match (rank(headers, default), rank(headers, other)) {
         (_, None | Some((0, ..))) => default,
         (None, Some(_)) => other,
+        (Some((quality, ..)), Some((other_quality, ..))) if default == Form::Raw && quality == other_quality => default,
         (Some(default_rank), Some(other_rank)) if other_rank > default_rank => other,
         _ => default,
     }
@@ -91,18 +93,19 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_raw_unless_json_is_named() {
+    fn a_key_is_raw_unless_json_is_preferred() {
         assert_eq!(negotiate(&HeaderMap::new(), Form::Raw, Form::Json), Form::Raw);
         for (accept, expected) in [
             ("*/*", Form::Raw),
             ("application/*", Form::Raw),
             ("application/json", Form::Json),
             ("Application/JSON; charset=utf-8", Form::Json),
-            ("application/json, text/plain, */*", Form::Json),
+            ("application/json, text/plain, */*", Form::Raw),
+            ("application/json, */*;q=0.8", Form::Json),
             ("application/json;q=0.5, */*", Form::Raw),
             ("application/json;q=0, */*", Form::Raw),
             ("application/octet-stream, application/json", Form::Raw),
-            ("application/json, application/octet-stream", Form::Json),
+            ("application/json, application/octet-stream", Form::Raw),
             ("application/octet-stream;q=0.1, application/json;q=0.2", Form::Json),
             ("text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8", Form::Raw),
             ("text/html", Form::Raw),

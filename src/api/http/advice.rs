@@ -119,7 +119,7 @@ impl Mistake<'_> {
         let pairs = self.parts.uri.query()?.split('&');
         let mut pairs = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
         let (_, value) = pairs.find(|(given, _)| given.eq_ignore_ascii_case(name))?;
-        Some(percent::encode(&percent::decode(value.as_bytes())?))
+        Some(percent::encode(&super::params::decode_part(value)?))
     }
 
     /// Returns the request that lists the keys with a prefix, or deletes them if this request deletes.

@@ -285,8 +285,6 @@ fn tagged(response: Response, at: u64, kv: Option<&KeyValue>, form: Form) -> Res
     let headers = response.headers_mut();
     if let Some(kv) = kv {
         headers.insert(header::ETAG, respond::etag(kv.mod_revision, form == Form::Json));
-        // Caches can store the response but must revalidate it.
-        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     }
     headers.insert(header::VARY, HeaderValue::from_static("Accept"));
     response

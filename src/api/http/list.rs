@@ -278,6 +278,8 @@ impl Lines {
     }
 }
 
+const ALL_KEYS: &str = "to delete from the first key, use `start=%00`";
+
 pub(crate) struct DeleteOptions {
     span: KeySpan,
     fence: Option<Fence>,
@@ -286,14 +288,15 @@ pub(crate) struct DeleteOptions {
 impl FromQuery for DeleteOptions {
     fn from_query(params: &mut Params) -> Result<Self, ApiError> {
         let span = span::from_params(params)?;
-        span::reject_bare_start(params.bytes("start").as_deref(), params.bytes("end").as_deref())?;
-        if params.is_bare("prefix") {
-            return Err(invalid("`prefix` has no value; to delete all keys, use `prefix=`"));
+        for bound in ["prefix", "start"] {
+            if params.is(bound, b"") {
+                return Err(invalid(format!("`{bound}` is empty, as with an unset variable; {ALL_KEYS}")));
+            }
         }
         let fence = lock::fence(params)?;
         params.finish()?;
         let Some(span) = span else {
-            return Err(invalid("`prefix`, `start` or `end` is required; `prefix=` deletes all keys"));
+            return Err(invalid(format!("`prefix`, `start` or `end` is required; {ALL_KEYS}")));
         };
         Ok(DeleteOptions { span, fence })
     }

@@ -22,8 +22,6 @@ pub(crate) struct Params {
 struct Pair {
     name: Vec<u8>,
     value: Vec<u8>,
-    /// The parameter has no `=`.
-    bare: bool,
     taken: bool,
 }
 
@@ -33,7 +31,7 @@ impl Params {
         let Some(query) = query else { return Ok(Params::default()) };
         let mut pairs: Vec<Pair> = Vec::new();
         for part in query.split('&').filter(|part| !part.is_empty()) {
-            let (name, value, bare) = part.split_once('=').map_or((part, "", true), |(name, value)| (name, value, false));
+            let (name, value) = part.split_once('=').unwrap_or((part, ""));
             let name = decode(name, "parameter name", Problem::InvalidRequest)?;
             // An invalid key has the same problem code in the query as in the path.
             let broken = match &name[..] {
@@ -44,12 +42,7 @@ impl Params {
             if name != EXCLUDE.as_bytes() && pairs.iter().any(|pair| pair.name == name) {
                 return Err(invalid(format!("the parameter `{}` is given twice", shown(&name))));
             }
-            pairs.push(Pair {
-                name,
-                value,
-                bare,
-                taken: false,
-            });
+            pairs.push(Pair { name, value, taken: false });
         }
         Ok(Params { pairs, known: Vec::new() })
     }
@@ -97,11 +90,6 @@ impl Params {
     /// Reads `?timeout=`.
     pub(crate) fn timeout(&mut self, max: Duration) -> Result<Option<Duration>, ApiError> {
         self.duration("timeout", false, max)
-    }
-
-    /// Returns whether a parameter is present without `=`.
-    pub(super) fn is_bare(&self, name: &str) -> bool {
-        self.pairs.iter().any(|pair| pair.bare && pair.name == name.as_bytes())
     }
 
     /// Reads a parameter as UTF-8.
@@ -199,7 +187,12 @@ impl Params {
 
 fn decode(raw: &str, what: &str, broken: fn(String) -> Problem) -> Result<Vec<u8>, Problem> {
     let detail = || format!("invalid percent escape in `{what}` of the query: use `%25` for a percent sign");
-    percent::decode(raw.as_bytes()).ok_or_else(|| broken(detail()))
+    decode_part(raw).ok_or_else(|| broken(detail()))
+}
+
+/// Decodes a name or a value of a query. HTTP libraries write a space as `+`, as in a form.
+pub(super) fn decode_part(raw: &str) -> Option<Vec<u8>> {
+    percent::decode(raw.replace('+', " ").as_bytes())
 }
 
 /// Truncates a name and replaces control characters, for use in a message.
@@ -228,9 +221,9 @@ mod tests {
     }
 
     #[test]
-    fn values_are_bytes_decoded_once_and_plus_is_a_plus() {
-        let mut params = Params::parse(Some("prefix=a+b%2Fc%00%ff&start=x=y")).unwrap();
-        assert_eq!(params.bytes("prefix").unwrap(), b"a+b/c\0\xff");
+    fn values_are_bytes_decoded_once_and_plus_is_a_space() {
+        let mut params = Params::parse(Some("prefix=a+b%2B%2Fc%00%ff&start=x=y")).unwrap();
+        assert_eq!(params.bytes("prefix").unwrap(), b"a b+/c\0\xff");
         assert_eq!(params.bytes("start").unwrap(), b"x=y");
         params.finish().unwrap();
     }

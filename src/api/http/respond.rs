@@ -73,10 +73,13 @@ pub(super) fn stream(content_type: HeaderValue, body: Body) -> Response {
     response
 }
 
-/// Disables content sniffing, and disables caching unless the handler has set `Cache-Control`.
+/// Disables content sniffing, and unless the handler has set `Cache-Control`, caching and compression. An entity tag is only a revision,
+/// so a cache could keep the value of an earlier cluster. A proxy that compresses weakens the tag, which then fails in `If-Match`.
 pub(crate) fn seal(headers: &mut HeaderMap) {
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
+    headers
+        .entry(header::CACHE_CONTROL)
+        .or_insert(HeaderValue::from_static("no-store, no-transform"));
 }
 
 /// Builds a plain text response with status 200.

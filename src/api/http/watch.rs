@@ -143,7 +143,7 @@ pub(crate) fn respond_with(form: Form, body: Body) -> Response {
     let content_type = if form == Form::Ndjson {
         respond::NDJSON
     } else {
-        HeaderValue::from_static("text/event-stream")
+        HeaderValue::from_static("text/event-stream; charset=utf-8")
     };
     let mut response = respond::stream(content_type, body);
     response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept"));

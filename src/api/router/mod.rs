@@ -184,7 +184,11 @@ mod tests {
                 &answer.headers()["content-type"],
                 &answer.headers()["cache-control"]
             ),
-            (StatusCode::OK, &"text/event-stream".parse().unwrap(), &"no-store".parse().unwrap())
+            (
+                StatusCode::OK,
+                &"text/event-stream; charset=utf-8".parse().unwrap(),
+                &"no-store, no-transform".parse().unwrap()
+            )
         );
         let mut chunks = answer.into_body().into_data_stream();
         let chunk = chunks.next().await.expect("a chunk").expect("whole");

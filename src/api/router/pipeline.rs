@@ -259,9 +259,7 @@ impl Pipeline {
             headers.insert(&respond::IDEMPOTENCY_KEY_IGNORED, HeaderValue::from_static("true"));
         }
         headers.insert(&trace::TRACEPARENT, exchange.trace.header());
-        if let Some(member) = self.startup.member_header() {
-            headers.insert(&respond::METCD_MEMBER, member);
-        }
+        headers.insert(&respond::METCD_MEMBER, self.startup.member_header());
         respond::seal(headers);
         if status == StatusCode::UNAUTHORIZED {
             // The revision would reveal the write rate to unauthenticated clients.

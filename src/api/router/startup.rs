@@ -87,14 +87,11 @@ impl Startup {
         matches!(self.result.get(), Some(None))
     }
 
-    /// Returns the value of `Metcd-Member`.
-    pub(super) fn member_header(&self) -> Option<HeaderValue> {
-        if let Some(layers) = self.layers() {
-            return Some(layers.member.clone());
-        }
-        match self.member.load(Ordering::Relaxed) {
-            0 => None,
-            id => Some(id.into()),
+    /// Returns the value of `Metcd-Member`. It is 0 before a member has joined, because clients reject a success without the header.
+    pub(super) fn member_header(&self) -> HeaderValue {
+        match self.layers() {
+            Some(layers) => layers.member.clone(),
+            None => self.member.load(Ordering::Relaxed).into(),
         }
     }
 

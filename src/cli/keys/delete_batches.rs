@@ -60,12 +60,10 @@ pub(crate) async fn delete(session: &Session, prefix: &[u8]) -> Result<(Deleted,
 /// Passes the range once, so that it ends even if clients keep writing.
 async fn delete_all(session: &Session, prefix: &[u8], count: &mut dyn FnMut(&Deleted)) -> Result<Deleted, ClientError> {
     let client = session.client.clone().with_serializable_reads(false);
-    let range = |start: &[u8], end: Option<Vec<u8>>| match (start, end) {
-        (b"", None) => Range::Prefix(Vec::new()),
-        (start, end) => Range::Between {
-            start: Some(start.to_vec()),
-            end,
-        },
+    // An empty bound would be rejected.
+    let range = |start: &[u8], end: Option<Vec<u8>>| Range::Between {
+        start: Some(start.max(b"\0").to_vec()),
+        end,
     };
     let (mut start, end) = (prefix.to_vec(), KeySpan::prefix(prefix).end.map(|end| end.to_vec()));
     let mut batch = BATCH;

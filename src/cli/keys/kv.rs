@@ -329,7 +329,7 @@ pub(crate) async fn del(session: &Session, args: &DelArgs) -> Result<(), CliErro
             } else {
                 session
                     .client
-                    .delete_range(&range)
+                    .delete_range(&if typed.is_empty() { Range::all() } else { range.clone() })
                     .await
                     .map_err(|error| delete_batches::with_remedy(error, bytes(typed)))?
             };

@@ -12,7 +12,6 @@ use rustix::process::Signal;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::holder::{self, DETAIL_TIMEOUT};
-use super::namesake;
 use crate::cli::CliError;
 use crate::cli::client::Session;
 use crate::cli::client::args::{bytes, duration, duration_or_none, key};
@@ -22,9 +21,6 @@ use crate::cli::io::process::{Ended, Running, adopt_orphans, interrupted, spawn}
 use crate::cli::io::signals::has_controlling_terminal;
 use crate::cli::io::watchdog::Watchdog;
 use crate::client::{ClientError, KeyValue, Lock, LockError};
-
-const LOCKS: &str = "lock/";
-const ELECTIONS: &str = "elect/";
 
 /// A candidate reports the holder after this time, so that brief contention prints nothing.
 const REPORT_AFTER: Duration = Duration::from_secs(1);
@@ -46,12 +42,12 @@ const ENVIRONMENT: &str = "The environment of the command contains METCD_FENCING
 
 /// `metcd lock`
 #[derive(Debug, Args)]
-#[command(after_help = format!("Examples:\n  metcd lock backup -- ./backup.sh\n  metcd lock backup --wait 10s -- ./backup.sh\n  metcd lock --prefix '' app/backup -- ./backup.sh\n  metcd lock backup    # hold it until Ctrl-C\n\n{ENVIRONMENT}"))]
+#[command(after_help = format!("Examples:\n  metcd lock backup -- ./backup.sh\n  metcd lock backup --wait 10s -- ./backup.sh\n  metcd lock backup    # hold it until Ctrl-C\n\n{ENVIRONMENT}"))]
 pub struct LockArgs {
-    /// Lock name. The full name is lock/NAME.
+    /// Lock name, as in /v1/locks/NAME and `etcdctl lock NAME`.
     name: OsString,
-    /// Prefix of the full name. With '', NAME is the lock of `etcdctl lock NAME` and of /v1/locks/NAME.
-    #[arg(long, default_value = LOCKS, value_name = "PREFIX")]
+    /// Text that is put before NAME.
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "PREFIX")]
     prefix: OsString,
     #[command(flatten)]
     hold: HoldArgs,
@@ -61,12 +57,12 @@ pub struct LockArgs {
 #[derive(Debug, Args)]
 #[command(after_help = format!("Examples:\n  metcd elect scheduler node-7 -- ./scheduler\n  metcd elect scheduler    # print the leader\n\n{ENVIRONMENT}"))]
 pub struct ElectArgs {
-    /// Election name. The full name is elect/NAME.
+    /// Election name, as in /v1/elections/NAME and `etcdctl elect NAME`.
     name: OsString,
     /// Value that identifies this candidate. If omitted, prints the value of the current leader.
     value: Option<OsString>,
-    /// Prefix of the full name. With '', NAME is the election of `etcdctl elect NAME` and of /v1/elections/NAME.
-    #[arg(long, default_value = ELECTIONS, value_name = "PREFIX")]
+    /// Text that is put before NAME.
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "PREFIX")]
     prefix: OsString,
     /// Print the leader, then each change. An empty line means that there is no leader.
     #[arg(long, conflicts_with_all = ["value", "wait", "command"])]
@@ -109,18 +105,18 @@ impl HoldArgs {
 }
 
 pub(crate) async fn lock(session: &Session, args: &LockArgs) -> Result<(), CliError> {
-    compete(session, bytes(&args.prefix), key(&args.name)?, None, &args.hold).await
+    compete(session, &[bytes(&args.prefix), key(&args.name)?].concat(), None, &args.hold).await
 }
 
 pub(crate) async fn elect(session: &Session, args: &ElectArgs) -> Result<(), CliError> {
     let name = [bytes(&args.prefix), key(&args.name)?].concat();
     match &args.value {
-        Some(value) => compete(session, bytes(&args.prefix), key(&args.name)?, Some(bytes(value)), &args.hold).await,
+        Some(value) => compete(session, &name, Some(bytes(value)), &args.hold).await,
         None if !args.hold.command.is_empty() => Err(CliError::usage("a candidate needs a value: metcd elect NAME VALUE -- CMD")),
         None if args.observe => observe(session, &name).await,
         None => {
             let leader = session.client.contenders(&name).await?.into_iter().next();
-            let leader = leader.ok_or_else(|| CliError::NotMet(format!("the election has no leader{}", prefix_advice(&name))))?;
+            let leader = leader.ok_or_else(|| CliError::NotMet("the election has no leader".to_owned()))?;
             match session.format {
                 Format::Json => output::json(&leader),
                 Format::Plain => output::value(&leader.value),
@@ -128,14 +124,6 @@ pub(crate) async fn elect(session: &Session, args: &ElectArgs) -> Result<(), Cli
             }
         }
     }
-}
-
-/// Explains a default prefix, because other clients have none.
-fn prefix_advice(name: &[u8]) -> String {
-    let prefix = [LOCKS, ELECTIONS].into_iter().find(|prefix| name.starts_with(prefix.as_bytes()));
-    prefix.map_or_else(String::new, |prefix| {
-        format!(". Its name has the prefix `{prefix}`: for the name of an HTTP, Python or etcd client, add --prefix ''")
-    })
 }
 
 /// Prints one line per leader: an empty line or `null` while there is none.
@@ -154,21 +142,7 @@ async fn observe(session: &Session, name: &[u8]) -> Result<(), CliError> {
 }
 
 /// `value` is the value of an election candidate. The key of a lock identifies this process instead.
-async fn compete(session: &Session, prefix: &[u8], typed: &[u8], value: Option<&[u8]>, args: &HoldArgs) -> Result<(), CliError> {
-    let name = &[prefix, typed].concat();
-    let (kind, default_prefix) = if value.is_some() {
-        ("election", ELECTIONS)
-    } else {
-        ("lock", LOCKS)
-    };
-    // The lookup delays neither the command nor the next holder.
-    let note = tokio::spawn(namesake::note(
-        session.clone(),
-        kind,
-        default_prefix,
-        prefix.to_vec(),
-        typed.to_vec(),
-    ));
+async fn compete(session: &Session, name: &[u8], value: Option<&[u8]>, args: &HoldArgs) -> Result<(), CliError> {
     let mut lock = Lock::prepare_with_grace(&session.client, name, args.ttl, args.grace()).await?;
     let has_signal = Cell::new(false);
     // One listener covers the wait and the command, so that no signal is lost.
@@ -176,7 +150,7 @@ async fn compete(session: &Session, prefix: &[u8], typed: &[u8], value: Option<&
     let result = hold(session, &mut lock, name, value, args, stop).await;
     // The release can be interrupted, because the lease expires anyway.
     tokio::select! {
-        _ = futures_util::future::join(lock.release(), note) => {}
+        _ = lock.release() => {}
         _ = interrupted() => {}
         () = sleep(EXIT_WITHIN), if has_signal.get() => {}
     }
@@ -326,11 +300,7 @@ fn announce(format: Format, lock: &Lock) -> Result<(), CliError> {
 /// Joins the queue and waits for all predecessors. The first attempt always completes, even if `wait` is zero.
 async fn acquire(session: &Session, lock: &mut Lock, name: &[u8], value: Option<&[u8]>, args: &HoldArgs) -> Result<(), CliError> {
     let deadline = args.wait.map(|wait| Instant::now() + wait);
-    if let Err(error) = join(lock, value).await {
-        let is_denied = error.code() == Some("permission_denied");
-        let advice = if is_denied { prefix_advice(lock.key()) } else { String::new() };
-        return Err(CliError::from(error).map_message(|message| message + &advice));
-    }
+    join(lock, value).await?;
     loop {
         let result = wait_in_queue(session, lock, value, deadline).await;
         // A removal by an administrator is final. It is noticed at the next renewal, after a third of the TTL.

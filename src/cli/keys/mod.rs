@@ -9,7 +9,6 @@ pub(super) mod lease;
 pub(super) mod list;
 pub(super) mod lock;
 mod missing;
-mod namesake;
 pub(super) mod txn;
 pub(super) mod undo;
 pub(super) mod watch;

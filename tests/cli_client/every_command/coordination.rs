@@ -45,12 +45,12 @@ pub(super) const CASES: &[Case] = &[
         "lock",
         |stage| {
             let key = stage.ok(&["lock", "l", "--", "sh", "-c", "echo $METCD_LOCK_KEY"]);
-            assert!(key.starts_with("lock/l/"), "{key}");
+            assert!(key.starts_with("l/"), "{key}");
         },
         |stage| {
             let mut holder = stage.server().command();
             let _holder = Running(holder.args(["lock", "held"]).stdout(Stdio::null()).spawn().unwrap());
-            until("the lock is held", || stage.ok(&["ls", "lock/held/", "--count"]) == "1\n");
+            until("the lock is held", || stage.ok(&["ls", "held/", "--count"]) == "1\n");
             stage.fails(3, &["lock", "held", "--wait", "300ms", "--", "true"], "held by process");
         },
     ),
@@ -58,7 +58,7 @@ pub(super) const CASES: &[Case] = &[
         "elect",
         |stage| {
             let key = stage.ok(&["elect", "e", "one", "--", "sh", "-c", "echo $METCD_LOCK_KEY"]);
-            assert!(key.starts_with("elect/e/"), "{key}");
+            assert!(key.starts_with("e/"), "{key}");
         },
         |stage| stage.fails(3, &["elect", "e"], "no leader"),
     ),

@@ -1,7 +1,6 @@
-//! A command that gets a prefix in place of a key names `--prefix`, if that would find something. A lock names its namesake.
+//! A command that gets a prefix in place of a key names `--prefix`, if that would find something.
 
-use super::{enable_auth, port_of, prepare};
-use crate::program::request;
+use super::{enable_auth, prepare};
 use crate::support::{Server, run, until};
 
 /// A hint has a short time limit, so a busy machine can need several attempts.
@@ -82,55 +81,4 @@ fn a_revocation_of_a_key_names_the_permission_for_the_prefix() {
     let revoke = |key| run(server.command().env("METCD_TOKEN", &root).args(["role", "revoke", "app", key]), b"").stderr;
     assert!(revoke("app/").contains("--prefix app/"), "{}", revoke("app/"));
     assert!(!revoke("other/").contains("--prefix"), "{}", revoke("other/"));
-}
-
-#[test]
-fn a_lock_or_election_notes_its_namesake_without_a_further_permission() {
-    let server = Server::start();
-    let hold = |path: &str| {
-        assert!(
-            request(port_of(&server), &format!("POST {path}?ttl=1h"), "a")
-                .unwrap()
-                .contains("200 OK")
-        )
-    };
-    let notes = |line: &str, note: &str| {
-        until(&format!("{line} notes {note}"), || {
-            let done = server.metcd(&Vec::from_iter(line.split(' ')));
-            assert_eq!(done.code, 0, "{}", done.stderr);
-            done.stderr.contains(note)
-        });
-    };
-    hold("/v1/locks/job/nested");
-    prepare(&server, &["put job/data 1 --ttl=1h"]);
-    server.ok(&["lock", "job", "--", "true"]);
-
-    hold("/v1/locks/job");
-    notes(
-        "lock job -- true",
-        "separate lock job: to compete with that client, add --prefix ''",
-    );
-    notes("elect job me -- true", "separate election job:");
-    server.fails(3, &["lock", "job", "--prefix", "", "--wait=0s", "--", "true"]);
-    server.ok(&["lock", "job", "--prefix=other/", "--", "true"]);
-    hold("/v1/locks/lock/cron");
-    notes(
-        "lock cron --prefix= -- true",
-        "separate lock lock/cron: to compete with that client, omit --prefix",
-    );
-    let error = server.metcd(&["lock", "cron", "--wait=3s", "--", "true"]);
-    assert!(error.code == 3 && error.stderr.contains("--wait limits"), "{}", error.stderr);
-
-    prepare(
-        &server,
-        &[
-            "role add jobs",
-            "role grant jobs readwrite --prefix lock/",
-            "user add bob --role jobs",
-        ],
-    );
-    let root = enable_auth(&server).root;
-    let bob = run(server.command().env("METCD_TOKEN", &root).args(["token", "new", "bob"]), b"").text();
-    let done = run(server.command().env("METCD_TOKEN", &bob).args(["lock", "job", "--", "true"]), b"");
-    assert_eq!((done.code, done.stderr.as_str()), (0, ""));
 }

@@ -186,7 +186,7 @@ impl Contender {
         let mut urls = self.urls.to_vec();
         urls.rotate_left(self.seed.below(self.urls.len() as u64) as usize);
         let mut command = program(binary());
-        command.args(["lock", "chaos", "--timeout", "20s", "--ttl", &format!("{}s", TTL.as_secs())]);
+        command.args(["lock", NAME, "--timeout", "20s", "--ttl", &format!("{}s", TTL.as_secs())]);
         command.args(["--endpoints", &urls.join(",")]);
         command.envs(self.credentials.iter().flat_map(Credentials::environment));
         let mut process = Running(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());

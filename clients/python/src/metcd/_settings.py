@@ -1,12 +1,13 @@
 """The arguments of a client, with the environment variables of the command line as defaults."""
 
+import codecs
 import ipaddress
 import os
 import ssl
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import TypeAlias
 
@@ -57,6 +58,8 @@ def read_settings(
     if not addresses:
         raise ValueError("endpoints is empty: pass the client URL of each member")
     urls = dict.fromkeys(_url(address, has_tls=tls is not None, has_token=bool(token)) for address in addresses)
+    if tls is None and any(url.startswith("https://") for url in urls):
+        tls = _system_trust()
     return Settings(tuple(urls), token or None, tls, timeout)
 
 
@@ -69,13 +72,32 @@ def _token_of_environment() -> str | TokenFunction:
     return partial(Path(file).absolute().read_text, encoding="utf-8-sig")
 
 
+def _read_pem(file: File) -> str:
+    """Removes byte-order marks and indentation, as the command line does. The result is never empty, which would trust the system."""
+    data = Path(os.path.expanduser(file)).read_bytes()
+    text = data.decode("utf-16", "ignore") if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else data.decode("latin-1")
+    return "\n".join(line.strip() for line in text.encode("ascii", "ignore").decode().splitlines()) + "\n"
+
+
+def _trust(certificates: str | None) -> ssl.SSLContext:
+    context = ssl.create_default_context(cadata=certificates)
+    # The defaults differ between Python releases. The command line accepts a CA without a key usage, and an intermediate CA.
+    context.verify_flags = context.verify_flags & ~ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
+    return context
+
+
+@cache
+def _system_trust() -> ssl.SSLContext:
+    return _trust(None)
+
+
 def _tls(cacert: File | None, cert: File | None, key: File | None) -> ssl.SSLContext | None:
     if key and not cert:
         raise ValueError("key needs cert, the client certificate")
     if not (cacert or cert):
         return None
     try:
-        context = ssl.create_default_context(cafile=os.path.expanduser(cacert) if cacert else None)
+        context = _trust(_read_pem(cacert) if cacert else None)
     except OSError as error:
         raise ValueError(f"cannot load the CA certificate {cacert}: {error}") from error
     if cert:

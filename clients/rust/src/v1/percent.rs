@@ -1,4 +1,4 @@
-//! Percent-encoding of bytes. Input is decoded exactly once and is not normalized. `+` does not mean a space.
+//! Percent-encoding of bytes. Input is decoded exactly once and is not normalized.
 
 /// Decodes `%XX` escapes. Returns `None` if an escape is invalid.
 #[inline]

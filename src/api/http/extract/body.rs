@@ -2,7 +2,7 @@
 
 use axum::extract::{FromRequest, FromRequestParts, Request};
 use bytes::Bytes;
-use http::header::{CONTENT_RANGE, CONTENT_TYPE, HeaderMap};
+use http::header::{CONTENT_ENCODING, CONTENT_RANGE, CONTENT_TYPE, HeaderMap, HeaderValue};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
@@ -28,6 +28,13 @@ impl FromRequest<HandlerState> for Value {
         if request.headers().contains_key(CONTENT_RANGE) {
             return Err(invalid("`Content-Range` is not supported: send the complete value"));
         }
+        // No reader would learn the coding.
+        let is_plain = |coding: &HeaderValue| coding.is_empty() || coding.as_bytes().eq_ignore_ascii_case(b"identity");
+        if !request.headers().get_all(CONTENT_ENCODING).iter().all(is_plain) {
+            return Err(invalid(
+                "`Content-Encoding` is not supported: send the plain value, or omit the header to store the encoded bytes",
+            ));
+        }
         let max_bytes = state.app.config.limits.max_value_bytes;
         Ok(Value(receive(&mut request, state, max_bytes, value_too_large).await?))
     }
@@ -39,8 +46,8 @@ pub(crate) struct Description(pub(crate) Option<Bytes>);
 impl FromRequest<HandlerState> for Description {
     type Rejection = ApiError;
 
-    async fn from_request(mut request: Request, HandlerState(state): &HandlerState) -> Result<Self, ApiError> {
-        let value = receive(&mut request, state, state.app.config.limits.max_value_bytes, value_too_large).await?;
+    async fn from_request(request: Request, state: &HandlerState) -> Result<Self, ApiError> {
+        let Value(value) = Value::from_request(request, state).await?;
         Ok(Description(if value.is_empty() { None } else { Some(value) }))
     }
 }

@@ -16,8 +16,9 @@ pub fn own_directory(given: &Path, is_as_etcd: bool) -> PathBuf {
         return given.to_owned();
     }
     let below = given.join(BELOW_MEMBER);
+    let is_emptied = given.join("member").is_dir() && !has("member/snap/db");
     // The error for an unreadable `member` must name that path.
-    match is_as_etcd || (has("member") && below.try_exists().unwrap_or(true)) {
+    match is_as_etcd || is_emptied || (has("member") && below.try_exists().unwrap_or(true)) {
         true => below,
         false => given.to_owned(),
     }

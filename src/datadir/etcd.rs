@@ -27,7 +27,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::identity::{hex_always, read_toml, write_toml};
+use super::identity::{BOOT_NAME, IDENTITY_NAME, hex_always, read_toml, write_toml};
 pub use super::marker::Marker;
 use super::marker::{self, DATABASE};
 use super::replace::remove_tree;
@@ -89,6 +89,11 @@ pub fn is_owned_by_etcd(data_dir: &Path) -> bool {
     is_from_etcd || has_other_files_of_etcd(&member)
 }
 
+/// Whether `member` has a database, a log or a snapshot of etcd.
+pub(crate) fn has_files_of_etcd(member: &Path) -> bool {
+    has_database_of_etcd(member) || has_other_files_of_etcd(member)
+}
+
 /// Creates a missing database as an empty file, which has the same meaning for etcd. The directory then stays with etcd although metcd
 /// adds its own files.
 pub(crate) fn create_missing_database(member: &Path) -> io::Result<()> {
@@ -118,7 +123,8 @@ pub(super) fn is_reverted(data_dir: &Path) -> bool {
 /// Rejects a marker without its data, for example a copy of `member` from a release before 0.9.0. The member must not start empty.
 pub(crate) fn check_marker(data_dir: &Path) -> Result<(), DataDirError> {
     let member = member(data_dir);
-    match marker::exists(&member) && data_dir.try_exists().is_ok_and(|exists| !exists) {
+    let lacks = |name| data_dir.join(name).try_exists().is_ok_and(|exists| !exists);
+    match marker::exists(&member) && lacks(IDENTITY_NAME) && lacks(BOOT_NAME) {
         true => Err(DataDirError::MarkerWithoutData(member.display().to_string())),
         false => Ok(()),
     }

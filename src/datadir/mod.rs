@@ -196,7 +196,8 @@ impl DataDir {
         let path = &config.node.data_dir;
         let io_error = |source| DataDirError::io(path, source);
         relocate::reject_split(path)?;
-        let is_etcds = etcd::is_reverted(path) || (!Self::is_bound(path) && (etcd::is_owned_by_etcd(path) || etcd::is_converting(path)));
+        let has_files_of_etcd = etcd::has_files_of_etcd(&etcd::member(path)) || etcd::is_converting(path);
+        let is_etcds = etcd::is_reverted(path) || (!Self::is_bound(path) && has_files_of_etcd);
         if is_etcds && config.as_etcd.is_none() {
             return Err(DataDirError::OfEtcd(given_directory(path).display().to_string()));
         }

@@ -15,7 +15,7 @@ use super::etcd::{self, CONVERTING_NAME, Marker, REVERTING_NAME};
 use super::identity::{BOOT_NAME, IDENTITY_NAME};
 use super::replace::{is_mounted, names_in, remove_tree};
 use super::unbound::remove_durably;
-use super::{DataDir, DataDirError, Identity, LOCK_NAME, copies, marker, names, reserve};
+use super::{DataDir, DataDirError, Identity, LOCK_NAME, SNAPSHOTS_NAME, copies, marker, names, reserve};
 use crate::config::{BELOW_MEMBER, given_directory, own_directory};
 use crate::storage::disk::{self, Exchanger};
 
@@ -69,12 +69,18 @@ fn relocate(given: &Path) -> Result<Vec<String>, DataDirError> {
         path: given.display().to_string(),
         source,
     };
-    match reject_split(given) {
-        Ok(()) | Err(DataDirError::PartlyMoved(_)) => {}
-        Err(error) => return Err(error),
-    }
     let below = given.join(BELOW_MEMBER);
-    let mut data_dir = DataDir::lock_offline(given)?;
+    // After alternating starts of two releases, both places can have a member that has never had a cluster.
+    let is_unused = |path: &Path| !DataDir::is_bound(path) && !etcd::is_converting(path);
+    let mut data_dir = match reject_split(given) {
+        Ok(()) | Err(DataDirError::PartlyMoved(_)) => DataDir::lock_offline(given)?,
+        Err(_) if is_unused(&below) => {
+            let locks = (DataDir::lock_offline(given)?, super::lock(&below)?);
+            disk::move_durably(&below, &given.join(copies::next_name(given).map_err(io_error)?)).map_err(io_error)?;
+            locks.0
+        }
+        Err(error) => return Err(error),
+    };
     let owner = given.join(IDENTITY_NAME).metadata().map_err(io_error)?;
     let give_member = || etcd::member(given).canonicalize().and_then(|member| disk::give_to(&owner, &member));
     if would_begin(given) {
@@ -98,8 +104,9 @@ fn relocate(given: &Path) -> Result<Vec<String>, DataDirError> {
 
 /// Fails before the first change if `member` leads to a file system that is missing or too small.
 fn check_destination(given: &Path) -> io::Result<()> {
-    let member = etcd::member(given);
-    if member.symlink_metadata().is_err() || member.metadata()?.dev() == given.metadata()?.dev() {
+    let below = given.join(BELOW_MEMBER);
+    let existing = below.ancestors().find(|path| path.symlink_metadata().is_ok()).unwrap_or(given);
+    if existing.metadata()?.dev() == given.metadata()?.dev() {
         return Ok(());
     }
     let mut needed = reserve::BYTES;
@@ -108,7 +115,7 @@ fn check_destination(given: &Path) -> io::Result<()> {
             needed += disk::used_bytes(&path);
         }
     }
-    let free = disk::free_bytes(&member)?;
+    let free = disk::free_bytes(existing)?;
     if free >= needed {
         return Ok(());
     }
@@ -257,6 +264,10 @@ fn move_entries(given: &Path, below: &Path) -> io::Result<Vec<String>> {
             to.display(),
             target.display()
         ));
+    }
+    let snapshots = names::locate(below, SNAPSHOTS_NAME);
+    if snapshots.is_dir() {
+        crate::snapshot::files::rename_for_member(&snapshots)?;
     }
     remove_durably(given, LOCK_NAME)?;
     disk::move_durably(&given.join(IDENTITY_NAME), &below.join(IDENTITY_NAME))?;

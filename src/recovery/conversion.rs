@@ -34,6 +34,15 @@ pub(super) fn open_files(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Opti
         return Ok(None);
     };
     let (database, has_log) = (member.join("snap/db"), has_log_of_etcd(&member, wal_dir));
+    // The log can be from before a conversion, after which the operator has emptied `member`.
+    if has_log && !etcd::has_files_of_etcd(&member) && etcd::marker_before_revert(data_dir).is_none() {
+        return Err(RecoveryError::Refused(format!(
+            "{} is empty, but --wal-dir has a log of etcd, which can be outdated. For an empty member, empty that directory too. To \
+             rebuild the keys from the log, create {} as an empty file",
+            member.display(),
+            database.display()
+        )));
+    }
     let open = || {
         if !has_log && (!database.exists() || Import::read(EtcdFile::open(&database)?, &member)?.summary.revision <= 1) {
             return Ok(None);

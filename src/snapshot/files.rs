@@ -4,18 +4,38 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use crate::storage::disk::{parent_of, remove_gradually, sync_dir, write_atomically};
+use crate::config::BELOW_MEMBER;
+use crate::storage::disk::{move_durably, parent_of, remove_gradually, sync_dir, write_atomically};
 
 const SUFFIX: &str = "snap";
+/// The suffix below etcd's `member`, where cleanup jobs delete `*.snap`. etcd does not need these files, but a store in memory does.
+const SUFFIX_IN_MEMBER: &str = "state";
 const INSTALLED: &str = "installed";
 
 /// Returns the path of the snapshot at an applied index.
 pub fn path_of(dir: &Path, index: u64) -> PathBuf {
-    dir.join(format!("{index:020}.{SUFFIX}"))
+    let path = dir.join(format!("{index:020}.{SUFFIX}"));
+    let other = path.with_extension(SUFFIX_IN_MEMBER);
+    let is_in_member = dir.ancestors().any(|ancestor| ancestor.ends_with(BELOW_MEMBER));
+    if other.exists() || (is_in_member && !path.exists()) {
+        other
+    } else {
+        path
+    }
+}
+
+/// Gives the snapshots of a directory the suffix that they need below `member`.
+pub(crate) fn rename_for_member(dir: &Path) -> io::Result<()> {
+    for path in list(dir)? {
+        if index_of(&path).is_some() && path.extension() == Some(SUFFIX.as_ref()) {
+            move_durably(&path, &path.with_extension(SUFFIX_IN_MEMBER))?;
+        }
+    }
+    Ok(())
 }
 
 fn index_of(path: &Path) -> Option<u64> {
-    if path.extension()? != SUFFIX {
+    if ![SUFFIX, SUFFIX_IN_MEMBER].contains(&path.extension()?.to_str()?) {
         return None;
     }
     path.file_stem()?.to_str()?.parse().ok()
@@ -73,7 +93,8 @@ pub fn remove_older(dir: &Path, index: u64) -> io::Result<()> {
 /// Removes partial files left by a crash.
 pub fn remove_incomplete(dir: &Path) -> io::Result<()> {
     for path in list(dir)? {
-        let is_record = path.extension() == Some(INSTALLED.as_ref()) && path.with_extension(SUFFIX).try_exists()?;
+        let has = |suffix| path.with_extension(suffix).try_exists();
+        let is_record = path.extension() == Some(INSTALLED.as_ref()) && (has(SUFFIX)? || has(SUFFIX_IN_MEMBER)?);
         if index_of(&path).is_none() && !is_record && path.is_file() {
             fs::remove_file(&path)?;
         }

@@ -277,9 +277,11 @@ async fn rolling_upgrade_and_rollback_fail_no_request() {
 
 /// Runs the commands of the changelog that return the files of a stopped member to the top of its data directory.
 fn move_files_back(node: &Node) {
-    let (_, rest) = include_str!("../../CHANGELOG.md").split_once("cd /var/lib/etcd\n").unwrap();
-    let script = rest.split_once("```").unwrap().0;
-    let status = program("sh").args(["-ec", script]).current_dir(&node.data_dir).status();
+    let (_, rest) = include_str!("../../CHANGELOG.md")
+        .split_once("tests/cluster/upgrade.rs -->\n```sh")
+        .unwrap();
+    let script = rest.split_once("```").unwrap().0.replace("/var/lib/etcd", ".");
+    let status = program("sh").args(["-c", &script]).current_dir(&node.data_dir).status();
     assert!(status.unwrap().success(), "{script}");
 }
 
@@ -302,7 +304,7 @@ async fn members_with_etcds_flags_are_upgraded_and_rolled_back() {
         let names = std::fs::read_dir(&cluster.node(id).data_dir).unwrap();
         assert_eq!(Vec::from_iter(names.map(|entry| entry.unwrap().file_name())), ["member"]);
     }
-    for id in [1, 2] {
+    for (id, upgrades_again) in [(1, false), (2, true), (2, true)] {
         let node = cluster.node(id);
         node.terminate();
         assert!(node.ended(SOON).await.success());
@@ -317,8 +319,10 @@ async fn members_with_etcds_flags_are_upgraded_and_rolled_back() {
         node.start();
         cluster.ready(id).await;
         load.progress(100).await;
+        if upgrades_again {
+            change(&mut cluster, &load, id, &binary()).await;
+        }
     }
-    change(&mut cluster, &load, 2, &binary()).await;
     assert!(cluster.node(2).data_dir.join("snapshots/other").exists());
 
     let acknowledged = load.end().await;

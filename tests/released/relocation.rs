@@ -117,6 +117,7 @@ fn each_store_moves_below_member_and_other_files_stay() {
         let inode = member.dir.join("identity.toml").metadata().unwrap().ino();
         member.has_all_keys(name);
         assert_eq!(member.names(), remaining);
+        member.shell("find member -name '*.snap' -delete");
         assert_eq!(member.dir.join(BELOW).join("identity.toml").metadata().unwrap().ino(), inode);
         member.shell(&format!("cd {BELOW}; ls before-recovery-1/boot member.before-metcd-1 ../monday.db"));
         member.has_all_keys(name);
@@ -185,6 +186,21 @@ fn a_rejected_start_moves_nothing() {
     lock.lock().unwrap();
     member.fails(program(METCD).arg("etcd"), "is in use");
     assert_eq!(member.names(), format!("LOCK {before}"));
+}
+
+#[test]
+fn an_unused_member_below_gives_way() {
+    let mut member = Member::new();
+    let mut waiting = program(METCD);
+    let peer = |name: &str| format!("{name}=http://127.0.0.1:{}", ports::free_port());
+    let own = peer("default");
+    waiting.args(["etcd", "--initial-advertise-peer-urls", own.split_once('=').unwrap().1]);
+    let server = member.spawn(waiting.arg(format!("--initial-cluster={own},{}", peer("absent"))));
+    wait_for("the identity", || member.dir.join(BELOW).join("boot").exists().then_some(()));
+    drop(server);
+    member.extract(RELEASE, "etcd-flags-memory");
+    member.has_all_keys("etcd-flags-memory");
+    assert_eq!(member.names(), "member");
 }
 
 #[test]

@@ -22,6 +22,7 @@ fn whatever_happens_to_member_happens_to_the_data() {
     for (script, keys) in [
         ("rm member/snap/db", "new old"),
         ("rm -r member/wal", "new old"),
+        ("find member -name '*.snap' -delete", "new old"),
         ("rm -r member; test -z \"$(ls -A)\"", ""),
         ("rm -r member/*", ""),
         ("rm -r member/snap member/wal", ""),
@@ -39,6 +40,7 @@ fn whatever_happens_to_member_happens_to_the_data() {
     a.shell("mv member/snap ..").check(1, "only the placeholders");
     a.start(Metcd).exits("only the placeholders");
     assert_eq!(a.shell("mv ../snap member").start(Metcd).keys(), "new old");
+    a.shell("rm -r member/snap/metcd/*").start(Metcd).exits("only the placeholders");
     assert_eq!(a.shell("rm -r member/snap; rm -r member/*").start(Metcd).keys(), "");
 }
 
@@ -108,7 +110,9 @@ fn an_outdated_wal_directory_is_not_converted_after_a_wipe() {
     a.flags.push(format!("--wal-dir={}", root.path().join("wal").display()));
     a.start(Etcd).put("first");
     // Only the log has the keys.
-    assert_eq!(a.shell("rm -r member/snap").start(Metcd).keys(), "first");
+    a.shell("rm -r member/snap").start(Metcd).exits("can be outdated");
+    assert_eq!(a.shell("mkdir member/snap; touch member/snap/db").start(Metcd).keys(), "first");
+    a.shell("rm -r member/*").start(Metcd).exits("can be outdated");
     let absent = Member::new(root.path(), "absent");
     let both = list([&a, &absent]);
     a.shell("rm -r member").flags.push(both);
@@ -145,8 +149,10 @@ fn the_commands_of_metcd_find_the_files_below_member() {
     succeeds(metcd().args(["recover", "--force-new-cluster", "--data-dir"]).arg(&dir));
     assert_eq!(a.start(Metcd).keys(), "first second");
 
-    a.shell("rm -r member");
-    assert_eq!(restore().code, 0);
-    assert_eq!(a.start(Metcd).keys(), "first");
-    a.shell("test \"$(ls -A)\" = member");
+    for wipe in ["rm -r member", "rm -r member/*"] {
+        a.shell(wipe);
+        assert_eq!(restore().code, 0);
+        assert_eq!(a.start(Metcd).keys(), "first");
+        a.shell("test \"$(ls -A)\" = member; ! find member -name '*.snap' | grep .");
+    }
 }

@@ -4,7 +4,9 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::harness::{Cluster, SOON, Setup, eventually, nowhere};
-use crate::identity::{back_up, is_blocked, join, logs, metcd, restore, serves_with_a_warning, standalone, start_with, waits, wipe};
+use crate::identity::{
+    back_up, is_blocked, join, logs, metcd, recover, restore, serves_with_a_warning, standalone, start_with, waits, wipe,
+};
 use crate::membership::voters_are;
 use crate::program::{METCD, Running, program};
 
@@ -170,9 +172,65 @@ async fn new_cluster_with_keys_stops_until_the_operator_decides() {
     has_value(&cluster, 1, "new").await;
 }
 
+/// Starts a cluster in which two empty members can create a second cluster.
+async fn with_etcds_flags() -> Cluster {
+    let mut cluster = Cluster::prepare(Setup::of(3)).await;
+    for id in 1..=3 {
+        cluster.use_etcds_flags(id);
+        cluster.node(id).start();
+    }
+    cluster.all_ready().await;
+    cluster
+}
+
+#[tokio::test]
+async fn two_empty_members_wait_for_the_member_with_the_data() {
+    let mut cluster = Cluster::start(Setup::of(3)).await;
+    assert!(cluster.put(3, "k", "old").await.unwrap().is_success());
+    all_registered(&mut cluster).await;
+    // A graceful shutdown records the commit index.
+    cluster.node(3).terminate();
+    cluster.node(3).ended(SOON).await;
+    for id in [1, 2] {
+        wipe(&mut cluster, id);
+    }
+    for id in [1, 2] {
+        cluster.node(id).start();
+    }
+    for id in [1, 2] {
+        waits(&mut cluster, id, "Missing members: 3.").await;
+    }
+    cluster.node(3).start();
+    for id in [1, 2] {
+        assert_eq!(cluster.node(id).ended(SOON).await.code(), Some(1));
+        logs(&mut cluster, id, "run `metcd recover`").await;
+    }
+    recover(&mut cluster, 3);
+    start_with(&mut cluster, 3, &[]);
+    has_value(&cluster, 3, "old").await;
+}
+
+#[tokio::test]
+async fn new_cluster_waits_for_its_witness_and_a_restart_waits_for_nobody() {
+    let mut cluster = Cluster::prepare(Setup::of(3)).await;
+    cluster.node(3).add_args(&["--set", "node.witness=true"]);
+    for id in [1, 2] {
+        cluster.node(id).start();
+    }
+    waits(&mut cluster, 1, "Missing members: 3.").await;
+    cluster.node(3).start();
+    cluster.all_ready().await;
+    assert!(cluster.put(1, "k", "v").await.unwrap().is_success());
+    cluster.nodes.iter_mut().for_each(|node| node.kill());
+    for id in [1, 2] {
+        cluster.node(id).start();
+    }
+    has_value(&cluster, 2, "v").await;
+}
+
 #[tokio::test]
 async fn majority_of_empty_members_yields_to_the_member_with_the_data() {
-    let mut cluster = Cluster::start(Setup::of(3)).await;
+    let mut cluster = with_etcds_flags().await;
     all_registered(&mut cluster).await;
     let old = cluster_id(&cluster, 3).await;
     for id in [1, 2] {
@@ -206,7 +264,7 @@ async fn majority_of_empty_members_yields_to_the_member_with_the_data() {
 
 #[tokio::test]
 async fn survivor_without_a_quorum_does_not_stop_a_cluster_with_writes_and_keeps_its_data() {
-    let mut cluster = Cluster::start(Setup::of(3).set("etcd.drop_in=true")).await;
+    let mut cluster = with_etcds_flags().await;
     assert!(cluster.put(3, "k", "old").await.unwrap().is_success());
     all_registered(&mut cluster).await;
     // A graceful shutdown records the commit index.
@@ -317,8 +375,9 @@ async fn empty_initial_member_that_starts_first_waits_and_is_replaced() {
 }
 
 #[tokio::test]
-async fn two_of_three_initial_members_have_every_feature_and_the_third_follows() {
+async fn two_of_three_members_with_etcds_flags_have_every_feature_and_the_third_follows() {
     let mut cluster = Cluster::prepare(Setup::of(3)).await;
+    (1..=3).for_each(|id| cluster.use_etcds_flags(id));
     for id in [2, 3] {
         cluster.node(id).start();
     }
@@ -350,7 +409,9 @@ async fn unidentified_server_at_a_listed_address_prevents_the_creation() {
         )
         .await;
     }
-    cluster.node(1).kill();
+    wipe(&mut cluster, 1);
+    cluster.node(1).drop_args("--set");
+    start_with(&mut cluster, 1, &[1, 2, 3]);
     cluster.all_ready().await;
 }
 

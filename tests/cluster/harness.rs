@@ -539,6 +539,14 @@ impl Cluster {
         }
     }
 
+    /// Gives a member the flags of etcd, with which a majority of the initial members creates the cluster.
+    #[allow(dead_code, reason = "not every user of the harness needs it")]
+    pub fn use_etcds_flags(&mut self, id: u64) {
+        let members: Vec<String> = self.nodes.iter().map(|node| format!("n{}={}", node.id, node.peer_url)).collect();
+        let (wal, store) = (self.setup.wal, self.setup.store);
+        self.node(id).use_etcds_flags(&members.join(","), wal, store);
+    }
+
     pub fn node(&mut self, id: u64) -> &mut Node {
         self.nodes
             .iter_mut()

@@ -83,7 +83,7 @@ pub fn restore(cluster: &mut Cluster, id: u64, file: &Path, list: &[u64]) {
     metcd(&args);
 }
 
-fn recover(cluster: &mut Cluster, id: u64) {
+pub fn recover(cluster: &mut Cluster, id: u64) {
     let node = cluster.node(id);
     node.kill();
     metcd(&["recover", "--force-new-cluster", "--data-dir", node.data_dir.to_str().unwrap()]);
@@ -162,10 +162,16 @@ async fn single_member_with_a_longer_list_is_blocked_until_a_member_joins() {
     let mut cluster = Cluster::prepare(Setup::of(3)).await;
     standalone(&mut cluster, 1, "v").await;
     cluster.node(1).kill();
-    cluster.node(2).start();
-    cluster.node(3).start();
+    // Member 1 creates a second cluster with an empty directory, and then returns to its first one.
+    let (data_dir, aside) = (cluster.node(1).data_dir.clone(), cluster.dir().join("aside"));
+    std::fs::rename(&data_dir, &aside).unwrap();
+    for id in 1..=3 {
+        start_with(&mut cluster, id, &[1, 2, 3]);
+    }
     cluster.all_ready().await;
-    start_with(&mut cluster, 1, &[1, 2, 3]);
+    wipe(&mut cluster, 1);
+    std::fs::rename(&aside, &data_dir).unwrap();
+    cluster.node(1).start();
     is_blocked(&mut cluster, 1, "--join instead of --member").await;
     serves_with_a_warning(&mut cluster, 2).await;
     assert_eq!(cluster.get(1, "v1/snapshot").await.0, 200);
@@ -247,6 +253,8 @@ async fn typo_in_the_first_member_list_is_corrected_by_a_restart() {
     cluster.node(2).start();
     waits(&mut cluster, 1, "Member 2 has another ID, cluster.name or cluster.members").await;
     waits(&mut cluster, 2, "Member 1 has another ID, cluster.name or cluster.members").await;
+    cluster.node(3).start();
+    waits(&mut cluster, 2, "Missing members: 1.").await;
     start_with(&mut cluster, 1, &[1, 2, 3]);
     cluster.all_ready().await;
 }

@@ -131,7 +131,11 @@ async fn writes_continue_if_heartbeats_are_slower_than_the_election_timeout_of_a
         slow.iter().for_each(|setting| cluster.node(id).add_args(&["--set", setting]));
         cluster.node(id).start();
     }
+    cluster.node(3).start();
     cluster.all_ready().await;
+    // The leader must be one of the slow members.
+    cluster.node(3).kill();
+    cluster.leader_of(&[1, 2]).await;
     cluster.node(3).start();
     cluster.ready(3).await;
     for id in 1..=3 {

@@ -61,9 +61,8 @@ fn role(prefixes: &[&str]) -> Value {
 async fn auth_requests_need_the_feature_level_of_every_initial_member() {
     let mut cluster = Cluster::prepare(Setup::of(3)).await;
     cluster.node(3).add_args(&["--set", "cluster.feature_level=1"]);
-    cluster.node(1).start();
-    cluster.node(3).start();
-    cluster.ready(1).await;
+    cluster.nodes.iter_mut().for_each(|node| node.start());
+    cluster.all_ready().await;
     let late = json!({ "permissions": [] });
     eventually("the error not_ready", SOON, async || {
         let (status, rejection) = ask(&cluster, 1, "", "PUT /v1/auth/roles/late?timeout=1s", &late).await;
@@ -72,7 +71,6 @@ async fn auth_requests_need_the_feature_level_of_every_initial_member() {
         (rejection["code"] == "not_ready").then_some(())
     })
     .await;
-    cluster.node(2).start();
     cluster.node(3).kill();
     cluster.node(3).drop_args("--set");
     cluster.node(3).start();

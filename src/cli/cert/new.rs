@@ -328,7 +328,7 @@ fn configuration(member: &Member, data_dir: &str, new: &BTreeMap<u64, Member>, t
         let urls = new.values().map(|one| format!("\"{}\"", one.peer_url())).collect::<Vec<_>>();
         format!(
             "members = [\n{}]\n\
-             # Enable this line after the first start. A member with an empty data directory then never creates a second cluster.\n\
+             # Enable this line after the first start. No new cluster is then created, even if all members lose their data.\n\
              # join_peers = [{}]\n\n\
              [auth]\nroot_token_file = \"{ROOT_TOKEN}\"",
             members.collect::<String>(),

@@ -1,7 +1,8 @@
 //! PURE: the only decision that creates a cluster. Its inputs are the directory, the configuration and the responses of the peers.
 //!
 //! *Invariants*
-//! - A cluster is created only by a majority of its initial members, which have the same settings and the same content.
+//! - A cluster is created only by initial members that have the same settings and the same content. Empty members need all of them.
+//!   A majority is sufficient after a restore, and with etcd's command line.
 //! - An empty member creates no cluster while any known address has a cluster, a restored directory or an unidentified server.
 //! - A restored member creates no cluster while a cluster that lists its address can write.
 //! - A member never takes an ID that another data directory has used.
@@ -26,7 +27,7 @@ use crate::state::command::MemberRecord;
 
 /// Time for which a member listens before it creates a cluster. A running cluster retries a missing member every 500 ms.
 const LISTEN_FOR: Duration = Duration::from_millis(600);
-/// Time after which a majority creates the cluster without the other initial members.
+/// Time after which a majority creates the cluster without the other initial members, unless it [needs all](Own::needs_all).
 const WAIT_FOR_ALL: Duration = Duration::from_secs(2);
 /// Time for a peer that has shown signs of life to open its port, or to apply its log.
 const WAIT_FOR_START: Duration = Duration::from_secs(5);
@@ -159,6 +160,12 @@ pub fn has_member_table(remote: &Remote, cluster_id: u64) -> bool {
 impl Own<'_> {
     fn is_restored(&self) -> bool {
         self.directory.restored.is_some() || self.etcd.is_some()
+    }
+
+    /// Whether a majority of the initial members is not sufficient. The entry scripts for etcd rely on a majority, and a restore must
+    /// not wait for a lost machine.
+    fn needs_all(&self) -> bool {
+        !self.is_restored() && self.config.as_etcd.is_none()
     }
 
     /// Returns [`Report::forces`].
@@ -641,8 +648,10 @@ fn create(own: &Own<'_>, fingerprint: u64, survey: &Survey) -> Decision {
         }
     }
     let total = own.initial_members().len();
-    if 2 * (peers.len() + 1) <= total {
-        return wait(missing_majority(own, &peers, &others));
+    // An absent member can have the only data of an existing cluster, whose other members have lost their disks.
+    let needed = if own.needs_all() { total } else { total / 2 + 1 };
+    if peers.len() + 1 < needed {
+        return wait(missing_members(own, &peers, &others));
     }
     // An older release probes its peers, and creates the cluster without listening first.
     let is_opening = |peer: &Peer| peer.addressed.is_some() && matches!(peer.response, Response::Silent);
@@ -699,13 +708,14 @@ fn create(own: &Own<'_>, fingerprint: u64, survey: &Survey) -> Decision {
     }
 }
 
-fn missing_majority(own: &Own<'_>, peers: &BTreeMap<u64, &Report>, others: &BTreeMap<u64, &Report>) -> String {
+fn missing_members(own: &Own<'_>, peers: &BTreeMap<u64, &Report>, others: &BTreeMap<u64, &Report>) -> String {
     let ids = own.initial_members().iter().map(|member| member.id);
     let missing: Vec<String> = (ids.filter(|id| Some(*id) != own.id && !peers.contains_key(id)))
         .map(|id| id.to_string())
         .collect();
+    let needed = if own.needs_all() { "all" } else { "a majority" };
     let mut reason = format!(
-        "waiting for a majority of the initial members (--member), or for their existing cluster. Missing members: {}",
+        "waiting for {needed} of the initial members (--member), or for their existing cluster. Missing members: {}",
         missing.join(", ")
     );
     if let Some(id) = others.keys().next() {
@@ -716,6 +726,8 @@ fn missing_majority(own: &Own<'_>, peers: &BTreeMap<u64, &Report>, others: &BTre
     } else if own.is_restored() {
         reason += ". Start them. If they are running with other data, stop them, and restore all members from one backup with one \
                    --member list";
+    } else if own.needs_all() {
+        reason += ". Start them. If the cluster has never had data, you can also list fewer members";
     }
     reason
 }

@@ -250,6 +250,11 @@ fn check(own: &Own<'_>, setup: Setup, peers: [Kind; 2], stranger: Option<Kind>, 
         assert!(!has_cluster && !all().any(|kind| kind == Kind::OtherBackup), "{}", case());
         assert!(!matches!(stranger, Some(Kind::Silent | Kind::Foreign)), "{}", case());
         assert!(setup == Setup::Listed || !all().any(|kind| kind == Kind::OtherList), "{}", case());
+        assert!(
+            setup != Setup::Listed || peers == [Kind::Twin; 2],
+            "a member is missing: {}",
+            case()
+        );
         assert!(setup != Setup::FuturePeers || !peers.contains(&Kind::Silent), "{}", case());
     };
     match &decision {
@@ -408,6 +413,21 @@ fn starting_reports(survey: &mut Survey) -> impl Iterator<Item = &mut Report> {
         Response::Starting(report) => Some(report),
         _ => None,
     })
+}
+
+#[test]
+fn only_etcds_command_line_creates_an_empty_cluster_without_a_member() {
+    let (mut config, directory) = (config(Setup::Listed, false), Unbound::default());
+    let without_third = |config: &Config| {
+        let own = first_member(config, &directory);
+        decide(&own, &survey(&own, [Kind::Twin, Kind::Silent], None, 100 * WAIT_FOR_START))
+    };
+    let Decision::Wait(Wait { reason, votes: None, .. }) = without_third(&config) else {
+        panic!("the member votes")
+    };
+    assert!(reason.unwrap().contains("Missing members: 3."));
+    config.as_etcd = Some(crate::config::AsEtcd::default());
+    assert!(matches!(without_third(&config), Decision::Wait(Wait { votes: Some(_), .. })));
 }
 
 #[test]

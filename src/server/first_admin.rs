@@ -15,7 +15,7 @@ use crate::api::node::Node;
 use crate::config::AuthConfig;
 use crate::datadir::{ADMIN_TOKEN, origin};
 use crate::replication::raft_loop::Stages;
-use crate::state::auth::command::{AuthChange, AuthCommand, CallerId, CreateToken, PutUser};
+use crate::state::auth::command::{AuthChange, AuthCommand, CallerId, CreateToken, DeleteNamed, PutRole, PutUser};
 use crate::state::auth::needs::BuiltIn;
 use crate::state::auth::{hash_of, hash_of_first_token, local_token_text, new_secret};
 use crate::state::command::Body;
@@ -28,6 +28,9 @@ const RETRY: Duration = Duration::from_millis(100);
 const PROPOSE_WITHIN: Duration = Duration::from_secs(5);
 /// Delay of the warning, because initial members start at different times.
 const WARN_AFTER: Duration = Duration::from_secs(10);
+/// This role without permissions exists while [`enable_in_steps`] runs. It tells the peers, and this member after a crash, that the user
+/// `root` is not the remainder of an `auth disable`.
+const UNFINISHED: &str = "root_token_file";
 
 /// Replaces the local administrator token and returns its hash.
 pub fn write_local_token(data_dir: &Path) -> io::Result<[u8; 32]> {
@@ -57,7 +60,7 @@ pub fn read_root_token(config: &AuthConfig) -> Result<Option<[u8; 32]>, String> 
     hash_of_first_token(text.trim()).map(Some).map_err(|why| named(&why))
 }
 
-/// Enables authentication in a new or restored cluster. `awaits_auth` blocks requests until that succeeds or turns out not to apply.
+/// Enables authentication, unless the cluster has the user `root` and is not freshly restored. `awaits_auth` blocks requests until that succeeds or turns out not to apply.
 pub async fn bootstrap_auth(node: Node, hash: [u8; 32], is_restored: bool, awaits_auth: Arc<AtomicBool>) {
     let (begun, mut has_warned) = (Instant::now(), false);
     while !try_bootstrap(&node, hash, is_restored).await {
@@ -93,7 +96,7 @@ async fn try_bootstrap(node: &Node, hash: [u8; 32], is_restored: bool) -> bool {
         return false;
     }
     if is_restored {
-        return enable_after_restore(node, hash).await.is_some();
+        return enable_in_steps(node, hash).await.is_some();
     }
     let found = Body::Auth(AuthCommand {
         change: Some(AuthChange::Found(Bytes::copy_from_slice(&hash))),
@@ -104,11 +107,16 @@ async fn try_bootstrap(node: &Node, hash: [u8; 32], is_restored: bool) -> bool {
             tracing::info!("authentication is enabled: `root` authenticates with the token in auth.root_token_file");
             true
         }
+        // Another member was first, or the cluster has data.
         Ok(Err(CommandError::Auth(_))) => {
-            // Another member was first, or the cluster has data.
+            // The steps create the role before the user, and delete it after they have enabled authentication.
+            let is_administered = reader.user(BuiltIn::Root.name()).is_some() && reader.role(UNFINISHED).is_none();
+            if !is_administered {
+                return enable_in_steps(node, hash).await.is_some();
+            }
             if !reader.is_auth_enabled() {
                 tracing::warn!(
-                    "auth.root_token_file is ignored because this cluster has data: authentication is disabled until `metcd auth \
+                    "authentication is disabled, and auth.root_token_file does not enable it because the user root exists: run `metcd auth \
                      enable`"
                 );
             }
@@ -120,7 +128,7 @@ async fn try_bootstrap(node: &Node, hash: [u8; 32], is_restored: bool) -> bool {
 
 /// Enables authentication with ordinary commands, because [`AuthChange::Found`] requires an empty store. Returns `None` if the attempt must be
 /// repeated. All members may run this concurrently. The commands have no caller, so they fail once authentication is enabled.
-async fn enable_after_restore(node: &Node, hash: [u8; 32]) -> Option<()> {
+async fn enable_in_steps(node: &Node, hash: [u8; 32]) -> Option<()> {
     let root = BuiltIn::Root.name();
     let deadline = Instant::now() + PROPOSE_WITHIN;
     // The backup can contain the token of an earlier restore.
@@ -133,6 +141,11 @@ async fn enable_after_restore(node: &Node, hash: [u8; 32]) -> Option<()> {
     if node.reader().is_auth_enabled() {
         return Some(());
     }
+    let unfinished = PutRole {
+        name: UNFINISHED.to_owned(),
+        ..PutRole::default()
+    };
+    change(node, None, AuthChange::PutRole(unfinished)).await?;
     change(node, None, AuthChange::PutUser(PutUser::root())).await?;
     if tokens().is_empty() {
         let token = CreateToken {
@@ -149,11 +162,21 @@ async fn enable_after_restore(node: &Node, hash: [u8; 32]) -> Option<()> {
         // Fails if another member has deleted it.
         let _ = change(node, Some(CallerId::local()), AuthChange::DeleteToken(id)).await;
     }
+    // Without the role, a failed attempt would look like an `auth disable`.
+    if node.reader().is_auth_enabled() {
+        let (name, conditions) = (UNFINISHED.to_owned(), None);
+        let _ = change(
+            node,
+            Some(CallerId::local()),
+            AuthChange::DeleteRole(DeleteNamed { name, conditions }),
+        )
+        .await;
+    }
     enabled?;
     match tokens().first()? {
-        1 => tracing::info!("enabled authentication after the restore: `root` authenticates with the token in auth.root_token_file"),
+        1 => tracing::info!("authentication is enabled: `root` authenticates with the token in auth.root_token_file"),
         id => tracing::warn!(
-            "enabled authentication after the restore. The backup had used token ID 1, so the token in auth.root_token_file needs the prefix mct_{id}_ instead of mct_1_. `metcd --local token new root` creates another token"
+            "authentication is enabled. The token ID 1 was used before, so the token in auth.root_token_file needs the prefix mct_{id}_ instead of mct_1_. `metcd --local token new root` creates another token"
         ),
     }
     Some(())

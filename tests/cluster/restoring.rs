@@ -1,4 +1,4 @@
-//! Restores from pipes, into a configuration that requires authentication, and under clients that keep their IDs.
+//! Restores from pipes and under clients that keep their IDs, and `auth.root_token_file` in a cluster with keys.
 
 use std::process::Command;
 
@@ -56,16 +56,84 @@ async fn restore_with_root_token(cluster: &mut Cluster) -> String {
             .add_args(&["--set", &format!("auth.root_token_file={}", token_file.display())]);
         start_with(cluster, id, &ids);
     }
+    is_never_open(cluster).await;
+    secret
+}
+
+async fn is_never_open(cluster: &Cluster) {
     eventually("all members to require credentials", SOON, async || {
         let mut statuses = Vec::new();
-        for &id in &ids {
+        for id in cluster.ids() {
             statuses.push(cluster.get(id, "k?consistency=serializable").await.0);
         }
         assert!(!statuses.contains(&200), "{statuses:?}");
         statuses.iter().all(|status| *status == 401).then_some(())
     })
     .await;
-    secret
+}
+
+/// Restarts all members at once with a root token file. Returns the token.
+async fn restart_with_root_token(cluster: &mut Cluster) -> String {
+    let (token, file) = (format!("mct_1_{}", "5a".repeat(32)), cluster.dir().join("root.token"));
+    std::fs::write(&file, &token).unwrap();
+    cluster.nodes.iter_mut().for_each(|node| node.kill());
+    for node in &mut cluster.nodes {
+        node.add_env("METCD__AUTH__ROOT_TOKEN_FILE", &file);
+        node.start();
+    }
+    token
+}
+
+#[tokio::test]
+async fn root_token_file_protects_a_cluster_with_keys_until_auth_disable() {
+    let mut cluster = Cluster::start(Setup::of(3)).await;
+    assert!(cluster.put(1, "k", "v").await.unwrap().is_success());
+    metcd(&["user", "add", "alice", "--endpoints", &cluster.url(1), "--timeout", "60s"]);
+    let token = restart_with_root_token(&mut cluster).await;
+    is_never_open(&cluster).await;
+    let (http, url) = (cluster.http.clone(), cluster.url(1));
+    let get = async |path: &str| {
+        http.get(format!("{url}/{path}"))
+            .bearer_auth(&token)
+            .send()
+            .await
+            .ok()?
+            .text()
+            .await
+            .ok()
+    };
+    assert_eq!(get("k").await.unwrap(), "v");
+    eventually("one token and no further role", SOON, async || {
+        let listed = get("v1/auth/tokens").await? + &get("v1/auth/roles").await?;
+        (listed.matches("root_token_file").count() == 1).then_some(())
+    })
+    .await;
+
+    let disable = http.put(format!("{url}/v1/auth")).json(&serde_json::json!({"enabled": false}));
+    assert_eq!(disable.bearer_auth(&token).send().await.unwrap().status(), 200);
+    // A graceful shutdown records the commit index, so the start finds authentication disabled.
+    cluster.node(1).terminate();
+    cluster.node(1).ended(SOON).await;
+    restart_with_root_token(&mut cluster).await;
+    logs(&mut cluster, 1, "because the user root exists").await;
+    for id in 1..=3 {
+        eventually("anonymous access", SOON, async || {
+            (cluster.get(id, "k").await.0 == 200).then_some(())
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn root_token_file_is_applied_after_a_crash_between_its_steps() {
+    let mut cluster = Cluster::start(Setup::of(1)).await;
+    assert!(cluster.put(1, "k", "v").await.unwrap().is_success());
+    let url = cluster.url(1);
+    for step in [&["role", "add", "root_token_file"][..], &["user", "add", "root", "--role", "root"]] {
+        metcd(&[step, &["--endpoints", &url, "--timeout", "60s"]].concat());
+    }
+    restart_with_root_token(&mut cluster).await;
+    is_never_open(&cluster).await;
 }
 
 #[tokio::test]

@@ -165,23 +165,56 @@ fn unknown_and_bad_variables_and_flags_are_named() {
 }
 
 #[test]
-fn misspelled_variables_warn_but_kubernetes_variables_do_not() {
+fn other_misspelled_variables_warn_but_kubernetes_variables_do_not() {
     let env = [
         ("METCD_NODE__ID", "7"),
-        ("METCD_DATA_DIR", "/x"),
+        ("METCD_CLUSTER_SIZE", "3"),
         ("METCD_ENDPOINTS", "http://127.0.0.1:3379"),
+        ("METCD_URL", "http://127.0.0.1:3379"),
         ("METCD_PORT", "tcp://10.0.0.1:3379"),
+        ("METCD_BACKUP_PORT", "tcp://10.0.0.1:3379"),
         ("METCD_SERVICE_HOST", "10.0.0.1"),
     ];
     let loaded = load("", &env, &[]).expect("load");
     assert_eq!(
         loaded.warnings,
         [
-            "METCD_DATA_DIR is ignored: did you mean METCD__NODE__DATA_DIR?",
+            "METCD_CLUSTER_SIZE is ignored: did you mean METCD__CLUSTER__NAME?",
             "METCD_NODE__ID is ignored: did you mean METCD__NODE__ID?"
         ]
     );
     assert_eq!(loaded.config, Config::default());
+}
+
+#[test]
+fn misspelled_variable_for_data_or_access_is_an_error_unless_its_value_is_in_effect() {
+    let here = std::env::current_dir().unwrap();
+    let absolute = format!("node.data_dir={}/volume", here.display());
+    let members = ["node.id=1", "cluster.members=1=http://127.0.0.1:3380,2=http://b:1"];
+    let peer_tls = ["tls.peer.cert=c", "tls.peer.key=k", "tls.peer.ca=a"];
+    for (name, value, sets) in [
+        ("METCD_DATA_DIR", "/x/", &["node.data_dir=/x"][..]),
+        ("METCD_DATADIR", "./volume", &[&absolute]),
+        ("METCD_NODE__DATA_DIR", "/x", &["node.data_dir=/x"]),
+        ("METCD_AUTH_ROOT_TOKEN_FILE", "/t", &["auth.root_token_file=/t"]),
+        ("METCD_JOIN", "http://a:1/ http://b:1", &["cluster.join=http://b:1,http://a:1"]),
+        ("METCD_CLUSTER_MEMBERS", "2=http://b:1,1=http://127.0.0.1:3380", &members),
+        ("METCD_INITIAL_CLUSTER", "a=http://127.0.0.1:3380,b=http://b:1", &members),
+        ("METCD_CLUSTER_NAME", "prod", &["cluster.name=prod"]),
+        ("METCD_REPLACE_LOST_MEMBERS", "yes", &["cluster.replace_lost_members=true"]),
+        ("METCD_TLS_PEER_SECRET_FILE", "s", &["tls.peer.secret_file=s"]),
+        ("METCD_CERT", "c", &peer_tls),
+        ("METCD_KEY_FILE", "k", &peer_tls),
+        ("METCD_BACKUP_URI", "s3://b/p", &["backup.url=s3://b/p"]),
+        ("METCD_BACKUP_MAX_LAG", "60s", &["backup.max_lag=1m"]),
+    ] {
+        let error = refusal("", &[(name, value)], &[]);
+        assert!(error.starts_with(name) && error.contains("rename it to METCD__"), "{error}");
+        load("", &[(name, value)], sets).expect(name);
+        load("", &[(name, "")], &[]).expect(name);
+        load("", &[(name, "http://other:1")], sets).expect_err(name);
+    }
+    load("", &[("METCD_TLS_CLIENT_CERT", "c")], &peer_tls).expect_err("another section");
 }
 
 /// Encodes text as UTF-16 with a byte-order mark, as some Windows editors do.

@@ -8,6 +8,7 @@ import json
 import shutil
 import time
 from collections.abc import Callable
+from pathlib import Path
 
 import oracles
 from machines import Machine
@@ -105,12 +106,18 @@ class Manual(Operator):
             late = self.choose(self.data_members())
             for machine in self.cluster:
                 machine.program = self.options.program
-        # The previous release needs all initial members.
+        # With the previous release, all initial members start together.
         elif len(order) > 1 and not any(map(self.is_old, order)) and self.random.random() < 0.5:
             late = order[-1]
         early = [machine for machine in order if machine is not late]
         for machine in early:
             self.start(machine)
+        # Only the flags of etcd let a majority create the cluster.
+        if late and self.plan.style != "etcd":
+            for machine in early:
+                self.wait(f"{machine} to name the missing member", lambda: "Missing members" in machine.request("GET", "/readyz").text)  # noqa: B023
+            self.start_or_forget(late)
+            early, late = order, None
         self.wait_until_ready(*early)
         if late:
             self.check_lock(next(machine for machine in early if not machine.is_witness))
@@ -467,7 +474,7 @@ class Manual(Operator):
             moment = Moment(revision, self.ledger.revision - 1)
         self.wait_for_writes(self.data_members()[0])
         self.wait_for_backup()
-        self.restore(["backup", "restore", self.site.settings["backup.url"], *flags], moment)
+        self.restore(["backup", "restore", self.backup_source(), *flags], moment)
 
     def restore(self, command: list[object], moment: Moment) -> None:
         self.wait_for_writes(self.data_members()[0])
@@ -504,7 +511,7 @@ class Manual(Operator):
         self.replace_lost_tokens()
         if is_wrong and self.watch(victim) is not Outcome.READY:
             self.rejoin(victim)
-        self.correct_backup_url()
+        self.check_continued_backup()
 
     def replace_lost_tokens(self) -> None:
         if self.site.are_tokens_lost:
@@ -528,12 +535,16 @@ class Manual(Operator):
             self.watch(self.data_members()[0])
         self.stop(*self.cluster)
 
-    def correct_backup_url(self) -> None:
+    def backup_source(self) -> str:
+        """Returns the URL of the backup of the current cluster."""
+        top = self.site.settings["backup.url"]
+        own = f"{top}/{self.wait('the status', self.data_members()[0].status)['cluster_id']}"
+        return own if Path(own).exists() else top
+
+    def check_continued_backup(self) -> None:
         if self.mistake == "with-the-old-backup-url":
             self.mistake = ""
-            self.wait("an error of the backup", lambda: any(machine.backup().get("error") for machine in self.data_members()))
-            self.use_new_backup_url()
-            self.restart_in_turn(list(self.cluster))
+            self.wait_for_backup()
 
     def restore_prefix(self) -> None:
         self.wait_for_backup()
@@ -546,7 +557,7 @@ class Manual(Operator):
         self.call("DELETE", "/v1/kv?prefix=app/b")
         self.wait_for_writes(self.data_members()[0], count=2)
         self.wait_for_backup()
-        source = [self.site.settings["backup.url"], "--key-file", self.site.settings["backup.key_file"], "--revision", revision]
+        source = [self.backup_source(), "--key-file", self.site.settings["backup.key_file"], "--revision", revision]
         for _ in range(2 if self.mistake else 1):
             self.repeat("backup", "restore", *source, "--prefix", "app/", "--into", self.data_members()[0].client_url)
         found = {item["key"]: item["value"] for item in json.loads(self.call("GET", "/v1/kv?prefix=app/"))["kvs"]}
@@ -587,7 +598,7 @@ class Manual(Operator):
         chosen.id, chosen.members, chosen.join = statuses[chosen]["id"], {}, []
         self.start(chosen)
         self.wait_for_writes(chosen)
-        self.correct_backup_url()
+        self.check_continued_backup()
         if self.mistake == "start-before-the-erasure":
             self.start(returned := self.choose(former), may_exit=True)
             self.watch(returned)

@@ -134,9 +134,7 @@ class NodeOperator(Operator):
         for item in [volume, claim]:
             self.control.kubectl("create", "-f", "-", text=json.dumps({"apiVersion": "v1", **item}))
         (directory / "first").mkdir()
-        (directory / "second").mkdir()
-        for prefix in directory.iterdir():
-            os.chown(prefix, MEMBER_USER, MEMBER_USER)
+        os.chown(directory / "first", MEMBER_USER, MEMBER_USER)
 
     def wait_for_backup(self, url: str) -> None:
         """Waits until the backup has all writes, and verifies it. The writer must be stopped."""
@@ -160,6 +158,6 @@ class NodeOperator(Operator):
         self.execute(self.hold(pods[0]), "rm -rf /data/metcd; metcd backup restore /backup/first --config /etc/metcd/metcd.toml; rm /data/hold")
         self.wait("the restored cluster", self.is_healed)
         self.verify(everything=True)
-        self.change("backup.url=/backup/second")
-        self.wait_for_backup("/backup/second")
+        # The restored cluster has the newest backup in the unchanged destination.
+        self.wait_for_backup("/backup/first")
         self.resume()

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::path::Path as ObjectPath;
+use object_store::prefix::PrefixStore;
 use object_store::{ObjectStore, ObjectStoreExt as _, PutMode};
 use parking_lot::Mutex;
 
@@ -46,6 +47,8 @@ pub struct Destination {
     bucket: Option<Arc<dyn ObjectStore>>,
     /// See [`connect::single_deleter`].
     single_deleter: Option<Arc<dyn ObjectStore>>,
+    /// The configured directory, if this is the directory of a cluster inside of it.
+    parent: Option<PathBuf>,
     keys: Keys,
     throttle: Throttle,
     /// Number of uploads that have timed out, less those that were fast.
@@ -83,6 +86,7 @@ impl Destination {
             url: url.clone(),
             bucket,
             single_deleter,
+            parent: None,
             keys: key_file.map(Keys::read).transpose()?.unwrap_or_default(),
             throttle: Throttle::new(max_bandwidth),
             slowness: AtomicU32::new(0),
@@ -91,6 +95,28 @@ impl Destination {
             failing_since: Mutex::default(),
             tips: Tips::default(),
         })
+    }
+
+    /// Returns the directory of a cluster as a destination of its own.
+    pub(super) fn below(&self, cluster_id: u64) -> Destination {
+        let name = names::cluster_directory(cluster_id);
+        let below = |store: &Arc<dyn ObjectStore>| Arc::new(PrefixStore::new(store.clone(), name.as_str())) as Arc<dyn ObjectStore>;
+        Destination {
+            url: self.url.join(&name),
+            bucket: self.bucket.as_ref().map(below),
+            single_deleter: self.single_deleter.as_ref().map(below),
+            parent: match &self.url.location {
+                BackupLocation::Directory(root) => Some(root.clone()),
+                BackupLocation::Bucket(_) => None,
+            },
+            keys: self.keys.clone(),
+            throttle: Throttle::new(self.throttle.bytes_per_second),
+            slowness: AtomicU32::new(0),
+            announce_wait: self.announce_wait,
+            has_responded: AtomicBool::new(self.has_responded.load(Ordering::Relaxed)),
+            failing_since: Mutex::default(),
+            tips: Tips::default(),
+        }
     }
 
     /// Repeats requests during an outage of up to a minute, for a command that would otherwise start again. `announce` gets the first error.
@@ -127,7 +153,14 @@ impl Destination {
         let BackupLocation::Directory(root) = self.url.location.clone() else {
             return Err(std::io::Error::other("the destination is not a directory").into());
         };
-        let work = tokio::task::spawn_blocking(move || directory::ensure_exists(&root).and_then(|()| work(&root)));
+        let parent = self.parent.clone();
+        let work = tokio::task::spawn_blocking(move || {
+            match parent {
+                Some(parent) => directory::create_below(&parent, &root)?,
+                None => directory::ensure_exists(&root)?,
+            }
+            work(&root)
+        });
         Ok(within(DIRECTORY_TIMEOUT, work).await?.map_err(std::io::Error::other)??)
     }
 
@@ -190,6 +223,21 @@ impl Destination {
         })?;
         listed.retain(|object| after.is_none_or(|after| *object.name > *after));
         Ok(listed)
+    }
+
+    /// Returns the IDs of the clusters that have a directory here.
+    pub(super) fn cluster_directories(&self) -> Result<BTreeSet<u64>, BackupError> {
+        let entries = self.request("list", "the clusters", async || {
+            let Some(bucket) = &self.bucket else {
+                return self.in_directory(directory::entries).await;
+            };
+            let listed = while_progressing(IDLE_TIMEOUT, bucket.list_with_delimiter(None)).await??;
+            // A store that ignores the delimiter returns all objects.
+            let objects = listed.objects.into_iter().map(|object| object.location);
+            let paths = listed.common_prefixes.into_iter().chain(objects);
+            Ok(paths.filter_map(|path| Some(path.parts().next()?.as_ref().to_owned())).collect())
+        })?;
+        Ok(entries.iter().filter_map(|name| names::parse_cluster_directory(name)).collect())
     }
 
     fn page_timeout(&self, directory: &str, after: Option<&str>) -> Duration {

@@ -58,6 +58,18 @@ pub(super) fn list(root: &Path, directory: &str) -> io::Result<Vec<Listed>> {
     Ok(listed)
 }
 
+/// Returns the names of the entries of the root.
+pub(super) fn entries(root: &Path) -> io::Result<Vec<String>> {
+    let names = fs::read_dir(root)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+    names.collect()
+}
+
+/// Creates the directory of a cluster inside of an existing root.
+pub(super) fn create_below(root: &Path, directory: &Path) -> io::Result<()> {
+    ensure_exists(root)?;
+    create_dir_durably(directory)
+}
+
 /// Removes the directory of a full backup whose parts were deleted, with the temporary file that a crash during an upload leaves.
 pub(super) fn remove_if_unused(root: &Path, directory: &str) -> io::Result<()> {
     if list(root, directory)?.is_empty() {

@@ -27,9 +27,10 @@ pub(super) const MAX_OBJECT_BYTES: usize = 256 << 20;
 const MAX_RATIO: usize = 255;
 
 /// The keys of `backup.key_file`. The first key encrypts, and all keys decrypt. Without keys, objects are plaintext.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Keys(Vec<Key>);
 
+#[derive(Clone)]
 struct Key {
     id: [u8; 8],
     secret: [u8; 32],

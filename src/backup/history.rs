@@ -92,7 +92,7 @@ pub(super) fn tip(destination: &Destination, object: Object) -> Result<Tip, Back
 /// Compares the newest object, the end of the current chain, and the changes after the index `after`. Unusable objects are excluded from
 /// the catalog. Returns the end of the chain if this member can continue it. `is_owner` is set if an owner record names this cluster.
 pub(super) fn check(member: &BackupContext, catalog: &mut Catalog, after: u64, is_owner: bool) -> Result<Option<Point>, BackupError> {
-    let destination = &member.destination;
+    let destination = member.destination();
     let is_empty = catalog.head().is_none();
     destination
         .tips
@@ -170,7 +170,7 @@ fn is_own(member: &BackupContext, object: Object, tip: Tip) -> Result<Option<boo
         let results = [link.zip(tip.link).map(|(own, link)| own == link), hash.map(|own| own == tip.hash)];
         results.into_iter().flatten().min()
     };
-    member.destination.tips.insert(object, Tip { is_own, ..tip });
+    member.destination().tips.insert(object, Tip { is_own, ..tip });
     Ok(is_own)
 }
 

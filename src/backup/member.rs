@@ -1,8 +1,8 @@
 //! The context of the backup threads: the running member, its role, and the limits that protect its clients.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use super::names::{FullName, Point};
 use super::owner::{self, Claimant, Owner};
 use super::request::block_on;
 use super::throttle::Lane;
-use super::{BackupError, history, retention};
+use super::{BackupError, clusters, history, retention};
 use crate::config::BackupConfig;
 use crate::replication::raft_loop::{BackupShared, BackupStatus, CheckState, Event, NodeShared};
 use crate::state::SnapshotView;
@@ -43,7 +43,11 @@ const SPARE_BYTES: u64 = 64 << 20;
 pub(super) struct BackupContext {
     pub(super) node: Arc<NodeShared>,
     pub(super) shared: Arc<BackupShared>,
-    pub(super) destination: Destination,
+    /// The destination of `backup.url`.
+    pub(super) top: Destination,
+    /// The directory of this cluster, once the top level is known to belong to another cluster. There is no way back, so an operation
+    /// that has started here never continues on the objects of that cluster.
+    pub(super) own_directory: OnceLock<Destination>,
     pub(super) config: BackupConfig,
     /// The directory for temporary files, inside the data directory.
     pub(super) scratch: PathBuf,
@@ -102,6 +106,27 @@ pub(super) struct Cursor {
 }
 
 impl BackupContext {
+    pub(super) fn destination(&self) -> &Destination {
+        self.own_directory.get().unwrap_or(&self.top)
+    }
+
+    /// Selects the top level or the directory of this cluster.
+    pub(super) fn locate(&self) -> Result<(), BackupError> {
+        if self.own_directory.get().is_some() {
+            return Ok(());
+        }
+        // A joining member learns the cluster ID with its first state.
+        if self.node.reader.applied_index() == 0 {
+            return Err(BackupError::Cancelled);
+        }
+        let cluster_id = self.node.reader.cluster_id();
+        if clusters::needs_directory(&self.top, cluster_id)? && self.own_directory.set(self.top.below(cluster_id)).is_ok() {
+            let url = self.destination().url();
+            tracing::info!(%url, "backup.url has been used by another cluster, this cluster writes below its own ID");
+        }
+        Ok(())
+    }
+
     pub(super) fn update(&self, change: impl FnOnce(&mut BackupStatus)) {
         change(&mut self.shared.status.lock());
     }
@@ -207,8 +232,8 @@ impl BackupContext {
     /// Lists the destination, and fails unless it is empty or contains the history of this member. Objects with changes up to the index
     /// `after` were compared before.
     pub(super) fn survey(&self, role: Role, after: u64) -> Result<Survey, BackupError> {
-        let owner = self.confirm(role, || owner::check(&self.destination, &self.claimant(role)))?;
-        let mut catalog = Catalog::load_recent(&self.destination, owner.cluster_id())?;
+        let owner = self.confirm(role, || owner::check(self.destination(), &self.claimant(role)))?;
+        let mut catalog = Catalog::load_recent(self.destination(), owner.cluster_id())?;
         let end = history::check(self, &mut catalog, after, owner.cluster_id().is_some())?;
         Ok(Survey { owner, catalog, end })
     }
@@ -221,7 +246,7 @@ impl BackupContext {
         {
             return Err(BackupError::Unavailable(error.to_string()));
         }
-        let claimed = self.confirm(role, || owner::claim(&self.destination, &self.claimant(role), owner, is_renewal));
+        let claimed = self.confirm(role, || owner::claim(self.destination(), &self.claimant(role), owner, is_renewal));
         if matches!(claimed, Err(BackupError::Unreadable { .. })) {
             *self.unconfirmed.lock() = Some(owner.highest + 1);
         }
@@ -232,14 +257,14 @@ impl BackupContext {
     /// Tests the permission to write, without creating an object.
     pub(super) fn test_write(&self) -> Result<(), BackupError> {
         let owner = (*self.shared.owner.lock()).ok_or(BackupError::Cancelled)?;
-        owner::test_write(&self.destination, owner.generation)
+        owner::test_write(self.destination(), owner.generation)
     }
 
     /// Deletes obsolete objects. A failure is reported separately, because the backup stays complete.
     pub(super) fn prune(&self) {
         let is_in_flight = |full: &FullName| *self.in_flight.lock() == Some(*full) || self.shared.uploading_peer().is_some();
         let result = retention::prune(
-            &self.destination,
+            self.destination(),
             self.node.reader.cluster_id(),
             (&self.config).into(),
             is_in_flight,
@@ -258,7 +283,8 @@ impl BackupContext {
             .pruned_at
             .lock()
             .is_none_or(|at| at.elapsed() >= PRUNE_FACTOR * self.config.max_lag);
-        let is_owner = || owner::check(&self.destination, &Claimant::of(&self.node.reader)).is_ok_and(|owner| owner.cluster_id().is_some());
+        let is_owner =
+            || owner::check(self.destination(), &Claimant::of(&self.node.reader)).is_ok_and(|owner| owner.cluster_id().is_some());
         if is_due && !self.is_stopping() && self.shared.uploading_peer().is_none() && is_owner() {
             *self.pruned_at.lock() = Some(Instant::now());
             self.prune();
@@ -272,7 +298,7 @@ impl BackupContext {
     }
 
     pub(super) fn upload(&self, name: &str, object: &Bytes, lane: Lane) -> Result<(), BackupError> {
-        self.destination.upload(name, object, lane)?;
+        self.destination().upload(name, object, lane)?;
         self.update(|status| status.uploaded_bytes += object.len() as u64);
         Ok(())
     }

@@ -8,6 +8,7 @@
 //! full/FULL                                             the manifest, written after all parts; FULL = SEQUENCE-INDEX-REVISION-TIME
 //! changes/LAST-FIRST-REVISION-TIME-BYTES                the entries FIRST to LAST
 //! checks/FULL-SEQUENCE-REVISION-TIME-PASSED             the result of a verification
+//! CLUSTER_ID/…                                          the same names for each later cluster, such as a restored one (`clusters`)
 //! ```
 //!
 //! *Invariants*
@@ -27,6 +28,7 @@
 //! The backup adds no replicated state. Its objects contain snapshots and log entries, so a later release must keep reading both.
 
 mod catalog;
+mod clusters;
 mod connect;
 mod destination;
 mod directory;
@@ -54,6 +56,7 @@ mod verify;
 use std::io;
 
 pub use self::catalog::{Catalog, Target, Window};
+pub(crate) use self::clusters::{ClusterBackup, Found, find};
 pub use self::destination::Destination;
 pub use self::names::{CheckName, FullName, Point, format_time};
 pub use self::owner::check_key;

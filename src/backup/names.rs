@@ -177,6 +177,16 @@ impl CheckName {
     }
 }
 
+/// Returns the directory of a cluster that has found the backup of another cluster in its destination.
+pub(super) fn cluster_directory(cluster_id: u64) -> String {
+    format!("{cluster_id:016x}")
+}
+
+pub(super) fn parse_cluster_directory(name: &str) -> Option<u64> {
+    let cluster_id = u64::from_str_radix(name, 16).ok()?;
+    (cluster_directory(cluster_id) == name).then_some(cluster_id)
+}
+
 pub(super) fn owner_name(generation: u64) -> String {
     format!("{OWNER}/{generation:010}")
 }

@@ -199,7 +199,7 @@ impl Scheduler<'_> {
 
     /// Looks for changes by others. `check` is the last known verification of the newest full backup.
     fn is_destination_unchanged(&self, idle: &Idle, check: names::CheckName) -> Result<bool, BackupError> {
-        let destination = &self.member.destination;
+        let destination = self.member.destination();
         let Some(owner) = *self.member.shared.owner.lock() else {
             return Ok(false);
         };
@@ -288,7 +288,7 @@ impl Scheduler<'_> {
 
     fn write_full(&self, survey: &Survey, reason: &str) -> Result<(), BackupError> {
         let (member, begun) = (self.member, Instant::now());
-        let destination = &member.destination;
+        let destination = member.destination();
         member.ensure_disk_space()?;
         member
             .claim(self.progress.role, &survey.owner, true)
@@ -340,7 +340,7 @@ impl Scheduler<'_> {
         });
         let live = end.and_then(|end| member.node.reader.hash(Some(end.revision)).ok());
         let mut verification = verify(
-            &member.destination,
+            member.destination(),
             catalog,
             VERIFIED_OBJECTS,
             &scratch,
@@ -349,7 +349,7 @@ impl Scheduler<'_> {
         if let Some((_, live)) = live {
             verification.compare_with_cluster(live);
         }
-        verification.record(&member.destination)?;
+        verification.record(member.destination())?;
         let (point, _) = verification.result.inspect_err(|error| {
             tracing::error!(%error, "backup verification failed, a new full backup follows");
             member.update(|status| status.verification_error = Some(error.to_string()));
@@ -365,7 +365,7 @@ impl Scheduler<'_> {
 /// Copies the verification results of a listing to the status.
 pub(super) fn publish_verification(member: &BackupContext, catalog: &Catalog) {
     let failed = catalog.checks.last().filter(|check| !check.has_passed);
-    let reason = failed.map(|check| match member.destination.read(&check.name()) {
+    let reason = failed.map(|check| match member.destination().read(&check.name()) {
         Ok(reason) => String::from_utf8_lossy(&reason).into_owned(),
         Err(_) => format!("the verification of {} failed", check.full.manifest()),
     });

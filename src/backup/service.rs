@@ -2,8 +2,8 @@
 //! graceful shutdown, every member uploads the changes that the backup lacks.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -44,7 +44,8 @@ impl Service {
         let member = Arc::new(BackupContext {
             node,
             shared,
-            destination,
+            top: destination,
+            own_directory: OnceLock::new(),
             config: config.backup.clone(),
             scratch,
             min_free_disk: config.limits.min_free_disk,
@@ -119,7 +120,7 @@ fn upload(member: &BackupContext, current: &Current) {
         member.report(|status| &mut status.upload_error, attached.as_ref().err());
         match attached {
             Ok(cursor) => {
-                tracing::info!(url = %member.destination.url(), ?role, after_index = cursor.index, "uploading the backup");
+                tracing::info!(url = %member.destination().url(), ?role, after_index = cursor.index, "uploading the backup");
                 run(member, role, cursor, current);
                 sleep_unless(backoff.delay(), has_changed);
             }

@@ -58,7 +58,12 @@ impl Standby<'_> {
 
     /// Reads the owner record of the uploader. The rest of the status comes from the report of the uploader.
     fn compare(&mut self, uploader: u64, reported: OwnerId) -> Result<(), BackupError> {
-        let (member, destination) = (self.member, &self.member.destination);
+        let member = self.member;
+        // A record that this member has read before needs no listing.
+        if *member.shared.owner.lock() != Some(reported) {
+            member.locate()?;
+        }
+        let destination = member.destination();
         match owner::read(destination, reported.generation) {
             Ok(record) if record.process == reported.process => {}
             // Only a missing or altered record shows that this is another destination.
@@ -91,6 +96,7 @@ impl Standby<'_> {
         if matches!(member.role(), Some(Role::Leader(_))) || !is_published {
             return Err(BackupError::Cancelled);
         }
+        member.locate()?;
         let survey = member.survey(Role::Substitute, u64::MAX)?;
         publish_verification(member, &survey.catalog);
         if !member.shared.status.lock().is_uploader {

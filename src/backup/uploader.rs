@@ -24,6 +24,7 @@ pub(super) fn attach(member: &BackupContext, role: Role) -> Result<Cursor, Backu
         // The member publishes its incarnation shortly after its first start.
         return Err(BackupError::Cancelled);
     }
+    member.locate()?;
     let survey = member.survey(role, u64::MAX)?;
     // A cluster that was created by mistake must not claim the destination, and a stopping member can only continue a backup.
     let can_begin = node.cluster_check.report().state == CheckState::Serving && !member.is_stopping();
@@ -58,7 +59,7 @@ pub(super) fn is_due(member: &BackupContext, index: u64) -> bool {
 
 /// Several objects fit into the backlog, so that it accepts entries during an upload.
 fn max_bytes(member: &BackupContext) -> u64 {
-    member.destination.object_bytes().min(member.shared.backlog.max_bytes() / 4)
+    member.destination().object_bytes().min(member.shared.backlog.max_bytes() / 4)
 }
 
 /// Uploads changes until the role ends. During a graceful shutdown, it uploads the remaining changes first.
@@ -139,7 +140,7 @@ fn upload(member: &BackupContext, progress: &Progress, batches: &[AppliedBatch])
     let Some(((changes, content), last)) = pack(cluster_id, batches).zip(batches.last()) else {
         return Ok(());
     };
-    let (name, destination) = (changes.name(), &member.destination);
+    let (name, destination) = (changes.name(), member.destination());
     destination
         .tips
         .insert(Object::Changes(changes), Tip::own(cluster_id, changes.end, last.hash));

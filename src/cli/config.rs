@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 
+use super::client::ClientArgs;
 use super::io::output::warn;
 use super::serve::ConfigArgs;
 use super::{CliError, print, print_error};
@@ -14,7 +15,7 @@ use crate::server::files;
 /// `metcd config …`
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
-    /// Validate a configuration file and the files it refers to. Ignores environment variables.
+    /// Validate a configuration file and the files it refers to, and report misspelled environment variables.
     #[command(after_help = "Example:\n  metcd config check config/node1.toml")]
     Check {
         /// The TOML file.
@@ -42,17 +43,27 @@ pub fn run(command: &ConfigCommand) -> Result<(), CliError> {
 
 fn check(file: PathBuf) -> Result<(), CliError> {
     let name = file.display().to_string();
-    let sources = Sources {
+    let mut sources = Sources {
         file: Some(file),
         ..Sources::default()
     };
     let mut loaded = config::load(&sources).map_err(|error| report(&name, &error.problems))?;
-    let problems = files::problems(&loaded.config);
+    // The file must be valid without the environment, which only decides whether a misspelled variable has the effective value.
+    sources.env = std::env::vars_os().collect();
+    let effective = config::load_for(&sources, &[]).unwrap_or_else(|_| loaded.clone());
+    let misspelled = config::misspelled_variables(&sources.env, &effective.config, config::DATA_AND_ACCESS);
+    let mut problems: Vec<String> = files::problems(&loaded.config).iter().map(ToString::to_string).collect();
+    problems.extend(misspelled.errors.iter().map(ToString::to_string));
     if !problems.is_empty() {
         return Err(report(&name, &problems));
     }
     let certificates = files::certificate_warnings(&loaded.config);
     loaded.warnings.extend(authentication_warning(&loaded.config));
+    loaded.warnings.extend(misspelled.warnings);
+    let of_clients = ClientArgs::default().endpoints().err();
+    loaded
+        .warnings
+        .extend(of_clients.map(|error| format!("client commands fail: {error}")));
     let warnings = loaded
         .warnings
         .iter()
@@ -80,12 +91,12 @@ fn report(name: &str, problems: &[impl Display]) -> CliError {
     CliError::Failed(format!("{name} is invalid: {count} problems to correct"))
 }
 
-/// Loads the configuration from an optional file and the environment.
-pub(super) fn load(file: Option<&Path>) -> Result<Config, CliError> {
+/// Loads the configuration from an optional file and the environment. See [`config::load_for`].
+pub(super) fn load(file: Option<&Path>, strict: &[&str]) -> Result<Config, CliError> {
     let sources = Sources {
         file: file.map(Path::to_owned),
         env: std::env::vars_os().collect(),
         flags: Vec::new(),
     };
-    Ok(config::load(&sources).map_err(CliError::failed)?.config)
+    Ok(config::load_for(&sources, strict).map_err(CliError::failed)?.config)
 }

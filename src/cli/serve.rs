@@ -127,12 +127,17 @@ impl ConfigArgs {
     /// # Errors
     /// A usage error if only flags are malformed, otherwise a failure.
     pub fn load(&self) -> Result<Loaded, CliError> {
-        self.load_with(None)
+        self.load_for(config::DATA_AND_ACCESS)
+    }
+
+    /// See [`config::load_for`].
+    pub(super) fn load_for(&self, strict: &[&str]) -> Result<Loaded, CliError> {
+        self.load_with(None, strict)
     }
 
     /// Loads the configuration for a restore, with the data directory that the next start uses.
     pub(super) fn load_for_restore(&self) -> Result<Config, CliError> {
-        let Loaded { mut config, origins, .. } = self.load()?;
+        let Loaded { mut config, origins, .. } = self.load_for(&["node.data_dir", "cluster.name", "cluster.members"])?;
         let origin = origins.get("node.data_dir").map_or("", String::as_str);
         if let Some(generated) = GeneratedDir::new(&config.node.data_dir, origin) {
             config.node.data_dir = generated.for_restore(is_image()).map_err(CliError::Failed)?;
@@ -146,13 +151,13 @@ impl ConfigArgs {
         Ok(config)
     }
 
-    fn load_with(&self, extra: Option<Flag>) -> Result<Loaded, CliError> {
+    fn load_with(&self, extra: Option<Flag>, strict: &[&str]) -> Result<Loaded, CliError> {
         let sources = Sources {
             file: self.config.clone(),
             env: std::env::vars_os().collect(),
             flags: self.flags()?.into_iter().chain(extra).collect(),
         };
-        load_with_default_file(sources).map_err(|error| {
+        load_with_default_file(sources, strict).map_err(|error| {
             let text = error.to_string();
             if error.is_usage() {
                 CliError::Usage(text)
@@ -198,19 +203,19 @@ impl ConfigArgs {
 }
 
 /// Loads the configuration. The default file does not apply to a member that has a data directory without it.
-fn load_with_default_file(mut sources: Sources) -> Result<Loaded, ConfigError> {
-    let without = config::load(&sources);
+fn load_with_default_file(mut sources: Sources, strict: &[&str]) -> Result<Loaded, ConfigError> {
+    let without = config::load_for(&sources, &[]);
     let default_file = super::client::args::file_or_variable(None, DEFAULT_FILE_VARIABLE);
     if sources.file.is_some() || !default_file.as_ref().is_some_and(|file| file.exists()) {
-        return without;
+        return config::load_for(&sources, strict);
     }
     let built_in = Config::default();
     let has_own_data = |own: &Loaded| own.config.node.data_dir != built_in.node.data_dir;
     if DataDir::is_bound(&built_in.node.data_dir) || without.as_ref().is_ok_and(has_own_data) {
-        return without;
+        return config::load_for(&sources, strict);
     }
     sources.file = default_file;
-    let mut loaded = config::load(&sources)?;
+    let mut loaded = config::load_for(&sources, strict)?;
     // The loopback URL in the file of the image must not replace the URL that follows from --listen-client.
     if loaded.config.advertise.client_url == built_in.advertise.client_url
         && let Ok(without) = without
@@ -243,7 +248,7 @@ pub fn run(args: &ServeArgs) -> Result<(), CliError> {
 /// Like [`run`], for a witness.
 pub fn run_witness(args: &ConfigArgs) -> Result<(), CliError> {
     let witness = flag("metcd witness", "node.witness", FlagValue::Text("true".to_owned()));
-    let loaded = args.load_with(Some(witness));
+    let loaded = args.load_with(Some(witness), config::DATA_AND_ACCESS);
     run_with(loaded.map_err(CliError::usage)?, &[])
 }
 

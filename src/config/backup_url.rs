@@ -68,6 +68,37 @@ impl FromStr for BackupUrl {
     }
 }
 
+impl BackupUrl {
+    /// Returns the URL of a subdirectory or a longer prefix. `name` must need no escaping.
+    pub(crate) fn join(&self, name: &str) -> BackupUrl {
+        let (path, query) = self.split_query();
+        let text = format!("{}/{name}{query}", path.trim_end_matches('/'));
+        let location = match self.location.clone() {
+            BackupLocation::Directory(path) => BackupLocation::Directory(path.join(name)),
+            BackupLocation::Bucket(bucket) => BackupLocation::Bucket(Bucket {
+                prefix: format!("{}/{name}", bucket.prefix).trim_start_matches('/').to_owned(),
+                ..bucket
+            }),
+        };
+        BackupUrl { text, location }
+    }
+
+    /// Reverses [`join`](Self::join).
+    pub(crate) fn split_last(&self) -> Option<(BackupUrl, &str)> {
+        let (path, query) = self.split_query();
+        let (parent, name) = path.trim_end_matches('/').rsplit_once('/')?;
+        Some((format!("{parent}{query}").parse().ok()?, name))
+    }
+
+    /// The second part is empty or starts with `?`. The path of a directory has no query.
+    fn split_query(&self) -> (&str, &str) {
+        match self.text.find('?') {
+            Some(at) if self.text.contains("://") => self.text.split_at(at),
+            Some(_) | None => (&self.text, ""),
+        }
+    }
+}
+
 fn locate(url: &Url) -> Result<BackupLocation, String> {
     let provider = match url.scheme() {
         "s3" => Provider::S3,
@@ -148,6 +179,21 @@ mod tests {
         };
         let parsed = location("s3://b/prod/kv/?endpoint=http://127.0.0.1:9000/&region=eu");
         assert_eq!(parsed, Ok(BackupLocation::Bucket(bucket)));
+    }
+
+    #[test]
+    fn a_joined_url_keeps_its_parameters() {
+        for (parent, joined) in [
+            ("a?b/", "a?b/c1"),
+            ("file:///mnt/a", "file:///mnt/a/c1"),
+            ("s3://b", "s3://b/c1"),
+            ("s3://b/p/?endpoint=http://h:1/x", "s3://b/p/c1?endpoint=http://h:1/x"),
+        ] {
+            let url = parent.parse::<BackupUrl>().unwrap().join("c1");
+            assert_eq!(Ok(&url), joined.parse().as_ref());
+            let (found, name) = url.split_last().unwrap();
+            assert_eq!((Ok(found.location), name), (location(parent), "c1"));
+        }
     }
 
     #[test]

@@ -1,18 +1,32 @@
 //! Maps environment variables to configuration keys and detects misspelled variables.
 
 use std::ffi::{OsStr, OsString};
+use std::path::{Path, PathBuf};
 
+use toml::{Table, Value};
+
+use super::error::Problem;
+use super::keys::Key;
+use super::kind::Kind;
 use super::names::{self, split};
+use super::{Config, find_home, own_directory, texts};
 
 /// Prefix of variables that set a configuration key.
 const SETTING: &str = "METCD__";
 /// Prefix of all metcd variables.
 const METCD_PREFIX: &str = "METCD_";
 
+/// The starts of the keys that decide where the data is and who can access it.
+pub(crate) const DATA_AND_ACCESS: &[&str] = &["node.data_dir", "cluster.", "auth.", "tls.", "backup."];
+/// A name with more edits can be an unrelated variable, such as `METCD_CLUSTER_SIZE`.
+const TYPO_EDITS: usize = 2;
+
 /// Variables used by the client commands and scripts.
-const OTHERS: [&str; 16] = [
+const OTHERS: [&str; 17] = [
     "DEFAULT_CONFIG",
     "ENDPOINTS",
+    // The client commands check it. It does not mean `backup.url`.
+    "URL",
     "CLIENT_CERT",
     "CLIENT_KEY",
     "TOKEN_FILE",
@@ -55,33 +69,104 @@ pub(super) fn path_of(name: &str) -> Option<String> {
     Some(path.trim_start_matches('_').to_lowercase().replace("__", "."))
 }
 
-/// Returns sorted warnings about ignored variables that resemble settings.
-pub(super) fn ignored_variables(variables: &[(OsString, OsString)]) -> Vec<String> {
-    let mut found: Vec<String> = variables
-        .iter()
-        .filter_map(|(name, value)| {
-            let name = name.to_str()?;
-            let rest = name.strip_prefix(METCD_PREFIX).filter(|_| path_of(name).is_none())?;
-            let is_other = OTHERS.contains(&rest) || is_service_link(rest, value);
-            let right = if is_other { None } else { suggestion(&rest.to_lowercase()) }?;
-            Some(format!("{name} is ignored: did you mean {right}?"))
-        })
-        .collect();
-    found.sort();
+/// The variables that resemble settings, sorted by name.
+#[derive(Debug, Default)]
+pub(crate) struct Misspelled {
+    pub(crate) errors: Vec<Problem>,
+    pub(crate) warnings: Vec<String>,
+}
+
+/// Finds the misspelled variables. A variable is an error if its key starts with one of `strict`, and has another value in `config`.
+/// With an equal value, a wrapper has passed the variable in a flag.
+pub(crate) fn misspelled_variables(variables: &[(OsString, OsString)], config: &Config, strict: &[&str]) -> Misspelled {
+    let mut variables: Vec<(&str, &OsString)> = variables.iter().filter_map(|(name, value)| Some((name.to_str()?, value))).collect();
+    variables.sort();
+    let mut found = Misspelled::default();
+    for (name, value) in variables {
+        let Some(rest) = name.strip_prefix(METCD_PREFIX) else { continue };
+        if path_of(name).is_some() || OTHERS.contains(&rest) || is_service_link(rest, value) {
+            continue;
+        }
+        let word = rest.to_lowercase().replace("__", "_");
+        if word == "config" || word == "config_file" {
+            found.warnings.push(format!("{name} is ignored: did you mean the flag --config?"));
+            continue;
+        }
+        let Some((path, edits)) = intended_key(&word) else { continue };
+        let right = format!("{SETTING}{}", path.replace('.', "__").to_uppercase());
+        let is_strict = edits <= TYPO_EDITS && strict.iter().any(|start| path.starts_with(start));
+        if is_strict && !is_applied(&word, path, &value.to_string_lossy(), config) {
+            let message = format!("this variable is not read, and {path} has another value: rename it to {right}, or unset it");
+            found.errors.push(Problem::new(name, message));
+        } else {
+            found.warnings.push(format!("{name} is ignored: did you mean {right}?"));
+        }
+    }
     found
 }
 
-/// Suggests the correct variable or flag for a name without its prefix.
-fn suggestion(name: &str) -> Option<String> {
-    let name = name.replace("__", "_");
-    if name == "config" || name == "config_file" {
-        return Some("the flag --config".to_owned());
+/// Returns the key for a name without its prefix, and the number of edits between them.
+fn intended_key(word: &str) -> Option<(&'static str, usize)> {
+    let exact = names::paths()
+        .find(|path| path.replace('.', "_") == word || split(path).1 == word)
+        .or_else(|| MISNOMERS.iter().find(|(other, _)| *other == word).map(|(_, path)| *path));
+    if let Some(path) = exact {
+        return Some((path, 0));
     }
-    let path = names::paths()
-        .find(|path| path.replace('.', "_") == name || split(path).1 == name)
-        .or_else(|| MISNOMERS.iter().find(|(other, _)| *other == name).map(|(_, path)| *path))
-        .or_else(|| names::nearest_variable(&name))?;
-    Some(format!("{SETTING}{}", path.replace('.', "__").to_uppercase()))
+    let path = names::nearest_variable(word)?;
+    Some((path, strsim::damerau_levenshtein(word, &path.replace('.', "_"))))
+}
+
+/// Whether the value of a variable is in effect. A word without a section, such as `cert`, can mean several keys.
+fn is_applied(word: &str, path: &str, text: &str, config: &Config) -> bool {
+    // Wrappers omit their flag if the variable is empty.
+    if text.trim().is_empty() {
+        return true;
+    }
+    let is_meant = |other: &&str| *other == path || [word, word.trim_end_matches("_file")].contains(&split(other).1);
+    let mut keys = names::paths().filter(is_meant).filter_map(names::find);
+    keys.any(|key| has_value(config, key, text).unwrap_or(false))
+}
+
+/// Returns `None` if the key is not set, or if the text is invalid for it.
+fn has_value(config: &Config, key: &Key, text: &str) -> Option<bool> {
+    let sections = Table::try_from(config).ok()?;
+    let effective = sections.get(key.section)?.get(split(key.path).1)?;
+    let given = key.kind.read_text(text, key.example_value());
+    if given.as_ref() == Ok(effective) {
+        return Some(true);
+    }
+    // A wrapper can split a list at spaces, and can add items.
+    let mut items = text.split(|c: char| c == ',' || c.is_whitespace()).filter(|item| !item.is_empty());
+    Some(match key.kind {
+        Kind::File | Kind::Directory => {
+            let mut given = find_home(Path::new(given.ok()?.as_str()?)).ok()?;
+            if key.path == "node.data_dir" {
+                given = own_directory(&given, config.as_etcd.is_some());
+            }
+            resolved(&given)? == resolved(Path::new(effective.as_str()?))?
+        }
+        Kind::TextList(read) => {
+            let list = effective.as_array()?;
+            items.all(|item| read(item).is_ok_and(|item| list.contains(&Value::from(item))))
+        }
+        // The flags of etcd have names instead of IDs, and become `cluster.join_peers` for an existing cluster.
+        Kind::Members(_) => {
+            let members = config.cluster.members.iter().map(|member| &member.peer_url);
+            let urls: Vec<&String> = members
+                .chain(&config.cluster.join_peers)
+                .chain([&config.advertise.peer_url])
+                .collect();
+            let url_of = |item: &str| texts::peer_url(item.split_once('=').map_or(item, |(_, url)| url));
+            items.all(|item| url_of(item).is_ok_and(|url| urls.contains(&&url)))
+        }
+        Kind::Bool | Kind::Integer(..) | Kind::Size(..) | Kind::Duration(..) | Kind::Choice(_) | Kind::Text(_) => false,
+    })
+}
+
+/// Returns the absolute path, without links if it exists.
+fn resolved(path: &Path) -> Option<PathBuf> {
+    path.canonicalize().or_else(|_| std::path::absolute(path)).ok()
 }
 
 /// Whether this is a service link variable, which Kubernetes injects into each pod for a Service named `metcd` or `metcd-*`.
@@ -104,7 +189,7 @@ mod tests {
 
     fn warnings(variables: &[(&str, &str)]) -> Vec<String> {
         let variables: Vec<_> = variables.iter().map(|(name, value)| (name.into(), value.into())).collect();
-        ignored_variables(&variables)
+        misspelled_variables(&variables, &Config::default(), &[]).warnings
     }
 
     #[test]

@@ -159,6 +159,7 @@ configuration! {
         /// Cluster name. Initial members with different names do not form a cluster. Ignored when joining.
         name: String, default "metcd", Text(texts::name);
         /// Initial members, including this member. The list must be identical on all of them. Default: a single-member cluster.
+        /// A new cluster waits until all of them have started.
         /// After the first start, the list only provides addresses: this member advertises its own entry, and the other entries are
         /// fallbacks for peers that do not respond at their registered URL. Use `POST /members` to change the membership.
         members: Vec<InitialMember>, example [
@@ -281,7 +282,8 @@ configuration! {
     }
     backup: BackupConfig in "backup" {
         /// Destination of the continuous backup: `s3://bucket/prefix`, `gs://bucket/prefix`, `az://container/prefix` or an existing
-        /// directory. Use the same value on all members, and a separate prefix for each cluster. Default: no backup.
+        /// directory. Use the same value on all members. If it has the backup of another cluster, as after a restore, this cluster writes
+        /// below its own ID. Default: no backup.
         url: Option<BackupUrl>, example "s3://backups/metcd", Text(texts::backup_url);
         /// File with the encryption key, which `metcd cert secret` creates. A restore needs the key. For rotation, list one key per line:
         /// the first encrypts and all decrypt. Default: no encryption.
@@ -303,9 +305,9 @@ configuration! {
         buffer_bytes: u64, default "64MiB", Size(64 * KIB, TIB);
     }
     auth: AuthConfig in "auth" {
-        /// Enables authentication in a new cluster. The file contains the token of the user `root` (`mct_1_` and 64 random hexadecimal
-        /// digits) or its hash. All initial members that set this key must use the same token. In an existing cluster, the key only causes
-        /// a warning while authentication is disabled.
+        /// Enables authentication at the start, also in a cluster with keys. The file contains the token of the user `root` (`mct_1_` and
+        /// 64 random hexadecimal digits) or its hash. All members that set this key must use the same token. If the user `root` exists,
+        /// `metcd auth enable` and `metcd auth disable` decide instead, except after a restore.
         root_token_file: Option<PathBuf>, example "root.token", File;
         /// Minimum password length, in bytes.
         min_password: usize, default 8, Integer(1, 128);

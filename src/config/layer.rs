@@ -114,7 +114,7 @@ impl Layer {
         }
     }
 
-    /// Reads the `METCD__SECTION__KEY` variables. [`environment::ignored_variables`] checks the remaining variables.
+    /// Reads the `METCD__SECTION__KEY` variables. [`environment::misspelled_variables`] checks the remaining variables.
     pub fn from_env(variables: &[(OsString, OsString)]) -> Result<Self, ConfigError> {
         let mut layer = Self::default();
         let mut problems = Vec::new();

@@ -40,10 +40,26 @@ pub struct Loaded {
 /// # Errors
 /// Returns all problems of the first invalid layer, each with its origin. If all layers are valid, returns conflicts between settings.
 pub fn load(sources: &Sources) -> Result<Loaded, ConfigError> {
+    load_for(sources, environment::DATA_AND_ACCESS)
+}
+
+/// Like [`load`], for a command that uses only some keys, and lacks the flags that a wrapper gives to the member. A misspelled variable is
+/// an error only if its key starts with one of `strict`.
+pub(crate) fn load_for(sources: &Sources, strict: &[&str]) -> Result<Loaded, ConfigError> {
     let (layers, warning) = read_layers(sources)?;
     let mut loaded = merge(layers)?;
     loaded.warnings.extend(warning);
-    loaded.warnings.extend(environment::ignored_variables(&sources.env));
+    check_variables(loaded, &sources.env, strict)
+}
+
+fn check_variables(mut loaded: Loaded, env: &[(OsString, OsString)], strict: &[&str]) -> Result<Loaded, ConfigError> {
+    let misspelled = environment::misspelled_variables(env, &loaded.config, strict);
+    if !misspelled.errors.is_empty() {
+        return Err(ConfigError {
+            problems: misspelled.errors,
+        });
+    }
+    loaded.warnings.extend(misspelled.warnings);
     Ok(loaded)
 }
 
@@ -79,9 +95,8 @@ fn locate_generated(layers: &mut [Layer]) -> Option<String> {
 /// # Errors
 /// See [`load`].
 pub fn load_as_etcd(env: &[(OsString, OsString)], flags: &[Flag], as_etcd: AsEtcd) -> Result<Loaded, ConfigError> {
-    let mut loaded = merge_as([Layer::from_env(env)?, Layer::from_flags_with(flags, wider_kind)?], Some(as_etcd))?;
-    loaded.warnings.extend(environment::ignored_variables(env));
-    Ok(loaded)
+    let loaded = merge_as([Layer::from_env(env)?, Layer::from_flags_with(flags, wider_kind)?], Some(as_etcd))?;
+    check_variables(loaded, env, environment::DATA_AND_ACCESS)
 }
 
 /// Returns the invalid values among the translated flags of etcd. Unlike [`load_as_etcd`], it accepts an incomplete list.

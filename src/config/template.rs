@@ -9,7 +9,7 @@ const HEAD: &str = r#"# All metcd options with their defaults.
 #
 #   built-in defaults  ->  the file  ->  METCD__SECTION__KEY in the environment  ->  flags, --set section.key=value
 #
-# Misspelled variables, such as METCD_NODE_ID, are ignored with a warning.
+# A misspelled variable, such as METCD_DATA_DIR, is an error for node.data_dir, [cluster], [auth], [tls] and [backup], otherwise a warning.
 # Keys without a default are commented out, and so are those whose presence has an effect. Unedited, this file acts like no file.
 # `metcd config check FILE` validates a file. `metcd config show` prints the effective configuration and the origin of each value.
 # Durations: "150ms", "10s", "5m", "1h30m", "7d". Sizes: "64MiB" or "64M" (powers of 1024), "10MB" (powers of 1000) or a number of bytes.

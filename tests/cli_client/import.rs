@@ -261,20 +261,6 @@ fn transactions_and_scripts_accept_bom_and_utf16() {
     }
 }
 
-#[test]
-fn misspelled_endpoints_variable_causes_a_warning() {
-    // An empty key is rejected before a request is sent.
-    let get = |name: &str| run(metcd().args(["get", ""]).env(name, "http://127.0.0.1:1"), b"").stderr;
-    let warned = get("METCD_ENDPOINT");
-    assert!(
-        warned.contains("METCD_ENDPOINT is ignored: did you mean METCD_ENDPOINTS?"),
-        "{warned}"
-    );
-    for quiet in ["METCD_ENDPOINTS", "METCD_SERVICE_HOST", "METCD_PORT"] {
-        assert!(!get(quiet).contains("warning"), "{quiet}");
-    }
-}
-
 /// Tools that process an export may sort fields and write null for missing fields.
 #[test]
 fn reserialized_export_is_imported() {

@@ -37,3 +37,4 @@ mod tables;
 mod terminal;
 mod typing;
 mod undo;
+mod variables;

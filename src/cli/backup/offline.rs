@@ -17,10 +17,6 @@ use crate::snapshot::{SnapshotError, verify_file};
 
 pub use super::spool::SnapshotInput;
 
-/// A destination belongs to one cluster, and each restore or recovery creates another cluster.
-const NEW_DESTINATION: &str =
-    "note: if the old cluster had a continuous backup, set backup.url to a new prefix before the start, or the new cluster has no backup";
-
 /// `metcd snapshot restore`
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  metcd snapshot restore backup.snap --data-dir metcd-data\n  \
@@ -34,7 +30,7 @@ const NEW_DESTINATION: &str =
                         --member 3=http://127.0.0.1:5380\n\n\
                         Without --prefix, run the command for each member with the same file and member list, then start the members. The result is a new \
     cluster: the revision jumps beyond all earlier revisions, and watches and paginated reads of the old cluster fail with 410. A file of \
-    etcd keeps its revisions and its history. A continuous backup needs a new prefix in backup.url.")]
+    etcd keeps its revisions and its history.")]
 #[command(mut_arg("dry_run", requires_prefix), mut_arg("prefix", excludes_directory))]
 #[command(mut_arg("revision", requires_prefix), mut_arg("at", requires_prefix))]
 #[allow(clippy::duplicated_attributes, reason = "each `mut_arg` changes another argument")]
@@ -94,7 +90,7 @@ pub(super) fn restore(args: &RestoreArgs) -> Result<NewDirectory, CliError> {
         }
         CliError::failed(error)
     })?;
-    report_effects(&restored, &config, !args.drop_tokens && !is_from_etcd, config.backup.url.is_some());
+    report_effects(&restored, &config, !args.drop_tokens && !is_from_etcd);
     let mut description = described(&restored);
     // A file of etcd keeps its revision.
     if is_from_etcd && !restored.is_single {
@@ -107,9 +103,8 @@ pub(super) fn restore(args: &RestoreArgs) -> Result<NewDirectory, CliError> {
     })
 }
 
-/// Prints the warnings and notes of a restore. `has_old_tokens` is set if the tokens of the backup were restored, and `has_backup` if
-/// the old cluster had a continuous backup.
-pub fn report_effects(restored: &Restored, config: &config::Config, has_old_tokens: bool, has_backup: bool) {
+/// Prints the warnings and notes of a restore. `has_old_tokens` is set if the tokens of the backup were restored.
+pub fn report_effects(restored: &Restored, config: &config::Config, has_old_tokens: bool) {
     restored.warnings.iter().for_each(|warning| warn(&format!("warning: {warning}")));
     if restored.is_auth_enabled && has_old_tokens {
         warn(
@@ -121,9 +116,6 @@ pub fn report_effects(restored: &Restored, config: &config::Config, has_old_toke
         warn(
             "note: authentication is disabled in this backup. The cluster enables it before serving, with the user root and the token in auth.root_token_file",
         );
-    }
-    if has_backup && !config.node.witness {
-        warn(NEW_DESTINATION);
     }
     if config.cluster.members.len() == 1 && restored.id != 1 {
         warn("note: the restored cluster has one member. For several members, restore each of them with the complete --member list");
@@ -177,7 +169,6 @@ pub fn recover(args: &RecoverArgs) -> Result<(), CliError> {
         "warning: writes that did not reach this member are lost. The other members of the old cluster must stay stopped. To \
          reuse them, move their data directories away and start them with --join; their old IDs are allowed",
     );
-    warn(NEW_DESTINATION);
     Ok(())
 }
 

@@ -65,7 +65,7 @@ fn run_load(args: &ClientArgs, name: &str, load: &LoadArgs, reads: u8) -> Result
 
 fn plan(args: &ClientArgs, load: &LoadArgs, reads: u8) -> Result<Plan, CliError> {
     let trust = args.trust()?;
-    let bases = args.endpoints().into_iter().map(|url| base(&url, &trust, args.token()));
+    let bases = args.endpoints()?.into_iter().map(|url| base(&url, &trust, args.token()));
     let bases = bases.collect::<Result<Vec<_>, _>>()?;
     if usize::from(load.key_size) < load.prefix.len() + 1 {
         return Err(CliError::Usage(format!(
@@ -219,7 +219,7 @@ fn conclude(
         Format::Json => {
             let mut report = tally.to_json(seconds);
             report["bench"] = name.into();
-            report["endpoints"] = args.endpoints().into();
+            report["endpoints"] = args.endpoints()?.into();
             report["interrupted"] = was_interrupted.into();
             output::json(&report)?;
         }

@@ -3,6 +3,7 @@
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::Read as _;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -27,8 +28,8 @@ const CACERT_VARIABLE: &str = "METCD_CACERT";
 /// `METCD_KEY` is taken: `metcd watch` passes the changed key in it.
 const CERT_VARIABLE: &str = "METCD_CLIENT_CERT";
 const KEY_VARIABLE: &str = "METCD_CLIENT_KEY";
-/// Likely misspellings of `METCD_ENDPOINTS`.
-const MISTAKEN_FOR_ENDPOINTS: [&str; 5] = ["METCD_ENDPOINT", "METCD_URL", "METCD_ADDR", "METCD_HOST", "METCD_SERVER"];
+/// Likely names for `METCD_ENDPOINTS`, apart from typos.
+const MISTAKEN_FOR_ENDPOINTS: [&str; 4] = ["METCD_URL", "METCD_ADDR", "METCD_HOST", "METCD_SERVER"];
 
 /// Help heading of [`ClientArgs`].
 pub const CLIENT_OPTIONS: &str = "Client options";
@@ -165,25 +166,48 @@ impl ClientArgs {
         }
     }
 
-    /// Returns at least one base URL, without validation.
-    pub(crate) fn endpoints(&self) -> Vec<String> {
+    /// Returns at least one base URL, without validation. Fails instead of using the default if a misspelled variable has another address.
+    pub(crate) fn endpoints(&self) -> Result<Vec<String>, CliError> {
         let typed = if self.endpoints.is_empty() {
             std::env::var(ENDPOINTS_VARIABLE).ok().filter(|text| !text.trim().is_empty())
         } else {
             Some(self.endpoints.join(","))
         };
-        match typed.as_deref().map(|typed| self.spelled_out(typed)) {
+        Ok(match typed.as_deref().map(|typed| self.spelled_out(typed)) {
             None => {
-                if let Some(name) = MISTAKEN_FOR_ENDPOINTS.iter().find(|name| std::env::var_os(name).is_some()) {
-                    warn(&format!("warning: {name} is ignored: did you mean {ENDPOINTS_VARIABLE}?"));
-                }
                 let scheme = if self.has_tls_files() { "https" } else { "http" };
-                vec![DEFAULT_ENDPOINT.replacen("http", scheme, 1)]
+                let default = DEFAULT_ENDPOINT.replacen("http", scheme, 1);
+                self.check_misspelled_endpoints(&default)?;
+                vec![default]
             }
             // An empty list is a mistake and must not select the default endpoint.
             Some(urls) if urls.is_empty() => vec![String::new()],
             Some(urls) => urls,
+        })
+    }
+
+    fn check_misspelled_endpoints(&self, default: &str) -> Result<(), CliError> {
+        let port = MemberUrl::parse(default).ok().and_then(|url| url.port());
+        // A wrapper can have the listen address of the local member in `METCD_HOST`.
+        let is_here = |url: &MemberUrl| match url.ip() {
+            Some(ip) => ip.is_unspecified() || ip == Ipv4Addr::LOCALHOST || ip == Ipv6Addr::LOCALHOST,
+            None => url.is_loopback(),
+        };
+        let is_default = |url: &String| MemberUrl::parse(url).is_ok_and(|url| is_here(&url) && url.port() == port);
+        for (name, value) in std::env::vars_os() {
+            let Some(name) = name.to_str() else { continue };
+            let is_typo = name.starts_with("METCD_") && (1..=2).contains(&strsim::damerau_levenshtein(name, ENDPOINTS_VARIABLE));
+            if !is_typo && !MISTAKEN_FOR_ENDPOINTS.contains(&name) {
+                continue;
+            }
+            // The command would change the keys of another cluster.
+            if !self.spelled_out(&value.to_string_lossy()).iter().all(is_default) {
+                return Err(CliError::Usage(format!(
+                    "{name} is not read, and differs from the default endpoint {default}: rename it to {ENDPOINTS_VARIABLE}, or use --endpoints"
+                )));
+            }
         }
+        Ok(())
     }
 
     /// Adds missing schemes. Credentials are sent to another machine in plaintext only if the endpoint starts with `http://`.
@@ -248,7 +272,10 @@ impl ClientArgs {
             Some(Some(file)) => format!(" --local={}", argument(bytes(file))),
             Some(None) => " --local".to_owned(),
             None if self.endpoints.is_empty() => String::new(),
-            None => format!(" --endpoints {}", argument(self.endpoints().join(",").as_bytes())),
+            None => format!(
+                " --endpoints {}",
+                argument(self.spelled_out(&self.endpoints.join(",")).join(",").as_bytes())
+            ),
         };
         for (flag, file) in [("cacert", &self.cacert), ("cert", &self.client_cert), ("key", &self.client_key)] {
             if let Some(file) = file {
@@ -259,7 +286,7 @@ impl ClientArgs {
     }
 
     pub(crate) fn session(&self) -> Result<Session, CliError> {
-        let mut client = Client::new(self.endpoints())?
+        let mut client = Client::new(self.endpoints()?)?
             .with_trust(self.trust()?)
             .with_timeout(self.timeout_or_default())
             .with_serializable_reads(self.serializable);

@@ -37,7 +37,7 @@ pub(in crate::cli) fn find(file: Option<&Path>) -> Result<Local, CliError> {
         Some(recorded) => recorded,
         // The member is stopped or has an earlier release, or this user cannot read its directory.
         None => {
-            let config = config::load(&sources).map_err(CliError::failed)?.config;
+            let config = config::load_for(&sources, &[]).map_err(CliError::failed)?.config;
             LocalAddress::new(&config, config.listen.client)
         }
     };

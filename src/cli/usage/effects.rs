@@ -71,7 +71,10 @@ fn why_wrong(path: &[&str], matches: &ArgMatches, words: &[OsString]) -> Option<
 /// Returns whether a restore would use another data directory than the member of `--local`.
 fn misses_local_member(matches: &ArgMatches) -> bool {
     let file = matches.get_one::<PathBuf>("local").map(PathBuf::as_path);
-    match (local::find(file), ConfigArgs::from_arg_matches(matches).map(|args| args.load())) {
+    match (
+        local::find(file),
+        ConfigArgs::from_arg_matches(matches).map(|args| args.load_for(&[])),
+    ) {
         (Ok(member), Ok(Ok(restored))) => member.data_dir != restored.config.node.data_dir,
         // The command reports an invalid configuration.
         _ => false,

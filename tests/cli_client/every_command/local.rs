@@ -92,11 +92,7 @@ pub(super) const CASES: &[Case] = &[
         |stage| {
             let (source, target) = (stage.path("continuous"), stage.path("from-backup"));
             let done = run(metcd().args(["backup", "restore", &source, "--data-dir", &target]), b"");
-            assert!(
-                done.code == 0 && done.stderr.contains("set backup.url to a new prefix"),
-                "{}",
-                done.stderr
-            );
+            assert_eq!(done.code, 0, "{}", done.stderr);
             let restored = done.text();
             assert!(restored.contains("is member 1 of the new cluster"), "{restored}");
         },

@@ -189,9 +189,13 @@ async fn foreign_objects_and_a_short_outage_do_not_affect_a_restore() {
 
     // Changes of another cluster are sufficient to protect a destination.
     foreign.retain(|name, _| name.starts_with("changes/"));
-    store.bucket().objects = foreign;
+    store.bucket().objects = foreign.clone();
     cluster.node(1).start();
-    reports(&cluster, 1, "error", "unused prefix").await;
+    caught_up(&cluster).await;
+    let own = cluster.status(1).await["cluster_id"].as_str().unwrap().to_owned();
+    let mut others = store.bucket().objects.clone();
+    others.retain(|name, _| !name.starts_with(&own));
+    assert_eq!(others, foreign);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -26,11 +26,6 @@ async fn directory_with_corrupted_objects_offers_an_intact_point() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn directory_of_another_cluster_is_not_written() {
-    second_cluster(Store::directory()).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "release: the test of S3 has the same scenario"]
 async fn directory_backup_survives_kills_and_changes_of_leaders_members_and_users() {
     kills_and_changes(Store::directory()).await;
@@ -95,7 +90,7 @@ async fn s3_backup_survives_all_failures() {
     let Some(server) = S3Server::start().await else { return };
     outages(Store::s3(&server, "backups", "outages").await).await;
     corrupted_objects(Store::s3(&server, "backups", "corrupted").await.encrypted()).await;
-    second_cluster(Store::s3(&server, "backups", "second").await).await;
+    super::successors::later_clusters(Store::s3(&server, "backups", "second").await).await;
     kills_and_changes(Store::s3(&server, "backups", "a/b").await.encrypted()).await;
     object_lock(&server).await;
 }
@@ -236,37 +231,6 @@ async fn corrupted_objects(store: Store) {
         let error = result.unwrap_err();
         assert!(error.contains(&part), "{error}");
     }
-}
-
-async fn second_cluster(store: Store) {
-    let mut cluster = Cluster::start(store.configure(Setup::of(1))).await;
-    put(&cluster, "k", "original").await;
-    caught_up(&cluster).await;
-    let original = live_hash(&cluster, None).await;
-    cluster.node(1).kill();
-    let everything = async || [store.names("owner").await, store.names("full").await, store.names("parts").await];
-    let (objects, newest) = (everything().await, original.0);
-
-    // The same configuration with an empty data directory creates another cluster.
-    for (name, owner) in [("metcd", "another cluster ("), ("other", "another cluster (")] {
-        let node = cluster.node(1);
-        node.kill();
-        std::fs::remove_dir_all(&node.data_dir).unwrap();
-        node.add_env("METCD__CLUSTER__NAME", name);
-        node.start();
-        for number in 0..3 {
-            put(&cluster, "k", &number.to_string()).await;
-        }
-        let status = status_where(&cluster, "an error", |status| {
-            status["error"].is_string() && status["seconds_at_risk"].as_f64() > Some(0.5)
-        })
-        .await;
-        let error = status["error"].as_str().unwrap();
-        assert!(error.contains(owner) && error.contains("backup.url"), "{error}");
-        assert_eq!(everything().await, objects);
-        assert!(store.names("changes").await.iter().all(|name| revision_of(name) <= newest));
-    }
-    assert_eq!(store.restore(&[]).await, Ok(original));
 }
 
 async fn kills_and_changes(store: Store) {

@@ -8,6 +8,7 @@ mod restores;
 pub mod s3;
 mod simulation;
 pub mod store;
+mod successors;
 
 use serde_json::Value;
 

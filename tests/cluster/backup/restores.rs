@@ -22,7 +22,7 @@ async fn time_of(cluster: &Cluster, revision: u64) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_moment_is_restored_into_a_new_cluster_of_three() {
-    let store = Store::directory().encrypted();
+    let mut store = Store::directory().encrypted();
     let mut cluster = Cluster::start(store.configure(Setup::of(3))).await;
     caught_up(&cluster).await;
     let (status, _) = cluster.call(Method::PUT, 1, "/expired?ttl=100ms", None).await;
@@ -89,10 +89,21 @@ async fn a_moment_is_restored_into_a_new_cluster_of_three() {
     cluster.all_ready().await;
     assert_eq!(live_hash(&cluster, None).await.1, expected);
     assert_eq!(cluster.get(3, "config").await.1, "a confidential value");
-    status_where(&cluster, "the old backup to be protected", |status| {
-        status["error"].as_str().is_some_and(|error| error.contains("another cluster"))
-    })
-    .await;
+    put(&cluster, "config", "after the restore").await;
+    caught_up(&cluster).await;
+    // The followers find the directory of their cluster.
+    for id in 1..=3 {
+        eventually("the backup in the status of each member", SOON, async || {
+            let status = cluster.status(id).await;
+            (status["backup"]["revision"] == status["revision"] && status["backup"]["error"].is_null()).then_some(())
+        })
+        .await;
+    }
+    cluster.have_lead(1, cluster.leader().await % 3 + 1).await;
+    put(&cluster, "config", "with another leader").await;
+    caught_up(&cluster).await;
+    let cluster_id = cluster.status(1).await["cluster_id"].as_str().unwrap().to_owned();
+    assert_eq!(store.restore_cluster(&cluster_id).await, Ok(live_hash(&cluster, None).await));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,5 +1,6 @@
 //! A backup destination with injectable faults, and the commands that read it.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::Output;
 use std::sync::Arc;
@@ -42,7 +43,7 @@ pub struct Store {
     member_url: String,
     /// The URL for commands.
     pub url: String,
-    key_file: Option<PathBuf>,
+    pub(super) key_file: Option<PathBuf>,
     objects: Arc<dyn ObjectStore>,
     backend: Backend,
     fault: Option<Fault>,
@@ -206,6 +207,32 @@ impl Store {
             Some(content) => drop(self.objects.put(&name.into(), content.to_vec().into()).await.unwrap()),
             None => self.objects.delete(&name.into()).await.unwrap(),
         }
+    }
+
+    /// Returns the URL of one of several clusters.
+    pub(super) fn url_of(&self, cluster_id: &str) -> String {
+        let (path, query) = self.url.split_at(self.url.find('?').unwrap_or(self.url.len()));
+        format!("{path}/{cluster_id}{query}")
+    }
+
+    /// Like [`restore`](Self::restore), for the end of the backup of one of several clusters.
+    pub(super) async fn restore_cluster(&mut self, cluster_id: &str) -> Result<(u64, String), String> {
+        let url = self.url_of(cluster_id);
+        let top = std::mem::replace(&mut self.url, url);
+        let restored = self.restore(&[]).await;
+        self.url = top;
+        restored
+    }
+
+    /// Returns the objects of the first cluster.
+    pub(super) async fn top_level(&self) -> BTreeMap<String, Vec<u8>> {
+        let mut objects = BTreeMap::new();
+        for directory in ["owner", "full", "parts", "changes", "checks"] {
+            for name in self.names(directory).await {
+                objects.insert(name.clone(), self.read(&name).await);
+            }
+        }
+        objects
     }
 
     /// Runs metcd in the temporary directory of the store.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::SourceArgs;
+use super::{SourceArgs, newest};
 use crate::backup::{Catalog, FullName, Point, Target, Window, format_time};
 use crate::cli::client::ClientArgs;
 use crate::cli::io::output::{self, Format, Table};
@@ -15,6 +15,7 @@ use crate::cli::{CliError, print};
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  metcd backup list s3://backups/metcd --key-file backup.key\n  \
                         metcd backup list --config /etc/metcd/metcd.toml\n\n\
+                        Of several clusters, the command names all and shows the newest. \
                         The exit code is 1 if an object is unusable, or if the end of the backup cannot be restored.")]
 pub struct ListArgs {
     #[command(flatten)]
@@ -25,7 +26,7 @@ pub struct ListArgs {
 }
 
 pub(super) fn run(client: &ClientArgs, args: &ListArgs) -> Result<(), CliError> {
-    let destination = args.source.open_with_file(args.config.as_deref())?;
+    let destination = args.source.open_with_file(args.config.as_deref(), &|backups| Ok(newest(backups)))?;
     let mut catalog = Catalog::load(&destination)?;
     catalog.inspect_parts(&destination)?;
     let (windows, corrupted) = (catalog.windows(), catalog.corrupted());

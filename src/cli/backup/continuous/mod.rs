@@ -10,9 +10,9 @@ use clap::{Args, Subcommand};
 use tempfile::TempDir;
 
 use super::interrupt::Interrupt;
-use crate::backup::{BackupError, Destination};
+use crate::backup::{self, BackupError, ClusterBackup, Destination, Found};
 use crate::cli::CliError;
-use crate::cli::client::ClientArgs;
+use crate::cli::client::{ClientArgs, runtime};
 use crate::cli::io::output::warn;
 use crate::config::{BackupConfig, BackupUrl};
 
@@ -30,29 +30,70 @@ pub enum BackupCommand {
 /// The location and the key of a backup.
 #[derive(Debug, Args)]
 struct SourceArgs {
-    /// s3://bucket/prefix, gs://bucket/prefix, az://container/prefix or a directory [default: backup.url].
+    /// s3://bucket/prefix, gs://bucket/prefix, az://container/prefix or a directory. URL/CLUSTER_ID selects one of several
+    /// clusters [default: backup.url].
     url: Option<String>,
     /// File with the encryption key [default: backup.key_file].
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
 }
 
+/// Selects one of several backups, which are sorted by the time of their end.
+type Choose<'a> = &'a dyn Fn(&[ClusterBackup]) -> Result<usize, CliError>;
+
 impl SourceArgs {
+    /// Returns the keys that a misspelled variable must not leave at another value.
+    fn used_keys(&self) -> &'static [&'static str] {
+        if self.url.is_some() { &[] } else { &["backup.url"] }
+    }
+
     /// Opens the backup. The arguments take precedence over the configuration.
-    fn open(&self, config: &BackupConfig) -> Result<Destination, CliError> {
+    fn open(&self, config: &BackupConfig, choose: Choose<'_>) -> Result<Destination, CliError> {
         let given: Option<BackupUrl> = self.url.as_deref().map(str::parse).transpose().map_err(CliError::Usage)?;
         let url = given.as_ref().or(config.url.as_ref());
         let url = url.ok_or_else(|| CliError::usage("specify the URL of the backup, or a --config file with backup.url"))?;
-        let destination = Destination::new(url, self.key_file.as_deref().or(config.key_file.as_deref()), 0)?;
-        let destination = destination.waiting_for_outages(|text| warn(&format!("warning: {text}")));
-        crate::backup::check_key(&destination)?;
+        let open = |url: &BackupUrl| {
+            let destination = Destination::new(url, self.key_file.as_deref().or(config.key_file.as_deref()), 0)?;
+            Ok(destination.waiting_for_outages(|text| warn(&format!("warning: {text}"))))
+        };
+        let destination = match backup::find(url, open)? {
+            Found::One(destination) => *destination,
+            Found::Several(mut backups) => {
+                warn(&format!(
+                    "note: {url} has the backups of {} clusters, the newest last:",
+                    backups.len()
+                ));
+                backups.iter().for_each(|backup| warn(&format!("  {backup}")));
+                let chosen = backups.swap_remove(choose(&backups)?);
+                warn(&format!("note: using {chosen}"));
+                chosen.destination
+            }
+        };
+        backup::check_key(&destination)?;
         Ok(destination)
     }
 
     /// Like [`open`](Self::open), with the settings of a configuration file and of the environment.
-    fn open_with_file(&self, file: Option<&Path>) -> Result<Destination, CliError> {
-        self.open(&crate::cli::config::load(file)?.backup)
+    fn open_with_file(&self, file: Option<&Path>, choose: Choose<'_>) -> Result<Destination, CliError> {
+        self.open(&crate::cli::config::load(file, self.used_keys())?.backup, choose)
     }
+}
+
+fn newest(backups: &[ClusterBackup]) -> usize {
+    backups.len().saturating_sub(1)
+}
+
+/// Selects the backup of the cluster at the endpoints. The rehearsal of a restore can have a newer one.
+fn of_running_cluster(client: &ClientArgs, backups: &[ClusterBackup]) -> Result<usize, CliError> {
+    let status = runtime()?.block_on(client.session()?.client.status())?;
+    let running = status["cluster_id"].as_str().unwrap_or_default();
+    let is_running = |backup: &ClusterBackup| backup.cluster_id.is_some_and(|id| format!("{id:016x}") == running);
+    backups.iter().position(is_running).ok_or_else(|| {
+        CliError::Failed(format!(
+            "none of these backups belongs to the cluster {running} at the endpoints: check the endpoints, or repeat the command with one \
+             of the URLs above"
+        ))
+    })
 }
 
 pub(crate) fn run(client: &ClientArgs, command: &BackupCommand) -> Result<(), CliError> {

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use serde_json::json;
 
-use super::{Interrupt, SourceArgs, in_temporary_files, temporary_directory};
-use crate::backup::{self, BackupError, Catalog, Destination, Rebuilt, Target, format_time};
+use super::{Interrupt, SourceArgs, in_temporary_files, of_running_cluster, temporary_directory};
+use crate::backup::{self, BackupError, Catalog, ClusterBackup, Destination, Rebuilt, Target, format_time};
 use crate::cli::CliError;
 use crate::cli::backup::offline::{described, report_effects};
 use crate::cli::backup::online::args::{OnlineArgs, excludes_directory, requires_prefix};
@@ -98,8 +98,16 @@ pub(super) fn run(client: &ClientArgs, args: &RestoreArgs, interrupt: &Interrupt
             "each member must restore the same moment: use --at with a date, a time and a time zone, or --revision",
         ));
     }
-    let config = args.config.load()?.config;
-    let destination = args.source.open(&config.backup)?;
+    let config = args.config.load_for(args.source.used_keys())?.config;
+    let choose = |backups: &[ClusterBackup]| {
+        // The newest cluster can be a rehearsal, or an empty cluster that was started by mistake. An older one lacks the latest writes.
+        if !args.online.has_prefix() {
+            let problem = "the URL does not identify one cluster: repeat the command with one of the URLs above";
+            return Err(CliError::Failed(problem.to_owned()));
+        }
+        of_running_cluster(&args.online.redirected(client), backups)
+    };
+    let destination = args.source.open(&config.backup, &choose)?;
     let target = args.online.target();
     let catalog = Catalog::load(&destination)?;
     catalog.ensure_covers(target)?;
@@ -204,7 +212,7 @@ fn to_data_directory(source: &mut Source<'_>, config: &Config, drops_tokens: boo
     // If this fails, the next restore or start removes the directory.
     let _ = std::fs::remove_dir_all(&scratch);
     let (restored, point, hash) = restored?;
-    report_effects(&restored, config, !drops_tokens, true);
+    report_effects(&restored, config, !drops_tokens);
     let (dir, cluster) = (config.node.data_dir.display().to_string(), format!("{:016x}", restored.cluster_id));
     let (time, hash) = (format_time(point.time_ms), format!("{hash:032x}"));
     let (id, revision) = (restored.id, point.revision);

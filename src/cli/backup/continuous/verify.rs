@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use clap::Args;
 use serde_json::json;
 
-use super::{Interrupt, SourceArgs, in_temporary_files, temporary_directory};
-use crate::backup::{self, Catalog, Point, Target, format_time};
+use super::{Interrupt, SourceArgs, in_temporary_files, newest, of_running_cluster, temporary_directory};
+use crate::backup::{self, Catalog, ClusterBackup, Point, Target, format_time};
 use crate::cli::CliError;
 use crate::cli::client::{ClientArgs, runtime};
 use crate::cli::io::output::{Format, warn};
@@ -29,7 +29,11 @@ pub struct VerifyArgs {
 }
 
 pub(super) fn run(client: &ClientArgs, args: &VerifyArgs, interrupt: &Interrupt) -> Result<(), CliError> {
-    let destination = args.source.open_with_file(args.config.as_deref())?;
+    let choose = |backups: &[ClusterBackup]| match args.offline {
+        true => Ok(newest(backups)),
+        false => of_running_cluster(client, backups),
+    };
+    let destination = args.source.open_with_file(args.config.as_deref(), &choose)?;
     let catalog = Catalog::load(&destination)?;
     // The revision can be compacted during the long restore.
     let end = catalog.end_of_newest_full().filter(|_| !args.offline);

@@ -6,6 +6,7 @@ use clap::{Arg, Args};
 
 use super::moment::Moment;
 use crate::backup::{Target, format_time};
+use crate::cli::client::ClientArgs;
 use crate::cli::io::output::warn;
 
 #[derive(Debug, Args)]
@@ -37,6 +38,14 @@ pub(in crate::cli) struct OnlineArgs {
 }
 
 impl OnlineArgs {
+    /// Returns the options for the cluster that receives the keys.
+    pub(in crate::cli::backup) fn redirected(&self, client: &ClientArgs) -> ClientArgs {
+        match &self.into {
+            Some(endpoints) => client.with_endpoints(endpoints),
+            None => client.clone(),
+        }
+    }
+
     /// Returns whether the flags select an online restore.
     pub(in crate::cli) fn has_prefix(&self) -> bool {
         self.prefix.is_some()

@@ -40,10 +40,7 @@ impl<'a> Cluster<'a> {
             .as_ref()
             .ok_or_else(|| CliError::usage("specify --prefix"))?
             .as_encoded_bytes();
-        let mut session = match &args.into {
-            Some(endpoints) => client.with_endpoints(endpoints).session()?,
-            None => client.session()?,
-        };
+        let mut session = args.redirected(client).session()?;
         // A stale read would skip a changed key.
         session.client = session.client.with_serializable_reads(false);
         let runtime = runtime()?;

@@ -1,0 +1,140 @@
+//! Later clusters in the destination of their predecessor.
+
+use super::store::Store;
+use super::{caught_up, live_hash, put, status_where};
+use crate::harness::{Cluster, Setup};
+use crate::identity::{back_up, metcd, recover, restore, wipe};
+
+/// A cluster, and the revision and the hash at the end of its backup.
+struct Written {
+    cluster_id: String,
+    end: (u64, String),
+}
+
+/// Starts member 1, and waits until a new value is in its backup.
+async fn write(cluster: &mut Cluster, value: &str) -> Written {
+    cluster.node(1).start();
+    put(cluster, "k", value).await;
+    caught_up(cluster).await;
+    let cluster_id = cluster.status(1).await["cluster_id"].as_str().unwrap().to_owned();
+    let end = live_hash(cluster, None).await;
+    Written { cluster_id, end }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_later_cluster_continues_the_backup_in_a_directory() {
+    later_clusters(Store::directory().encrypted()).await;
+}
+
+pub(super) async fn later_clusters(mut store: Store) {
+    let mut cluster = Cluster::prepare(store.configure(Setup::of(1))).await;
+    let mut written = vec![write(&mut cluster, "first").await];
+    let file = back_up(&mut cluster, "first.snap");
+    let objects = store.top_level().await;
+
+    let node = cluster.node(1);
+    let flags = [
+        "--data-dir",
+        node.data_dir.to_str().unwrap(),
+        "--advertise-peer-url",
+        &node.peer_url,
+    ];
+    store.backup("restore", &flags).await.unwrap();
+    written.push(write(&mut cluster, "from the backup").await);
+    recover(&mut cluster, 1);
+    written.push(write(&mut cluster, "recovered").await);
+    wipe(&mut cluster, 1);
+    restore(&mut cluster, 1, &file, &[]);
+    written.push(write(&mut cluster, "from a snapshot").await);
+    wipe(&mut cluster, 1);
+    written.push(write(&mut cluster, "empty by mistake").await);
+    assert_eq!(store.top_level().await, objects);
+
+    for moment in [&[][..], &["--revision", "2"]] {
+        let error = store.restore(moment).await.unwrap_err();
+        let lines: Vec<&str> = error.lines().filter(|line| line.contains(" from revision ")).collect();
+        assert_eq!(lines.len(), written.len(), "{error}");
+        for (line, one) in lines.iter().zip(&written) {
+            let end = format!("to revision {} (20", one.end.0);
+            assert!(line.contains(&store.url_of(&one.cluster_id)) && line.contains(&end), "{error}");
+        }
+    }
+    for one in &written {
+        assert_eq!(store.restore_cluster(&one.cluster_id).await.as_ref(), Ok(&one.end));
+    }
+    assert!(store.restore_cluster("00000000000000c1").await.is_err());
+
+    // The newest backup is the default of the commands that change no key.
+    let newest = &written[written.len() - 1].end;
+    assert_eq!(store.windows().await.last().unwrap().1, newest.0);
+    assert_eq!(store.backup("verify", &["--offline"]).await.unwrap()["hash"], newest.1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rehearsal_does_not_disturb_the_backup_of_the_running_cluster() {
+    let store = Store::directory();
+    let mut cluster = Cluster::prepare(store.configure(Setup::of(1))).await;
+    write(&mut cluster, "original").await;
+    let (url, trial) = (cluster.url(1), cluster.joiner(Some(2)));
+    trial.drop_args("--join");
+    let flags = [
+        "--id=2",
+        "--data-dir",
+        trial.data_dir.to_str().unwrap(),
+        "--advertise-peer-url",
+        &trial.peer_url,
+    ];
+    store.backup("restore", &flags).await.unwrap();
+    trial.start();
+    let good = put(&cluster, "k", "later").await.to_string();
+    caught_up(&cluster).await;
+    cluster.ready(2).await;
+    assert!(cluster.put(2, "k", "rehearsal").await.unwrap().is_success());
+    cluster.nodes.swap(0, 1);
+    caught_up(&cluster).await;
+    cluster.nodes.swap(0, 1);
+    let verified = store.backup("verify", &["--endpoints", &url]).await.unwrap();
+    assert_eq!(verified["hash"], live_hash(&cluster, None).await.1);
+
+    put(&cluster, "k", "a mistake").await;
+    let undo = ["--prefix=k", "--revision", &good, "--into", &url, "--timeout=60s"];
+    store.backup("restore", &undo).await.unwrap();
+    assert_eq!(cluster.get(1, "k").await.1, "later");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn later_clusters_need_neither_the_key_nor_the_objects_of_the_first() {
+    let mut store = Store::directory().encrypted();
+    let mut cluster = Cluster::prepare(store.configure(Setup::of(1))).await;
+    write(&mut cluster, "first").await;
+    let key_file = store.key_file.clone().unwrap();
+    let (old_key, new_key) = (std::fs::read_to_string(&key_file).unwrap(), metcd(&["cert", "secret"]));
+    let new_key = new_key.lines().next().unwrap();
+
+    // A wrong key does not look like another cluster.
+    cluster.node(1).kill();
+    std::fs::write(&key_file, new_key).unwrap();
+    cluster.node(1).start();
+    status_where(&cluster, "the wrong key", |status| {
+        status["error"].to_string().contains("another key")
+    })
+    .await;
+
+    recover(&mut cluster, 1);
+    std::fs::write(&key_file, format!("{new_key}\n{old_key}")).unwrap();
+    let second = write(&mut cluster, "second").await;
+    recover(&mut cluster, 1);
+    std::fs::write(&key_file, new_key).unwrap();
+    let third = write(&mut cluster, "third").await;
+    assert!(store.restore(&[]).await.unwrap_err().contains("a cluster with another key"));
+    assert_eq!(store.restore_cluster(&third.cluster_id).await, Ok(third.end));
+
+    cluster.node(1).kill();
+    for name in store.top_level().await.keys() {
+        store.replace(name, None).await;
+    }
+    std::fs::remove_dir_all(store.url_of(&second.cluster_id)).unwrap();
+    let restarted = write(&mut cluster, "restarted").await;
+    assert!(store.top_level().await.is_empty());
+    assert_eq!(store.restore(&[]).await, Ok(restarted.end));
+}

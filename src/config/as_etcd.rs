@@ -1,5 +1,6 @@
 //! What differs in the configuration under the name `etcd`: wider ranges of some keys, and settings that only etcd's flags can change.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -48,6 +49,8 @@ pub struct AsEtcd {
     pub wal_dir: Option<PathBuf>,
     /// The start removes all other members.
     pub force_new_cluster: bool,
+    /// The entries of `--initial-cluster`. With them, members that have all moved find each other.
+    pub peer_urls_by_name: BTreeMap<String, String>,
 }
 
 impl super::Config {

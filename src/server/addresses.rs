@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::config::Config;
 use crate::replication::raft_loop::NodeShared;
 use crate::replication::transport::Transport;
 use crate::state::command::{Body, MemberRecord, MemberUpdate};
@@ -26,16 +27,29 @@ const CONFIRMATIONS: u32 = 3;
 const UNREACHED_FOR: Duration = Duration::from_secs(2);
 
 /// Runs on every member until it stops.
-pub async fn keep_addresses(shared: Arc<NodeShared>, transport: Transport) {
+pub async fn keep_addresses(config: Arc<Config>, shared: Arc<NodeShared>, transport: Transport) {
     let mut moved = BTreeMap::new();
     let mut unreached = Unreached::default();
     for round in (0..IDLE_INTERVALS).cycle() {
+        // The names can arrive with the replay of the log, or with a snapshot.
+        transport.set_listed(listed_urls(&config, &shared.reader.members()));
         tokio::time::sleep(INTERVAL).await;
         unreached.poll(&shared);
         if round == 0 || !moved.is_empty() {
             moved = poll(&shared, &transport, &moved).await;
         }
     }
+}
+
+/// Returns the configured URLs of the peers by ID. etcd's `--initial-cluster` has only names, which `members` translates.
+pub(super) fn listed_urls(config: &Config, members: &[MemberRecord]) -> BTreeMap<u64, String> {
+    let by_name = members.iter().filter_map(|member| {
+        let url = config.as_etcd.as_ref()?.peer_urls_by_name.get(&member.name)?;
+        Some((member.id, url.clone()))
+    });
+    let by_id = config.cluster.members.iter().map(|member| (member.id, member.peer_url.clone()));
+    // The default list has the URL of this member with ID 1.
+    by_id.chain(by_name).filter(|(_, url)| *url != config.advertise.peer_url).collect()
 }
 
 /// Returns the number of consecutive checks in which each member responded only at its advertised URL.

@@ -43,7 +43,7 @@ use futures_util::future::FusedFuture as _;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc::{Sender, channel, unbounded_channel};
 
-use addresses::keep_addresses;
+use addresses::{keep_addresses, listed_urls};
 use clients::Clients;
 use descriptors::Descriptors;
 pub(crate) use first_start::dry_run::obstacles_at_peers;
@@ -378,7 +378,7 @@ fn spawn_maintenance(config: &Arc<Config>, data_dir: &DataDir, shared: &Arc<Node
     ));
     spawn_while_running(shared, full_store::watch(shared.clone()));
     spawn_while_running(shared, raft_loop::count_quotas(shared.clone()));
-    spawn_while_running(shared, keep_addresses(shared.clone(), transport.clone()));
+    spawn_while_running(shared, keep_addresses(config.clone(), shared.clone(), transport.clone()));
     spawn_while_running(shared, open_ports::warn_of(config.unauthenticated_ports(), shared.clone()));
     spawn_while_running(shared, level::follow(config.clone(), shared.clone()));
 }
@@ -485,13 +485,7 @@ fn start_protocol(
         security,
     )
     .map_err(no_transport)?;
-    // The default list has the URL of this member with ID 1.
-    let listed = config
-        .cluster
-        .members
-        .iter()
-        .filter(|member| member.peer_url != config.advertise.peer_url);
-    transport.set_listed(listed.map(|member| (member.id, member.peer_url.clone())).collect());
+    transport.set_listed(listed_urls(config, &shared.reader.members()));
     let options = replica_options(config, identity, name, data_dir, shared.store.survives_crashes());
     let replica = Replica::new(core, found.state.reader(), options, found.durable_index);
     let options = raft_loop::Options {

@@ -159,3 +159,36 @@ fn status_shows_releases_that_differ() {
     let expected = format!("0.0.1 on member 2; {} on member 1", env!("CARGO_PKG_VERSION"));
     assert!(done.stderr.contains(&expected), "{}", done.stderr);
 }
+
+#[test]
+fn member_update_rejects_another_scheme_except_for_a_single_member() {
+    let secrets = tempfile::tempdir().unwrap();
+    let secret = secrets.path().join("secret");
+    std::fs::write(&secret, metcd::tls::PeerSecret::random().reveal()).unwrap();
+    let with_tls = format!("--set=tls.peer.secret_file={}", secret.display());
+    let url_of = |server: &Server, at: usize| {
+        server.json(&["member", "list"])["members"][at]["peer_url"]
+            .as_str()
+            .unwrap()
+            .to_owned()
+    };
+    for (flags, old, new) in [(&[][..], "http:", "https:"), (&[&*with_tls], "https:", "http:")] {
+        let (servers, _dir) = Server::cluster_with(3, flags);
+        let url = url_of(&servers[0], 2);
+        let error = servers[0].fails(1, &["member", "update", "3", "--peer-url", &url.replace(old, new)]);
+        assert!(error.contains("tls.peer.plain"), "{error}");
+        servers[0].ok(&["member", "update", "3", "--peer-url", &url]);
+        // The manual writes a new address with `http://`, also with TLS.
+        let moved = url.replace("127.0.0.1", "localhost");
+        servers[0].ok(&["member", "update", "3", "--peer-url", &moved.replace(old, "http:")]);
+        assert_eq!(url_of(&servers[0], 2), moved);
+    }
+    let single = Server::start();
+    single.ok(&[
+        "member",
+        "update",
+        "1",
+        "--peer-url",
+        &url_of(&single, 0).replace("http:", "https:"),
+    ]);
+}

@@ -394,3 +394,138 @@ fn member_without_its_peers_serves_http_and_delays_the_handshake_of_grpc() {
         }
     }
 }
+
+/// Three initial members with certificates for peers, whose peer URLs can change.
+struct Trio {
+    nodes: [Node; 3],
+    running: [Option<Running>; 3],
+    dir: tempfile::TempDir,
+}
+
+impl Trio {
+    fn start(scheme: &str) -> Trio {
+        let mut trio = Trio {
+            nodes: [1, 2, 3].map(Node::new),
+            running: Default::default(),
+            dir: prepare(),
+        };
+        (0..3).for_each(|at| trio.set_scheme(at, scheme));
+        (0..3).for_each(|at| trio.restart(at, false));
+        trio.all_write();
+        trio
+    }
+
+    fn set_scheme(&mut self, at: usize, scheme: &str) {
+        self.nodes[at].peer_url = self.url_with(at, scheme);
+    }
+
+    fn url_with(&self, at: usize, scheme: &str) -> String {
+        format!("{scheme}:{}", self.nodes[at].peer_url.split_once(':').unwrap().1)
+    }
+
+    /// Starts a member with the current peer URLs, which override its first flags.
+    fn restart(&mut self, at: usize, accepts_plaintext: bool) {
+        self.running[at] = None;
+        let list = self.nodes.each_ref().map(|node| format!("{}={}", node.name, node.peer_url));
+        let (node, dir) = (&self.nodes[at], self.dir.path());
+        let mut command = node.command(dir);
+        command.args(["listen", "initial-advertise"].map(|kind| format!("--{kind}-peer-urls={}", node.peer_url)));
+        command.arg(format!("--initial-cluster={}", list.join(",")));
+        command.envs(accepts_plaintext.then_some(("METCD__TLS__PEER__PLAIN", "accept")));
+        self.running[at] = Some(launch(&mut command, &dir.join(format!("{}.log", node.name))));
+    }
+
+    fn all_write(&self) {
+        for node in &self.nodes {
+            node.wait_until_ready(self.dir.path());
+            until("each member writes", || {
+                node.call(self.dir.path(), "kv/put", &json!({"key": "YQ=="})).is_some()
+            });
+        }
+    }
+
+    /// Waits until the first member lists the names and the current peer URLs of all members.
+    fn wait_for_list(&self) {
+        let expected = self.nodes.each_ref().map(|node| json!([node.name, [node.peer_url]]));
+        until("the list has the peer URLs", || {
+            let list = self.nodes[0]
+                .call(self.dir.path(), "cluster/member/list", &json!({}))
+                .unwrap_or_default();
+            let members = list["members"].as_array().into_iter().flatten();
+            members
+                .map(|member| json!([member["name"], member["peerURLs"]]))
+                .eq(expected.clone())
+        });
+    }
+
+    /// Returns the response to an update of the third member, also if it is an error.
+    fn update(&self, urls: &[&str]) -> String {
+        let body = json!({"ID": "3", "peerURLs": urls}).to_string();
+        let url = format!("{}/v3/cluster/member/update", self.nodes[0].client_url);
+        let args = [
+            "-s",
+            "--cacert",
+            "ca.crt",
+            "--cert",
+            "client.crt",
+            "--key",
+            "client.key",
+            "-d",
+            &body,
+            &url,
+        ];
+        run(program("curl").args(args).current_dir(&self.dir), b"").text()
+    }
+}
+
+#[test]
+fn update_of_the_scheme_names_the_setting_that_keeps_each_member_healthy() {
+    let mut trio = Trio::start("http");
+    for (old, new) in [("http", "https"), ("https", "http")] {
+        let (current, changed) = (trio.url_with(2, old), trio.url_with(2, new));
+        for urls in [&[&*changed][..], &[&current, &changed], &[&format!("{new}://127.0.0.1:1")]] {
+            let response = trio.update(urls);
+            assert!(response.contains("METCD__TLS__PEER__PLAIN=accept"), "{urls:?}: {response}");
+        }
+        assert!(trio.update(&[&current]).contains("\"members\""));
+        trio.wait_for_list();
+        // The advised steps.
+        for (scheme, accepts_plaintext) in [(old, true), (new, true), (new, false)] {
+            for at in 0..3 {
+                trio.set_scheme(at, scheme);
+                trio.restart(at, accepts_plaintext);
+                trio.all_write();
+            }
+        }
+        trio.wait_for_list();
+    }
+}
+
+#[test]
+fn member_with_tls_does_not_fall_back_to_plaintext_and_logs_the_setting() {
+    let mut trio = Trio::start("http");
+    trio.set_scheme(2, "https");
+    trio.restart(2, false);
+    let (node, dir) = (&trio.nodes[2], trio.dir.path());
+    until("the log names the setting", || node.log(dir).contains("METCD__TLS__PEER__PLAIN"));
+    assert_eq!(curl(dir, &[&format!("{}/readyz", node.metrics_url)]), None);
+}
+
+#[test]
+fn members_that_have_all_moved_find_each_other() {
+    for scheme in ["http", "https"] {
+        let mut trio = Trio::start(scheme);
+        trio.wait_for_list();
+        trio.all_write();
+        trio.running = Default::default();
+        for (node, port) in trio.nodes.iter_mut().zip(free_ports::<3>()) {
+            node.peer_url = format!("{scheme}://127.0.0.1:{port}");
+            // The state of a member that has joined, as with kubeadm.
+            node.flags
+                .extend((scheme == "https").then(|| "--initial-cluster-state=existing".to_owned()));
+        }
+        (0..3).for_each(|at| trio.restart(at, false));
+        trio.all_write();
+        trio.wait_for_list();
+    }
+}

@@ -51,7 +51,7 @@ impl Handlers {
             peer_url: Some(peer_url(&self.config, &peer_ur_ls)?),
             ..MemberUpdate::default()
         };
-        let updated = self.api.update_member(&call.context(), update).await;
+        let updated = self.api.update_member(&call.context(), update, &peer_ur_ls).await;
         updated.map_err(error::rejected_change)?;
         Ok(MemberUpdateResponse {
             header: self.header(0),

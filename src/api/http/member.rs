@@ -215,6 +215,7 @@ pub(crate) async fn update(
     if update == v1::UpdateMember::default() {
         return Err(invalid("at least one of `peer_url`, `client_url` and `name` is required"));
     }
+    let given_url = update.peer_url.clone();
     let update = MemberUpdate {
         id,
         name: update.name.map(check_name).transpose()?,
@@ -222,7 +223,8 @@ pub(crate) async fn update(
         peer_url: update.peer_url.map(|url| check_url(PEER_URL, &url)).transpose()?,
         ..MemberUpdate::default()
     };
-    Ok(changed(StatusCode::OK, &api.update_member(&caller.context(), update).await?))
+    let updated = api.update_member(&caller.context(), update, given_url.as_slice()).await?;
+    Ok(changed(StatusCode::OK, &updated))
 }
 
 pub(crate) struct RemoveOptions {

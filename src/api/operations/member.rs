@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::Instant;
+use url::Url;
 
 use super::context::{Caller, Context};
 use super::error::{FailedRequest, RequestError};
@@ -228,11 +229,49 @@ impl Api {
         self.changed(id, Progress::Done)
     }
 
-    /// Updates the record of a member.
-    pub async fn update_member(&self, context: &Context<'_>, update: MemberUpdate) -> Result<Changed, FailedRequest> {
+    /// Updates the record of a member. `given_urls` are the peer URLs of the request, with their schemes.
+    pub async fn update_member(
+        &self,
+        context: &Context<'_>,
+        update: MemberUpdate,
+        given_urls: &[String],
+    ) -> Result<Changed, FailedRequest> {
         let id = update.id;
+        self.check_scheme(context, &update, given_urls).await?;
         self.0.access.propose(context, Body::MemberUpdate(update), None).await?;
         self.changed(id, Progress::Done)
+    }
+
+    /// Rejects a change of the scheme, because a record has none. After a restart with that scheme, the member would be isolated.
+    async fn check_scheme(&self, context: &Context<'_>, update: &MemberUpdate, given_urls: &[String]) -> Result<(), FailedRequest> {
+        let is_secure = self.requires_peer_tls();
+        let is_https = |url: &String| Url::parse(url).is_ok_and(|url| url.scheme() == "https");
+        if given_urls.iter().all(|url| is_https(url) == is_secure) {
+            return Ok(());
+        }
+        let members = self.0.access.read(context, Request::Members).await?.members();
+        let Some(record) = members.iter().find(|member| member.id == update.id) else {
+            return Ok(());
+        };
+        // A single member has no peer to lose, and gets the scheme with its restart.
+        if members.len() == 1 {
+            return Ok(());
+        }
+        // The settings of `metcd serve` have `http://` also with TLS, so such a URL only changes the address.
+        let moves = update.peer_url.as_ref().is_some_and(|url| *url != record.peer_url);
+        if is_secure && moves && self.0.config.as_etcd.is_none() {
+            return Ok(());
+        }
+        let scheme = if is_secure { "https" } else { "http" };
+        let setting = match self.0.config.as_etcd {
+            Some(_) => "METCD__TLS__PEER__PLAIN=accept",
+            None => "tls.peer.plain = \"accept\"",
+        };
+        Err(RequestError::Invalid(format!(
+            "an update changes only the address of a peer URL: write it with {scheme}://. The scheme needs no update: restart one member \
+             at a time with {setting}, then with its new TLS settings, and at last without that setting"
+        ))
+        .into())
     }
 
     /// Removes a member. With `force`, the removal may cause quorum loss.
@@ -306,11 +345,15 @@ impl Api {
 
     /// Returns a peer URL with the scheme in use. Stored peer URLs always have `http://`, so that enabling TLS does not change them.
     fn peer_url(&self, stored: String) -> String {
-        let tls = &self.0.config.tls_peer;
-        match tls.is_enabled() && tls.plain == PlainHttp::Refuse {
+        match self.requires_peer_tls() {
             true => stored.replacen("http://", "https://", 1),
             false => stored,
         }
+    }
+
+    fn requires_peer_tls(&self) -> bool {
+        let tls = &self.0.config.tls_peer;
+        tls.is_enabled() && tls.plain == PlainHttp::Refuse
     }
 
     fn describe_leader(&self, node: &Node, id: u64, term: u64) -> Leader {

@@ -464,6 +464,8 @@ impl<'a> Translation<'a> {
             // The smallest URL does not depend on the order of the list, which can differ between members.
             members.entry(name).and_modify(|first| *first = url.min(first)).or_insert(url);
         }
+        let parsed = |(name, url): (&&str, &&str)| Some(((*name).to_owned(), parse_peer_url(url).ok()?));
+        self.as_etcd.peer_urls_by_name = members.iter().filter_map(parsed).collect();
         let own_urls = [input.list("initial-advertise-peer-urls"), vec![advertised]].concat();
         // The URL of a joining member is the one that `member add` has registered, so it needs no flag.
         let is_added = directory.is_none() && input.text("initial-cluster-state") == Some("existing");
@@ -507,7 +509,7 @@ impl<'a> Translation<'a> {
                 self.set_list(FLAG, "cluster.members", list());
                 self.set(FLAG, "node.id", id);
             } else if !is_joining && !self.has_variable("cluster.join") && !self.has_variable("cluster.future_peers") {
-                // The IDs of a changed list are unknown. Its URLs show whether the directory wrongly contains a cluster of one member.
+                // Only the state has the IDs for a changed list. Its URLs show whether the directory wrongly contains a cluster of one member.
                 self.set_list(FLAG, "cluster.join_peers", others);
             }
             return Ok(());

@@ -118,6 +118,11 @@ impl PeerAddresses {
         inner.known.base == base
     }
 
+    /// Replaces the configured URL.
+    pub(super) fn set_listed(&self, listed: Option<&str>) {
+        self.0.lock().listed = listed.and_then(PeerAddress::new);
+    }
+
     /// Records the URL that the peer advertises.
     pub(super) fn note_named(&self, base: &str) {
         let mut inner = self.0.lock();

@@ -25,6 +25,11 @@ pub(super) enum Error {
     /// The peer's identity could not be verified. The request was not sent.
     #[error(transparent)]
     Untrusted(TrustError),
+    /// The peer has no TLS, which this member requires. The request was not sent.
+    #[error(
+        "the peer uses plaintext, and this member requires TLS: during a rolling change, set tls.peer.plain (METCD__TLS__PEER__PLAIN) to accept"
+    )]
+    Plaintext,
     /// Any other error.
     #[error(transparent)]
     Http(#[from] reqwest::Error),
@@ -41,7 +46,7 @@ impl Error {
     /// Whether the request was certainly not sent.
     pub(super) fn is_unsent(&self) -> bool {
         match self {
-            Error::Untrusted(_) => true,
+            Error::Untrusted(_) | Error::Plaintext => true,
             Error::Http(error) => error.is_connect() || error.is_builder(),
         }
     }
@@ -165,6 +170,7 @@ impl Client {
                     None => Err(error.into()),
                 }
             }
+            (Some(TrustError::Plain), None) => Err(Error::Plaintext),
             (Some(reason), _) => Err(Error::Untrusted(reason)),
             (None, _) => Err(error.into()),
         }

@@ -132,9 +132,13 @@ impl Transport {
         })))
     }
 
-    /// Sets the configured peer URLs, which are tried if a registered URL is unreachable. Must be called before
-    /// [`set_peers`](Self::set_peers).
+    /// Sets the configured peer URLs, which are tried if a registered URL is unreachable.
     pub fn set_listed(&self, listed: BTreeMap<u64, String>) {
+        // The lock keeps `set_peers` from adding a peer with the earlier list.
+        let peers = self.0.peers.read();
+        for (id, handle) in peers.iter() {
+            handle.link.destination.addresses.set_listed(listed.get(id).map(String::as_str));
+        }
         *self.0.listed.write() = listed;
     }
 
@@ -442,7 +446,7 @@ impl Transport {
 
     async fn fetch(&self, sender: &Identity, member: u64, url: Url, timeout: Duration) -> Result<serde_json::Value, FetchError> {
         let unreachable = |err: http::Error| match err {
-            http::Error::Untrusted(_) => FetchError::Untrusted(with_sources(&err)),
+            http::Error::Untrusted(_) | http::Error::Plaintext => FetchError::Untrusted(with_sources(&err)),
             http::Error::Http(_) => FetchError::Unreachable(with_sources(&err)),
         };
         let client = &self.0.fetch_client;

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::launcher::{launch, url_flags};
 use crate::ports::free_ports;
 use crate::program::{METCD, program};
-use crate::support::{Running, metcd, run, until};
+use crate::support::{Running, Server, metcd, run, until};
 
 struct Member {
     dir: tempfile::TempDir,
@@ -374,4 +374,66 @@ fn member_list_has_the_client_url_that_other_machines_can_reach() {
         });
         assert_eq!(member.read("stderr").contains("another scheme"), warns, "{urls}");
     }
+}
+
+#[test]
+fn negative_lease_id_works_in_each_api_and_survives_a_snapshot() {
+    let member = Member::new();
+    let _running = member.serve(&[]);
+    let url = format!("http://127.0.0.1:{}", member.client);
+    let call = |path: &str, body: Value| {
+        let (status, response) = member.call(path, &body);
+        assert_eq!(status, 200, "{path}: {response}");
+        response
+    };
+    let cli = |args: &[&str]| {
+        let done = run(metcd().args(["--endpoints", &url]).args(args).current_dir(&member.dir), b"");
+        assert_eq!(done.code, 0, "{args:?}: {}", done.stderr);
+        done.text()
+    };
+    for number in [-1, -4_611_686_018_427_387_905, i64::MIN] {
+        let (id, unsigned) = (number.to_string(), number.cast_unsigned().to_string());
+        assert_eq!(call("lease/grant", json!({"ID": id, "TTL": 600}))["ID"], id);
+        call("kv/put", json!({"key": "YQ==", "lease": id}));
+        assert_eq!(call("kv/range", json!({"key": "YQ=="}))["kvs"][0]["lease"], id);
+        assert_eq!(call("lease/keepalive", json!({"ID": id}))["result"]["TTL"], "600");
+        assert_eq!(call("lease/leases", json!({}))["leases"], json!([{"ID": id}]));
+        for (result, lease, succeeds) in [("EQUAL", &*id, true), ("NOT_EQUAL", &id, false), ("EQUAL", "-2", false)] {
+            let compare = json!({"key": "YQ==", "target": "LEASE", "result": result, "lease": lease});
+            assert_eq!(
+                call("kv/txn", json!({"compare": [compare]}))["succeeded"] == true,
+                succeeds,
+                "{compare}"
+            );
+        }
+        call("lock/lock", json!({"name": "bA==", "lease": id}));
+
+        assert_eq!(curl(&["-XPUT", &format!("{url}/v1/kv/b?lease={id}")]).0 / 100, 2);
+        let txn = json!({"then": [{"put": {"key": "c", "value": "", "lease": id}}]});
+        assert_eq!(curl(&["-d", &txn.to_string(), &format!("{url}/v1/txn")]).0, 200);
+        cli(&["put", "d", "1", "--lease", &id]);
+        for written in [&id, &unsigned] {
+            let lease: Value = serde_json::from_str(&member.get(&format!("/v1/leases/{written}")).1).unwrap();
+            let keys = json!(["a", "b", "c", "d", format!("l/-{:x}", number.unsigned_abs())]);
+            assert_eq!((&lease["id"], &lease["keys"]), (&json!(unsigned), &keys));
+            cli(&["lease", "keepalive", written]);
+        }
+        cli(&["lease", "revoke", &id]);
+        assert_eq!(call("kv/range", json!({"key": "YQ=="}))["kvs"], Value::Null);
+    }
+
+    assert_eq!(curl(&["-d", r#"{"id":"-5","ttl":600}"#, &format!("{url}/v1/leases")]).0, 201);
+    call("kv/put", json!({"key": "YQ==", "lease": "-5"}));
+    fs::write(
+        member.dir.path().join("etcd.db"),
+        crate::etcd_snapshots::download(&url, "").unwrap(),
+    )
+    .unwrap();
+    let restore = ["snapshot", "restore", "etcd.db", "--data-dir", "restored"];
+    let done = run(metcd().args(restore).current_dir(&member.dir), b"");
+    assert_eq!(done.code, 0, "{}", done.stderr);
+    let [client, peer] = free_ports();
+    let restored = Server::with(client, peer, &["--data-dir", member.dir.path().join("restored").to_str().unwrap()]);
+    restored.ready();
+    assert_eq!(restored.json(&["lease", "show", "-5"])["keys"], json!(["a"]));
 }

@@ -18,7 +18,7 @@ impl Handlers {
     }
 }
 
-/// Converts a revision, version or ID. Existing values always fit.
+/// Converts a revision, version or ID. A lease ID from 2⁶³ on is negative in etcd's API.
 pub(super) fn signed(number: u64) -> i64 {
     number.cast_signed()
 }

@@ -23,7 +23,7 @@ impl Handlers {
         if ttl > MAX_TTL.as_secs() {
             return Err(error::known(Code::OutOfRange, "too large lease TTL"));
         }
-        let id = u64::try_from(id).map_err(|_| error::invalid("a lease's ID is positive"))?;
+        let id = id.cast_unsigned();
         let grant = LeaseGrant { ttl_ms: ttl * 1000, id };
         let applied = self.api.grant_lease(&call.context(), grant, None).await;
         let applied = applied.map_err(error::rejected_change)?;

@@ -97,15 +97,18 @@ fn compare(compare: EtcdCompare) -> Result<Compare, Status> {
         CompareResult::Less => CompareOp::Less,
         CompareResult::NotEqual => CompareOp::NotEqual,
     };
+    // A lease ID can be negative, and is stored with the same 64 bits.
+    let is_lease_id = target == CompareTarget::Lease && matches!(op, CompareOp::Equal | CompareOp::NotEqual);
+    let is_negative = number < 0 && !is_lease_id;
     let span = (!compare.range_end.is_empty()).then(|| range::span(compare.key.clone(), compare.range_end));
     Ok(Compare {
         key: if span.is_none() { compare.key } else { Bytes::new() },
         target: target as i32,
         op: op as i32,
-        number: u64::try_from(number).unwrap_or(0),
+        number: if is_negative { 0 } else { number.cast_unsigned() },
         value,
         span,
-        is_negative: number < 0,
+        is_negative,
     })
 }
 

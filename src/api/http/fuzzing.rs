@@ -48,7 +48,7 @@ fn read_params(params: &mut Params) {
     let _ = (
         params.duration("timeout", false, max),
         params.duration("ttl", true, max),
-        params.number("lease"),
+        params.lease(),
     );
     let _ = (params.flag("prev"), params.text("order"), params.number("limit"));
     if let (Ok(Some(span)), Some(after)) = (span::from_params(params), params.bytes("after"))

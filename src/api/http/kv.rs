@@ -68,7 +68,7 @@ impl FromQuery for PutOptions {
     fn from_query(params: &mut Params) -> Result<Self, ApiError> {
         let options = PutOptions {
             ttl: params.duration("ttl", false, MAX_TTL)?,
-            lease: params.number("lease")?,
+            lease: params.lease()?,
             prev: params.flag("prev")?,
             fence: lock::fence(params)?,
         };

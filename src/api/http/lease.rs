@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::error::{ApiError, Reply};
 use super::extract::{Command, EmptyBody, FromQuery, Idempotency, LeaseId, NoQuery, Query, Reader, Requester, Unconditional};
 use super::json::invalid;
-use super::params::{Params, decimal};
+use super::params::{Params, lease_id};
 use super::respond;
 use crate::api::{Api, LeaseGrant, LeaseInfo, Leases, MAX_TTL};
 use crate::config::units::read_duration_or_seconds;
@@ -23,10 +23,10 @@ fn requested_id(grant: &Grant) -> Result<u64, ApiError> {
     let id = match &grant.id {
         None => return Ok(0),
         Some(v1::LeaseId::Number(id)) => Some(*id),
-        Some(v1::LeaseId::Text(text)) => decimal(text.as_bytes()),
+        Some(v1::LeaseId::Text(text)) => lease_id(text.as_bytes()),
     };
     id.filter(|&id| id > 0)
-        .ok_or_else(|| invalid("`id` must be a positive decimal number; omit it to let the cluster assign an ID"))
+        .ok_or_else(|| invalid("`id` must be a decimal number other than 0; omit it to let the cluster assign an ID"))
 }
 
 /// `POST /v1/leases`
@@ -168,8 +168,19 @@ mod tests {
         let id = |body: &str| parse::<Grant>(body.as_bytes()).and_then(|grant| requested_id(&grant));
         assert_eq!(id(r#"{"ttl":30}"#).unwrap(), 0);
         assert_eq!(id(r#"{"ttl":30,"id":"18446744073709551615"}"#).unwrap(), u64::MAX);
+        assert_eq!(id(r#"{"ttl":30,"id":"-1"}"#).unwrap(), u64::MAX);
         assert_eq!(id(r#"{"ttl":30,"id":7}"#).unwrap(), 7);
-        for bad in ["0", "-1", "1.5", "\"0\"", "\"\"", "\"a\"", "\"-1\"", "\"18446744073709551616\""] {
+        for bad in [
+            "0",
+            "-1",
+            "1.5",
+            "\"0\"",
+            "\"\"",
+            "\"a\"",
+            "\"-0\"",
+            "\"-9223372036854775809\"",
+            "\"18446744073709551616\"",
+        ] {
             assert!(id(&format!(r#"{{"ttl":30,"id":{bad}}}"#)).is_err(), "{bad}");
         }
     }

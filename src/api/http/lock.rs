@@ -284,7 +284,7 @@ fn name(name: Bytes) -> Result<Bytes, ApiError> {
 }
 
 fn lease(params: &mut Params) -> Result<Option<u64>, ApiError> {
-    match params.number("lease")? {
+    match params.lease()? {
         Some(0) => Err(invalid("`lease` must be a lease ID")),
         lease => Ok(lease),
     }

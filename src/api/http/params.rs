@@ -118,6 +118,14 @@ impl Params {
         }
     }
 
+    /// Reads the parameter `lease`.
+    pub(super) fn lease(&mut self) -> Result<Option<u64>, ApiError> {
+        let id = self
+            .bytes("lease")
+            .map(|value| lease_id(&value).ok_or_else(|| invalid("`lease` must be a decimal lease ID")));
+        id.transpose()
+    }
+
     /// Reads a revision, which is at least 1.
     pub(super) fn revision(&mut self, name: &'static str) -> Result<Option<u64>, ApiError> {
         match self.number(name)? {
@@ -210,6 +218,14 @@ pub(super) fn decimal(digits: &[u8]) -> Option<u64> {
         return None;
     }
     std::str::from_utf8(digits).ok()?.parse().ok()
+}
+
+/// Parses a lease ID. A negative ID of etcd's API is the unsigned number with the same 64 bits.
+pub(super) fn lease_id(text: &[u8]) -> Option<u64> {
+    match text.strip_prefix(b"-") {
+        Some(digits) => 0_i64.checked_sub_unsigned(decimal(digits)?).map(i64::cast_unsigned),
+        None => decimal(text),
+    }
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use super::extract::{Command, FromQuery, Query, Requester};
 use super::json::{Object, bytes_of, each, invalid, optional_bytes};
 use super::list::{DEFAULT_LIMIT, MAX_LIMIT};
 use super::lock;
-use super::params::{Params, decimal};
+use super::params::{Params, lease_id};
 use super::respond;
 use super::span;
 use crate::api::{self, Api, Compare, CompareOp, CompareTarget, DeleteRange, Fence, KeySpan, Put, SortBy, Txn, TxnGet, TxnOp, TxnOpBody};
@@ -199,7 +199,7 @@ fn compare(compare: CompareJson) -> Result<Compare, ApiError> {
 fn number_of(name: &str, scalar: &ScalarJson, lease: bool) -> Result<u64, ApiError> {
     match scalar {
         ScalarJson::Number(number) => Ok(*number),
-        ScalarJson::Text(text) if lease => decimal(text.as_bytes()).ok_or_else(|| invalid(format!("`{name}` must be a decimal lease ID"))),
+        ScalarJson::Text(text) if lease => lease_id(text.as_bytes()).ok_or_else(|| invalid(format!("`{name}` must be a decimal lease ID"))),
         ScalarJson::Text(_) => Err(invalid(format!("`{name}` must be a number"))),
     }
 }

@@ -341,12 +341,17 @@ pub(crate) fn duration_or_none(text: &str) -> Result<Duration, String> {
     read_duration_or_seconds(text).ok_or_else(|| "expected a duration such as 500ms, 30s, 5m, 1h30m or 7d".to_owned())
 }
 
-/// Parses a lease ID in decimal, or in the 16-digit hexadecimal format of etcdctl.
+/// Parses a lease ID in decimal, or in the 16-character hexadecimal format of etcdctl. Both can be negative, as in etcd's API.
 pub(crate) fn lease_id(text: &str) -> Result<u64, String> {
-    let is_hexadecimal = text.bytes().all(|byte| byte.is_ascii_hexdigit())
-        && (text.bytes().any(|byte| byte.is_ascii_alphabetic()) || (text.len() == 16 && text.starts_with('0')));
+    let digits = text.strip_prefix('-').unwrap_or(text);
+    let is_hexadecimal = digits.bytes().all(|byte| byte.is_ascii_hexdigit())
+        && (digits.bytes().any(|byte| byte.is_ascii_alphabetic()) || (text.len() == 16 && digits.starts_with('0')));
     let radix = if is_hexadecimal { 16 } else { 10 };
-    u64::from_str_radix(text, radix).map_err(|error| error.to_string())
+    let id = match text.starts_with('-') {
+        true => i64::from_str_radix(text, radix).map(i64::cast_unsigned),
+        false => u64::from_str_radix(text, radix),
+    };
+    id.map_err(|error| error.to_string())
 }
 
 /// Accepts `--prefix P`, `--prefix=P` and `P --prefix`.
@@ -516,10 +521,14 @@ mod tests {
             ("7587891234567890", 7_587_891_234_567_890),
             ("7587891234567890123", 7_587_891_234_567_890_123),
             ("010", 10),
+            ("-1", u64::MAX),
+            ("-000000000000010", u64::MAX - 15),
+            ("-1f", u64::MAX - 30),
+            ("-9223372036854775808", 1 << 63),
         ] {
             assert_eq!(lease_id(typed), Ok(meant), "{typed}");
         }
-        for bad in ["", "x", "-1", "0x10", "1 0", "10000000000000000f"] {
+        for bad in ["", "x", "-", "--1", "-9223372036854775809", "0x10", "1 0", "10000000000000000f"] {
             assert!(lease_id(bad).is_err(), "{bad}");
         }
     }

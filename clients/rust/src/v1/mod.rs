@@ -38,8 +38,8 @@ pub fn set_bytes(object: &mut Value, name: &str, bytes: &[u8]) {
     }
 }
 
-/// The leading bits of the ID that the server generates for the entry of a lock with a TTL. They distinguish it from the lease IDs of etcd,
-/// which are positive.
+/// The leading bits of the ID that the server generates for the entry of a lock with a TTL. They distinguish it from the lease IDs that
+/// etcd assigns, which are positive.
 pub const GENERATED_ENTRY_ID: u64 = 0xff << 56;
 
 /// The range of assigned lease IDs. JavaScript and the JSON libraries of Lua represent them exactly. The counters of releases

@@ -7,7 +7,7 @@ use http::request::Parts;
 use crate::api::check_key;
 use crate::api::http::error::ApiError;
 use crate::api::http::json::invalid;
-use crate::api::http::params::decimal;
+use crate::api::http::params::{decimal, lease_id};
 use crate::api::http::state::HandlerState;
 
 /// The decoded placeholder, without validation. It is empty if the route has none.
@@ -51,8 +51,8 @@ impl FromRequestParts<HandlerState> for LeaseId {
     type Rejection = ApiError;
 
     async fn from_request_parts(_: &mut Parts, HandlerState(state): &HandlerState) -> Result<Self, ApiError> {
-        match decimal(&state.target.argument) {
-            None | Some(0) => Err(invalid("a lease ID must be a positive decimal number")),
+        match lease_id(&state.target.argument) {
+            None | Some(0) => Err(invalid("a lease ID must be a decimal number other than 0")),
             Some(id) => Ok(LeaseId(id)),
         }
     }

@@ -135,8 +135,13 @@ impl Attempt {
                 GENERATED_ENTRY_ID | digest(&[user.as_bytes(), retry_key.as_bytes(), &ttl_ms.to_le_bytes(), value])
             }
         };
+        let key = match &claim.tenure {
+            // As in etcd, a negative lease ID keeps its sign.
+            Tenure::Lease(_) if id.cast_signed() < 0 => [&lock.name[..], format!("/-{:x}", id.wrapping_neg()).as_bytes()].concat().into(),
+            Tenure::Lease(_) | Tenure::Ttl { .. } => key_of(&lock.name, id),
+        };
         Attempt {
-            key: key_of(&lock.name, id),
+            key,
             lock,
             claim,
             entry: None,

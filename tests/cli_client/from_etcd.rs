@@ -100,6 +100,15 @@ fn put_all(server: &Server, keys: impl Iterator<Item = String>) {
     assert_eq!(done.code, 0, "{}", done.stderr);
 }
 
+fn assert_no_cutover(done: &Done, reason: &str) {
+    let output = done.text() + &done.stderr;
+    assert!(done.code == 1 && done.stderr.contains(reason), "{}: {output}", done.code);
+    assert!(
+        !output.contains("switch the clients") && !output.contains("Stop all writes"),
+        "{output}"
+    );
+}
+
 fn post(server: &Server, path: &str, body: &str) -> Value {
     let url = format!("{}{path}", server.url);
     let done = program("curl").args(["-sSf", "-XPOST", &url, "-d", body]).output().unwrap();
@@ -116,10 +125,11 @@ fn an_etcd_in_use_is_copied_and_followed_until_the_switch() {
     let many: String = (0..1500).map(|n| format!("{{\"key\":\"many/{n}\",\"value\":\"{n}\"}}\n")).collect();
     assert_eq!(source.metcd_with(&["import"], format!("{many}{{\"end\":true}}").as_bytes()).code, 0);
     // Leases must keep their IDs and remaining TTLs.
-    for lease in ["7587891234567890123", "42"] {
+    for lease in ["7587891234567890123", "42", "-42"] {
         post(&source, "/v1/leases", &format!("{{\"ttl\":3000,\"id\":\"{lease}\"}}"));
     }
     source.ok(&["put", "leased", "x", "--lease", "7587891234567890123"]);
+    source.ok(&["put", "negative", "x", "--lease", "-42"]);
     post(&source, "/v1/leases/7587891234567890123/keepalive?remaining=1500s", "");
 
     let import = Import::start(&source, &target, &[]);
@@ -140,7 +150,7 @@ fn an_etcd_in_use_is_copied_and_followed_until_the_switch() {
     assert_eq!(content(&target), content(&source));
     let revision = source.json(&["status"])[0]["revision"].as_u64();
     assert!(
-        done.text().contains("2 leases, up to revision") && done.text().contains("next: "),
+        done.text().contains("3 leases, up to revision") && done.text().contains("next: "),
         "{revision:?}: {}",
         done.text()
     );
@@ -158,13 +168,13 @@ fn an_etcd_in_use_is_copied_and_followed_until_the_switch() {
 }
 
 #[test]
-fn repeated_import_copies_differences_and_keeps_other_keys() {
+fn repeated_import_copies_differences_and_needs_a_decision_on_other_keys() {
     let (source, target) = (Server::start(), Server::start());
     target.ok(&["put", "own", "x"]);
     for key in ["a", "b", "c"] {
         source.ok(&["put", key, "1"]);
     }
-    let done = once(&source, &target, &[]);
+    let done = once(&source, &target, &["--keep"]);
     assert_eq!(done.code, 0, "{}", done.stderr);
     assert!(done.stderr.contains("1 keys exist only in metcd"), "{}", done.stderr);
     // The advised import would revert the writes of such a client.
@@ -173,7 +183,18 @@ fn repeated_import_copies_differences_and_keeps_other_keys() {
     // Changes between two imports.
     source.ok(&["del", "b"]);
     source.ok(&["put", "c", "2"]);
-    let done = once(&source, &target, &[]);
+    // Without `--once`, the import must end before it asks for the cutover.
+    for args in [&["--once"][..], &[]] {
+        let done = run(target.command().args(["import", "--from-etcd", &source.url]).args(args), b"");
+        assert_no_cutover(&done, "2 keys exist only in metcd, such as b");
+        assert!(
+            done.stderr.contains("--delete") && done.stderr.contains("--keep"),
+            "{}",
+            done.stderr
+        );
+    }
+    assert_eq!(once(&source, &target, &["--prefix", "c"]).code, 0);
+    let done = once(&source, &target, &["--keep"]);
     assert!(
         done.code == 0 && done.stderr.contains("2 keys exist only in metcd"),
         "{}",
@@ -186,17 +207,24 @@ fn repeated_import_copies_differences_and_keeps_other_keys() {
         "unchanged keys must not be written"
     );
     let done = once(&source, &target, &["--prefix", "b", "--delete"]);
-    assert!(
-        done.code == 1 && done.stderr.contains("--delete would delete everything"),
-        "{}",
-        done.stderr
-    );
+    assert_no_cutover(&done, "no matching keys");
+    assert_eq!(target.ok(&["get", "b"]).trim(), "1");
     assert_eq!(once(&source, &target, &["--delete"]).code, 0);
     assert_eq!(content(&target), content(&source));
 }
 
 #[test]
 fn compaction_during_a_source_outage_restarts_the_comparison() {
+    compact_during_an_outage(|_, target| drop(target.ok(&["put", "own", "x"])), &["--keep"], "own\tx\n");
+}
+
+#[test]
+fn missed_deletion_of_a_key_from_an_earlier_import_is_copied() {
+    compact_during_an_outage(|source, target| assert_eq!(once(source, target, &[]).code, 0), &[], "");
+}
+
+/// `own` has the keys of the target that must stay.
+fn compact_during_an_outage(prepare: fn(&Server, &Server), args: &[&str], own: &str) {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data").to_str().unwrap().to_owned();
     let (port, peer, elsewhere) = (free_port(), free_port(), free_port());
@@ -209,8 +237,8 @@ fn compaction_during_a_source_outage_restarts_the_comparison() {
     for key in ["a", "b", "c"] {
         source.ok(&["put", key, "1"]);
     }
-    target.ok(&["put", "own", "x"]);
-    let import = Import::start(&source, &target, &[]);
+    prepare(&source, &target);
+    let import = Import::start(&source, &target, args);
     import.says("all keys are copied");
     source.kill();
     import.says("etcd does not respond");
@@ -227,7 +255,7 @@ fn compaction_during_a_source_outage_restarts_the_comparison() {
     let done = import.switch();
     assert_eq!(done.code, 0, "{}", done.stderr);
     assert!(done.stderr.contains("etcd is available again"), "{}", done.stderr);
-    assert_eq!(target.ok(&["ls", "--values"]), "a\t1\nc\t2\nd\t2\nlast\tx\nown\tx\n");
+    assert_eq!(target.ok(&["ls", "--values"]), format!("a\t1\nc\t2\nd\t2\nlast\tx\n{own}"));
 }
 
 #[test]
@@ -254,6 +282,7 @@ fn target_outage_is_reported_once() {
         server
     };
     let (source, mut target) = (Server::start(), start());
+    source.ok(&["put", "a", "1"]);
     let import = Import::start(&source, &target, &[]);
     import.says("all keys are copied");
     target.kill();
@@ -337,6 +366,8 @@ fn invalid_source_is_rejected() {
         (&["--from-etcd", "ftp://a"], 2, "http://host:2379"),
         (&["--from-etcd", &server.url, "file"], 2, "cannot be used"),
         (&["--delete"], 2, "--from-etcd"),
+        (&["--keep"], 2, "--from-etcd"),
+        (&["--from-etcd", &server.url, "--keep", "--delete"], 2, "cannot be used"),
         (
             &["--from-etcd", "https://127.0.0.1:1", "--etcd-cert", "/dev/null"],
             2,
@@ -378,30 +409,96 @@ fn source_without_open_ranges_is_copied() {
 }
 
 #[test]
-fn kine_is_copied_with_its_leases() {
+fn empty_source_advises_no_cutover() {
     let (source, target) = (Server::start(), Server::start());
-    // The first page ends with kine's own key.
-    put_all(&source, (0..499).map(|n| format!("/registry/{n:03}")));
-    put_all(
-        &source,
-        (0..200).map(|n| format!("\u{e9}/{n}")).chain(["compact_rev_key".to_owned()]),
-    );
-    for (key, lease) in [("event", "3660"), ("other", "900")] {
-        post(&source, "/v1/leases", &format!("{{\"ttl\":{lease},\"id\":\"{lease}\"}}"));
-        source.ok(&["put", key, "x", "--lease", lease]);
+    assert_no_cutover(&once(&source, &target, &[]), "no matching keys");
+    source.ok(&["put", "a", "1"]);
+    let follows = run(target.command().args(["import", "--from-etcd", &source.url, "--prefix", "b"]), b"");
+    assert_no_cutover(&follows, "no matching keys");
+}
+
+#[test]
+fn kine_is_copied_with_its_leases() {
+    for behavior in [Behavior::Kine, Behavior::OlderKine] {
+        let (source, target) = (Server::start(), Server::start());
+        put_all(&source, (0..699).map(|n| format!("/registry/{n:03}")));
+        source.ok(&["put", "compact_rev_key", "1"]);
+        for (key, lease) in [("/event", "3660"), ("/other", "900")] {
+            post(&source, "/v1/leases", &format!("{{\"ttl\":{lease},\"id\":\"{lease}\"}}"));
+            source.ok(&["put", key, "x", "--lease", lease]);
+        }
+        put_all(
+            &target,
+            ["!obsolete", "/obsolete", "compact_rev_key", "obsolete"]
+                .map(str::to_owned)
+                .into_iter(),
+        );
+        let proxy = Proxy::start(&source.url, behavior);
+        let import = Import::start_at(&proxy.url, &target, &["--delete"]);
+        import.says("all keys are copied");
+        source.ok(&["put", "/later", "x", "--lease", "3660"]);
+        source.ok(&["put", "compact_rev_key", "7"]);
+        source.ok(&["del", "/other"]);
+        let done = import.switch();
+        assert!(done.code == 0 && done.text().contains("copied 701 keys"), "{}", done.stderr);
+        source.ok(&["del", "compact_rev_key"]);
+        assert_eq!(content(&target), content(&source));
+        assert_eq!(target.json(&["lease", "show", "3660"])["ttl"], 3660);
     }
-    target.ok(&["put", "obsolete", "x"]);
-    let proxy = Proxy::start(&source.url, Behavior::Kine);
-    let import = Import::start_at(&proxy.url, &target, &["--delete"]);
+}
+
+#[test]
+fn prefix_of_kine_need_not_be_a_folder() {
+    let (source, target) = (Server::start(), Server::start());
+    put_all(&source, (0..700).map(|n| format!("/registry/{n:03}")));
+    put_all(&target, ["/own", "/registry/49x", "/registry/600"].map(str::to_owned).into_iter());
+    let proxy = Proxy::start(&source.url, Behavior::OlderKine);
+    assert_no_cutover(&once_at(&proxy.url, &target, &["--prefix", "/o", "--delete"]), "no matching keys");
+    assert_eq!(once_at(&proxy.url, &target, &["--prefix", "registry"]).code, 2);
+    let import = Import::start_at(&proxy.url, &target, &["--prefix", "/registry/49", "--delete"]);
     import.says("all keys are copied");
-    source.ok(&["put", "later", "x", "--lease", "3660"]);
-    source.ok(&["put", "compact_rev_key", "7"]);
-    source.ok(&["del", "other"]);
+    put_all(&source, ["/registry/49a", "/registry/new"].map(str::to_owned).into_iter());
+    source.ok(&["del", "/registry/600"]);
+    source.ok(&["del", "--prefix", "/registry/490"]);
     let done = import.switch();
-    assert!(done.code == 0 && done.text().contains("copied 701 keys"), "{}", done.stderr);
-    source.ok(&["del", "compact_rev_key"]);
+    assert!(done.code == 0 && done.text().contains("copied 10 keys"), "{}", done.stderr);
+    let copied = String::from_iter("123456789a".chars().map(|last| format!("/registry/49{last}\n")));
+    assert_eq!(target.ok(&["ls"]), format!("/own\n{copied}/registry/600\n"));
+}
+
+#[test]
+fn keys_of_kine_outside_of_the_read_range_fail_the_import() {
+    let (source, target) = (Server::start(), Server::start());
+    put_all(&source, ["/a", "/registry/health"].map(str::to_owned).into_iter());
+    let short = Proxy::start(&source.url, Behavior::ShortKine);
+    assert_no_cutover(&once_at(&short.url, &target, &[]), "omits it from its list");
+
+    put_all(&source, ["app/a", "compact_rev_key"].map(str::to_owned).into_iter());
+    let proxy = Proxy::start(&source.url, Behavior::Kine);
+    assert_no_cutover(&once_at(&proxy.url, &target, &[]), "1 keys that do not start with `/`");
+    // The advised step.
+    for prefix in ["/", "app/"] {
+        assert_eq!(once_at(&proxy.url, &target, &["--prefix", prefix]).code, 0);
+    }
+    assert_eq!(target.ok(&["ls"]), "/a\n/registry/health\napp/a\n");
+}
+
+#[test]
+fn oversized_watch_message_starts_a_new_pass_or_fails() {
+    let (source, target) = (Server::start(), Server::start());
+    source.ok(&["put", "a", "1"]);
+    let proxy = Proxy::start(&source.url, Behavior::OversizedWatches(1));
+    let import = Import::start_at(&proxy.url, &target, &[]);
+    import.says("too many changes in one message: comparing all keys again");
+    import.says("all keys are copied");
+    source.ok(&["put", "b", "1"]);
+    let done = import.switch();
+    assert_eq!(done.code, 0, "{}", done.stderr);
     assert_eq!(content(&target), content(&source));
-    assert_eq!(target.json(&["lease", "show", "3660"])["ttl"], 3660);
+
+    let proxy = Proxy::start(&source.url, Behavior::OversizedWatches(u32::MAX));
+    let done = run(target.command().args(["import", "--from-etcd", &proxy.url]), b"");
+    assert!(done.code == 1 && done.stderr.contains("repeatedly sends"), "{}", done.stderr);
 }
 
 #[test]
@@ -418,7 +515,7 @@ fn writes_during_the_copy_do_not_fail_the_verification() {
                 source.ok(&["lease", "revoke", lease.trim()]);
             }
         });
-        let results = [&[][..], &[], &["--delete"]].map(|args| once(&source, &target, args));
+        let results = [&[][..], &["--keep"], &["--delete"]].map(|args| once(&source, &target, args));
         is_done.store(true, Ordering::Relaxed);
         results
     });
@@ -433,7 +530,7 @@ fn expiry_of_a_key_that_only_the_target_has_does_not_fail_the_verification() {
     source.ok(&["put", "a", "1"]);
     post(&target, "/v1/leases", r#"{"ttl":600,"id":"7"}"#);
     target.ok(&["put", "own", "1", "--lease", "7"]);
-    let import = Import::start(&source, &target, &[]);
+    let import = Import::start(&source, &target, &["--keep"]);
     import.says("all keys are copied");
     target.ok(&["lease", "revoke", "7"]);
     let done = import.switch();
@@ -448,7 +545,7 @@ fn verification_keeps_the_changes_of_clients_that_have_switched_early() {
         let (source, target) = (Server::start(), Server::start());
         put_all(&source, ["a", "b"].map(str::to_owned).into_iter());
         target.ok(&["put", "own", "1"]);
-        let import = Import::start(&source, &target, &[]);
+        let import = Import::start(&source, &target, &["--keep"]);
         import.says("all keys are copied");
         target.ok(&["put", "b", "new"]);
         for key in deleted {

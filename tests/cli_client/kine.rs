@@ -1,8 +1,12 @@
 //! A proxy that gives the etcd API of a member the behavior of kine, or makes it omit keys.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
 use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
+use futures_util::{StreamExt as _, stream};
 use http_body_util::BodyExt as _;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
@@ -16,6 +20,12 @@ pub enum Behavior {
     NoOpenRanges,
     /// Like `NoOpenRanges`. Leases cannot be queried, and the bounds of a range must be UTF-8, as with PostgreSQL.
     Kine,
+    /// Like `Kine`, before 0.16.3: a range is the folder that its end implies.
+    OlderKine,
+    /// Like `Kine`. Each list and count stops at `/registry/`, but single keys are correct.
+    ShortKine,
+    /// This number of watches gets a message of 1 GiB after its creation.
+    OversizedWatches(u32),
     /// Each page but the first is empty. Counts and single keys are correct.
     OnlyFirstPage,
 }
@@ -48,7 +58,9 @@ impl Proxy {
             .unwrap();
         let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let app = axum::Router::new().fallback(forward).with_state((member_url.to_owned(), behavior));
+        let app = axum::Router::new()
+            .fallback(forward)
+            .with_state((member_url.to_owned(), behavior, Arc::default()));
         runtime.spawn(async move { axum::serve(listener, app).await.unwrap() });
         Proxy { url, _runtime: runtime }
     }
@@ -63,14 +75,28 @@ fn unknown(message: &'static str) -> Response {
     .into_response()
 }
 
-async fn forward(State((member_url, behavior)): State<(String, Behavior)>, request: Request) -> Response {
+async fn forward(State((member_url, behavior, watches)): State<(String, Behavior, Arc<AtomicU32>)>, request: Request) -> Response {
     let (mut head, mut body) = request.into_parts();
+    let is_kine = matches!(behavior, Behavior::Kine | Behavior::OlderKine | Behavior::ShortKine);
+    let mut is_oversized = false;
     match head.uri.path() {
-        "/etcdserverpb.Lease/LeaseTimeToLive" if behavior == Behavior::Kine => return unknown("lease time to live is not supported"),
-        "/etcdserverpb.Lease/LeaseLeases" if behavior == Behavior::Kine => return unknown("lease leases is not supported"),
+        "/etcdserverpb.Lease/LeaseTimeToLive" if is_kine => return unknown("lease time to live is not supported"),
+        "/etcdserverpb.Lease/LeaseLeases" if is_kine => return unknown("lease leases is not supported"),
+        "/etcdserverpb.Watch/Watch" => {
+            is_oversized = matches!(behavior, Behavior::OversizedWatches(count) if watches.fetch_add(1, Ordering::Relaxed) < count);
+        }
         "/etcdserverpb.KV/Range" => {
             let mut range = RangeRequest::decode(body.collect().await.unwrap().to_bytes().slice(5..)).unwrap();
-            if behavior == Behavior::Kine && [&range.key, &range.range_end].iter().any(|bound| str::from_utf8(bound).is_err()) {
+            if let Some(last) = range.range_end.last_mut().filter(|_| behavior == Behavior::OlderKine) {
+                *last = last.wrapping_sub(1);
+                let name = range.range_end.strip_suffix(b"/").unwrap_or(&range.range_end).to_vec();
+                range.key = range.key.max([&name[..], b"/"].concat());
+                range.range_end = [&name[..], b"0"].concat();
+            }
+            if behavior == Behavior::ShortKine && !range.range_end.is_empty() {
+                range.range_end = b"/registry/".to_vec();
+            }
+            if is_kine && [&range.key, &range.range_end].iter().any(|bound| str::from_utf8(bound).is_err()) {
                 return unknown("invalid byte sequence for encoding UTF8");
             }
             let is_empty = range.range_end == b"\0" || behavior == Behavior::OnlyFirstPage && range.key.ends_with(b"\0");
@@ -86,5 +112,10 @@ async fn forward(State((member_url, behavior)): State<(String, Behavior)>, reque
     }
     head.uri = format!("{member_url}{}", head.uri.path()).parse().unwrap();
     let client = Client::builder(TokioExecutor::new()).http2_only(true).build_http();
-    client.request(Request::from_parts(head, body)).await.unwrap().into_response()
+    let response = client.request(Request::from_parts(head, body)).await.unwrap().into_response();
+    if !is_oversized {
+        return response;
+    }
+    let oversized = stream::iter([Ok(Bytes::from_static(&[0, 0x40, 0, 0, 0]))]).chain(stream::pending());
+    response.map(|body| Body::from_stream(body.into_data_stream().take(1).chain(oversized)))
 }

@@ -7,6 +7,7 @@
 //! *Invariants*
 //! - At most one page and one batch of changes are in memory, and a hash of each key.
 //! - A key is deleted only after its event, or after a read of that key has confirmed its absence.
+//! - A key that only the target has is deleted, kept or reported, as [`Surplus`] decides.
 //! - Every step is cancel safe: events stay in `pending` until they are written.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +21,7 @@ use super::leases::{Ensured, Fault, Leases};
 use super::report::Report;
 use super::source::{Page, Source, Span, Watch, WatchMessage};
 use super::target::{Changes, Target, Written};
-use super::verify::KeySet;
+use super::verify::{KeySample, KeySet};
 use crate::api::etcd::client::{Code, Trouble};
 use crate::api::etcd::proto::mvccpb::event::EventType;
 use crate::api::etcd::proto::mvccpb::{Event, KeyValue};
@@ -38,8 +39,44 @@ const ASK_EVERY: Duration = Duration::from_millis(200);
 const MAX_REFUSED: usize = 1000;
 /// Number of oversized keys that are reported individually.
 const NAMED: usize = 10;
+/// Number of passes that oversized messages of the watch can start. The next such message fails the import.
+const MAX_OVERSIZED: u32 = 3;
 
 const LOST: &str = "a lease and its keys expired only in metcd";
+
+/// The treatment of keys that the target had before the import, and that the source lacks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Surplus {
+    /// They can be deleted keys of the source or data of the target, so the operator must decide.
+    Reject,
+    Keep,
+    Delete,
+}
+
+/// The key ranges of an import.
+pub(super) struct Scope {
+    /// The keys to copy.
+    pub(super) wanted: Span,
+    /// The range that is read from the source. It differs only for kine.
+    pub(super) read: Span,
+}
+
+impl Scope {
+    /// Returns the range of the target that corresponds to a page from `start` to `end`. The first and last page reach the bounds of `wanted`.
+    fn of_page(&self, start: &Bytes, end: Option<&Bytes>) -> Option<Range> {
+        let wanted = &self.wanted;
+        let start = if *start == self.read.start {
+            &wanted.start
+        } else {
+            start.max(&wanted.start)
+        };
+        let end = end.into_iter().chain(wanted.bound()).min();
+        end.is_none_or(|end| start < end).then(|| Range::Between {
+            start: Some(start.to_vec()),
+            end: end.map(|end| end.to_vec()),
+        })
+    }
+}
 
 /// Keeps a key range in the target equal to the source.
 pub(super) struct Mirror {
@@ -47,11 +84,14 @@ pub(super) struct Mirror {
     pub(super) target: Target,
     pub(super) leases: Leases,
     report: Report,
-    span: Span,
-    /// Delete keys that exist only in the target.
-    deletes: bool,
-    /// Revision of the target before the import.
-    begun: u64,
+    pub(super) scope: Scope,
+    surplus: Surplus,
+    /// A key of the target that was modified after this revision comes from the source.
+    ours_after: u64,
+    /// The keys that the last pass has found only in the target, and has left there.
+    surplus_keys: KeySample,
+    /// Number of oversized messages of the watch.
+    oversized: u32,
     watch: Option<Watch>,
     pass: Option<Pass>,
     /// Events that are not written yet.
@@ -67,6 +107,8 @@ pub(super) struct Mirror {
     changes: u64,
     /// The keys of the source, according to the pages of the last pass and the later events.
     pub(super) keys: KeySet,
+    /// Like `keys`, for the keys that were read and are not wanted.
+    pub(super) unwanted: KeySet,
     /// Keys that were skipped because their lease has expired, with that lease. Their delete events follow.
     pub(super) expired: BTreeMap<Bytes, i64>,
     /// Keys that are too large for the target, and why.
@@ -89,6 +131,16 @@ enum Ours {
     None,
     /// Keys modified after this revision of the target.
     After(u64),
+}
+
+impl Surplus {
+    /// Returns the keys that a pass deletes if the watch has missed no deletion.
+    fn deleted(self) -> Ours {
+        match self {
+            Surplus::Delete => Ours::After(0),
+            Surplus::Reject | Surplus::Keep => Ours::None,
+        }
+    }
 }
 
 impl Pass {
@@ -128,18 +180,25 @@ impl Pass {
 
 impl Mirror {
     /// Creates a mirror. `there` is the number of keys in the target's range, and `begun` is the target's revision.
-    pub(super) fn new(source: Source, target: Target, report: Report, span: Span, deletes: bool, (there, begun): (u64, u64)) -> Mirror {
-        // Keys that exist only in the target are kept unless `--delete` is set.
-        let first = if deletes { Ours::After(0) } else { Ours::None };
+    pub(super) fn new(
+        source: Source,
+        target: Target,
+        report: Report,
+        scope: Scope,
+        surplus: Surplus,
+        (there, begun): (u64, u64),
+    ) -> Mirror {
         Mirror {
-            pass: Some(Pass::new(&span, (there > 0).then_some(first))),
+            pass: Some(Pass::new(&scope.read, (there > 0).then_some(surplus.deleted()))),
             source,
             target,
             leases: Leases::default(),
             report,
-            span,
-            deletes,
-            begun,
+            scope,
+            surplus,
+            ours_after: if surplus == Surplus::Delete { 0 } else { begun },
+            surplus_keys: KeySample::default(),
+            oversized: 0,
             watch: None,
             pending: Changes::new(),
             pending_bytes: 0,
@@ -148,22 +207,32 @@ impl Mirror {
             goal: 0,
             changes: 0,
             keys: KeySet::default(),
+            unwanted: KeySet::default(),
             expired: BTreeMap::new(),
             refused: BTreeMap::new(),
         }
     }
 
-    /// Returns the key range in the format of etcd.
-    pub(super) fn span(&self) -> &Span {
-        &self.span
-    }
-
-    /// Returns the key range in the format of the metcd client.
-    pub(super) fn range(&self) -> Range {
-        Range::Between {
-            start: Some(self.span.start.to_vec()),
-            end: self.span.bound().map(|end| end.to_vec()),
+    /// Fails if the complete first copy has left keys that the source lacks, unless the operator keeps them.
+    pub(super) fn settle_surplus(&mut self) -> Result<(), CliError> {
+        if self.surplus != Surplus::Reject {
+            return Ok(());
         }
+        let count = self.surplus_keys.keys.count();
+        if count > 0 {
+            let example = self
+                .surplus_keys
+                .example()
+                .map(|key| format!(", such as {}", shortened(key)))
+                .unwrap_or_default();
+            return Err(CliError::Failed(format!(
+                "{count} keys exist only in metcd{example}. etcd can have deleted them after an earlier import: add --delete to delete \
+                 them, or --keep to keep them"
+            )));
+        }
+        // The source had each key of the target. A key that a later pass lacks was deleted there, even if this run has not written it.
+        self.ours_after = 0;
+        Ok(())
     }
 
     /// Runs until the target has all changes up to `revision`.
@@ -192,7 +261,7 @@ impl Mirror {
         let reads = self.pass.as_ref().is_some_and(|pass| pass.next.is_some());
         if !reads && let Some(watch) = &mut self.watch {
             match timeout(ASK_EVERY, watch.next()).await {
-                Ok(message) => self.take(message),
+                Ok(message) => self.take(message)?,
                 Err(_elapsed) if self.pass.is_some() || self.position < self.goal => watch.ask_progress(),
                 Err(_elapsed) => {}
             }
@@ -202,7 +271,7 @@ impl Mirror {
             let Some(message) = self.watch.as_mut().and_then(|watch| watch.next().now_or_never()) else {
                 break;
             };
-            self.take(message);
+            self.take(message)?;
         }
         self.write().await?;
         // Without a watch, a change between two pages could be missed.
@@ -220,35 +289,28 @@ impl Mirror {
 
     /// Opens or resumes the watch.
     async fn open(&mut self) -> Result<(), CliError> {
-        let from = if self.received == 0 { 0 } else { self.received + 1 };
-        let watch = match self.source.watch(&self.span, from).await {
+        let is_new = self.received == 0;
+        if is_new {
+            // Without a revision, kine would send its complete history.
+            self.received = self.source.revision(&self.scope.read).await.map_err(Fault::Source)?;
+        }
+        let watch = match self.source.watch(&self.scope.read, self.received + 1).await {
             Err(Trouble::Refused(status)) if status.code == Code::OutOfRange => {
                 self.begin_again("etcd has compacted changes that were not copied yet");
                 return Ok(());
             }
             watch => watch.map_err(Fault::Source)?,
         };
-        if watch.revision < self.received {
+        if !is_new && watch.revision < self.received {
             // The member may be lagging, so confirm with a linearizable read.
-            let (_, revision) = self.source.count(&self.one_key()).await.map_err(Fault::Source)?;
+            let revision = self.source.revision(&self.scope.read).await.map_err(Fault::Source)?;
             if revision < self.received {
                 self.begin_again("the revision of etcd has decreased");
                 return Ok(());
             }
         }
-        if from == 0 {
-            (self.received, self.position) = (watch.revision, watch.revision);
-        }
         self.watch = Some(watch);
         Ok(())
-    }
-
-    /// Returns a single-key range that is covered by the read permission for the mirrored range.
-    fn one_key(&self) -> Span {
-        Span {
-            start: self.span.start.clone(),
-            end: Bytes::new(),
-        }
     }
 
     /// Discards the watch and its events, and starts a new pass.
@@ -261,22 +323,22 @@ impl Mirror {
     }
 
     fn compare_again(&mut self, why: &str) {
-        self.start_pass(why, Ours::After(if self.deletes { 0 } else { self.begun }));
+        self.start_pass(why, Ours::After(self.ours_after));
     }
 
     /// Starts a new pass after a failed verification. The watch has missed no deletion, so new keys of the target's own clients stay.
     pub(super) fn look_for_missing_keys(&mut self) {
-        self.start_pass("the numbers of keys differ", if self.deletes { Ours::After(0) } else { Ours::None });
+        self.start_pass("the numbers of keys differ", self.surplus.deleted());
     }
 
     fn start_pass(&mut self, why: &str, ours: Ours) {
         self.report.say(&format!("{why}: comparing all keys again"));
-        self.pass = Some(Pass::new(&self.span, Some(ours)));
-        self.keys = KeySet::default();
+        self.pass = Some(Pass::new(&self.scope.read, Some(ours)));
+        (self.keys, self.unwanted, self.surplus_keys) = Default::default();
         self.expired.clear();
     }
 
-    fn take(&mut self, message: Result<WatchMessage, Trouble>) {
+    fn take(&mut self, message: Result<WatchMessage, Trouble>) -> Result<(), CliError> {
         match message {
             Ok(WatchMessage::Changes { events, is_part }) => {
                 let last = events.last().and_then(|event| event.kv.as_ref()).map_or(0, |kv| kv.mod_revision);
@@ -287,9 +349,19 @@ impl Mirror {
             }
             Ok(WatchMessage::Progress(revision)) => self.received = self.received.max(revision),
             Ok(WatchMessage::Compacted) => self.begin_again("etcd has compacted changes that were not copied yet"),
+            Ok(WatchMessage::TooLarge) if self.oversized == MAX_OVERSIZED => {
+                return Err(CliError::failed(
+                    "etcd repeatedly sends more changes in one message than the import can receive: stop or slow down its clients",
+                ));
+            }
+            Ok(WatchMessage::TooLarge) => {
+                self.oversized += 1;
+                self.begin_again("etcd has sent too many changes in one message");
+            }
             // The next step resumes the watch.
             Err(_) => self.watch = None,
         }
+        Ok(())
     }
 
     fn note(&mut self, event: Event) {
@@ -298,18 +370,33 @@ impl Mirror {
         // A page of kine can lack an earlier write. Repeated events are harmless, because they arrive in order.
         let revision = if self.source.is_kine() { i64::MAX } else { kv.mod_revision };
         let is_in_a_page = self.pass.as_ref().is_some_and(|pass| !pass.lacks(&kv.key, revision, is_delete));
-        if is_in_a_page || self.source.is_own_key(&kv.key) {
+        // A page can lack a key of the target because of this deletion.
+        let explains_surplus = is_delete && self.surplus_keys.keys.contains(&kv.key);
+        if is_in_a_page && !explains_surplus {
             return;
         }
+        let keys = self.set_for(&kv.key);
         match is_delete {
-            true => self.keys.remove(&kv.key),
-            false => self.keys.insert(&kv.key),
+            true => keys.remove(&kv.key),
+            false => keys.insert(&kv.key),
         }
+        if !self.scope.wanted.contains(&kv.key) {
+            return;
+        }
+        self.surplus_keys.keys.remove(&kv.key);
         self.pending_bytes += kv.key.len() + kv.value.len();
         let key = kv.key.clone();
         let change = if is_delete { Change::Delete } else { put(kv) };
         self.pending.insert(key, change);
         self.changes += 1;
+    }
+
+    fn set_for(&mut self, key: &[u8]) -> &mut KeySet {
+        if self.scope.wanted.contains(key) {
+            &mut self.keys
+        } else {
+            &mut self.unwanted
+        }
     }
 
     /// Writes the pending changes.
@@ -338,27 +425,32 @@ impl Mirror {
         let (Some(next), compares) = (pass.next.clone(), pass.compares) else {
             return Ok(());
         };
-        let page = self.source.page(&self.span.from(next.clone())).await.map_err(Fault::Source)?;
-        let Page { kvs, revision, next: end } = page;
+        let page = self.source.page(&self.scope.read.from(next.clone())).await.map_err(Fault::Source)?;
+        let Page {
+            mut kvs,
+            revision,
+            next: end,
+        } = page;
         let keys = Vec::from_iter(kvs.iter().map(|kv| kv.key.clone()));
-        let changes = if let Some(ours) = compares {
-            let there = Range::Between {
-                start: Some(next.to_vec()),
-                end: end.as_ref().or(self.span.bound()).map(|end| end.to_vec()),
-            };
-            let found = self
-                .target
-                .persist(async || difference(&self.target, &there, &kvs, ours).await)
-                .await?;
-            self.confirm_deletions(found).await?
+        kvs.retain(|kv| self.scope.wanted.contains(&kv.key));
+        let found = if let Some(ours) = compares
+            && let Some(there) = self.scope.of_page(&next, end.as_ref())
+        {
+            let compare = async || difference(&self.target, &there, &kvs, ours, self.surplus_keys.empty_part()).await;
+            self.target.persist(compare).await?
         } else {
-            kvs.into_iter().map(|kv| (kv.key.clone(), put(kv))).collect()
+            Difference {
+                changes: kvs.into_iter().map(|kv| (kv.key.clone(), put(kv))).collect(),
+                surplus_keys: self.surplus_keys.empty_part(),
+            }
         };
+        let changes = self.confirm_deletions(found.changes).await?;
         self.make(changes).await?;
         // `make` may have started a new pass.
         if let Some(pass) = self.pass.as_mut().filter(|pass| pass.next.as_ref() == Some(&next)) {
             pass.add(end, revision);
-            keys.iter().for_each(|key| self.keys.insert(key));
+            keys.iter().for_each(|key| self.set_for(key).insert(key));
+            self.surplus_keys.merge(found.surplus_keys);
             self.report.copied(keys.len() as u64);
         }
         Ok(())
@@ -433,8 +525,21 @@ fn put(kv: KeyValue) -> Change {
     }
 }
 
+/// The result of the comparison of the target with a page.
+struct Difference {
+    changes: Changes,
+    /// The keys that exist only in the target and stay there.
+    surplus_keys: KeySample,
+}
+
 /// Compares the target with a page. Keys that exist only in the target are deleted if they match `ours`.
-async fn difference(target: &Target, range: &Range, page: &[KeyValue], ours: Ours) -> Result<Changes, ClientError> {
+async fn difference(
+    target: &Target,
+    range: &Range,
+    page: &[KeyValue],
+    ours: Ours,
+    mut surplus_keys: KeySample,
+) -> Result<Difference, ClientError> {
     let mut scan = target.scan(range).await?;
     let mut changes = Changes::new();
     let mut page = page.iter().peekable();
@@ -448,11 +553,11 @@ async fn difference(target: &Target, range: &Range, page: &[KeyValue], ours: Our
             None if matches!(ours, Ours::After(revision) if there.mod_revision > revision) => {
                 changes.insert(there.key.into(), Change::Delete);
             }
-            None => {}
+            None => surplus_keys.insert(&there.key),
         }
     }
     changes.extend(page.map(|kv| (kv.key.clone(), put(kv.clone()))));
-    Ok(changes)
+    Ok(Difference { changes, surplus_keys })
 }
 
 #[cfg(test)]
@@ -486,6 +591,30 @@ mod tests {
             (Some(14), true, false)
         );
     }
+
+    #[test]
+    fn page_of_a_folder_covers_its_part_of_the_wanted_keys() {
+        let of_page = |prefix: &str, start: &'static str, end: Option<&'static str>| {
+            let scope = Scope {
+                wanted: Span::prefix(prefix.as_bytes()),
+                read: Span::prefix(b"/"),
+            };
+            scope
+                .of_page(&start.into(), end.map(Bytes::from).as_ref())
+                .map(|range| format!("{range:?}"))
+        };
+        let range = |start: &str, end: Option<&str>| {
+            let (start, end) = (Some(start.into()), end.map(Into::into));
+            Some(format!("{:?}", Range::Between { start, end }))
+        };
+        assert_eq!(of_page("", "/", Some("/b")), range("\0", Some("/b")));
+        assert_eq!(of_page("", "/b", None), range("/b", None));
+        assert_eq!(of_page("/c", "/", Some("/b")), None);
+        assert_eq!(of_page("/c", "/b", Some("/c5")), range("/c", Some("/c5")));
+        assert_eq!(of_page("/c", "/c5", Some("/e")), range("/c5", Some("/d")));
+        assert_eq!(of_page("/c", "/e", None), None);
+    }
+
     #[test]
     fn deletion_in_an_unread_page_is_applied_to_an_earlier_import() {
         let mut pass = Pass::new(&Span::prefix(b""), Some(Ours::None));

@@ -18,16 +18,18 @@ use std::path::{Path, PathBuf};
 use std::pin::{Pin, pin};
 use std::time::Duration;
 
+use bytes::Bytes;
 use clap::Args;
 use serde_json::json;
 use tokio::time::sleep;
 
 use self::leases::Fault;
-use self::mirror::Mirror;
+use self::mirror::{Mirror, Scope, Surplus};
 use self::report::Report;
 use self::source::{Login, Source, Span};
 use self::target::Target;
 use self::verify::verify;
+use crate::api::etcd::client::Trouble;
 use crate::cli::CliError;
 use crate::cli::admin::password;
 use crate::cli::client::Session;
@@ -68,6 +70,9 @@ pub(super) struct LiveArgs {
     /// Delete keys in metcd that do not exist in etcd.
     #[arg(long, requires = "from_etcd", help_heading = HEADING)]
     delete: bool,
+    /// Keep keys in metcd that do not exist in etcd. Without this flag or --delete, such keys fail the import.
+    #[arg(long, requires = "from_etcd", conflicts_with = "delete", help_heading = HEADING)]
+    keep: bool,
     /// User name for etcd. Prompts for the password [env: ETCDCTL_USER, ETCDCTL_PASSWORD].
     #[arg(long, value_name = "NAME", help_heading = HEADING)]
     etcd_user: Option<String>,
@@ -127,12 +132,15 @@ fn so_far(mirror: &Mirror) -> String {
 /// Validates source and target before the first change. Also returns the revision of the target.
 async fn begin(session: &Session, args: &LiveArgs, mut source: Source, target: Target, report: &Report) -> Result<(Mirror, u64), CliError> {
     let prefix = args.prefix.as_ref().map(bytes).unwrap_or_default();
-    let span = Span::prefix(prefix);
-    let (mut keys, _) = source.count(&span).await.map_err(Fault::Source)?;
-    source.detect_kine(&span).await.map_err(Fault::Source)?;
-    if source.is_kine() {
-        (keys, _) = source.count(&span).await.map_err(Fault::Source)?;
-    }
+    source.detect_kine().await.map_err(Fault::Source)?;
+    let wanted = Span::prefix(prefix);
+    let read = if source.is_kine() {
+        kine::folder_of(prefix)?
+    } else {
+        wanted.clone()
+    };
+    let scope = Scope { wanted, read };
+    let (keys, _) = source.count(&scope.read).await.map_err(Fault::Source)?;
     // No retries here, so that a wrong endpoint fails immediately.
     let cluster = session.client.members().await?.cluster_id;
     if u64::from_str_radix(&cluster, 16) == Ok(source.cluster()) {
@@ -140,14 +148,39 @@ async fn begin(session: &Session, args: &LiveArgs, mut source: Source, target: T
             "--from-etcd and --endpoints refer to the same cluster: set --endpoints to the target cluster",
         ));
     }
-    let there = target.count(&Range::Prefix(prefix.to_vec())).await?;
-    if args.delete && keys == 0 && there.0 > 0 {
+    // A wrong URL or prefix, and a source that misreads the range, all look like an empty source. `--delete` would then delete everything.
+    if !has_wanted_keys(&mut source, &scope, keys).await.map_err(Fault::Source)? {
         return Err(CliError::failed(
-            "etcd has no matching keys, so --delete would delete everything: check --from-etcd and --prefix",
+            "etcd has no matching keys, so nothing was copied or deleted: check --from-etcd and --prefix",
         ));
     }
+    check_scope(&mut source, &scope).await?;
+    let there = target.count(&Range::Prefix(prefix.to_vec())).await?;
+    let surplus = match (args.delete, args.keep) {
+        (true, _) => Surplus::Delete,
+        (false, true) => Surplus::Keep,
+        (false, false) => Surplus::Reject,
+    };
     report.begin(keys.cast_unsigned());
-    Ok((Mirror::new(source, target, report.clone(), span, args.delete, there), there.1))
+    Ok((Mirror::new(source, target, report.clone(), scope, surplus, there), there.1))
+}
+
+/// `counted` is the number of keys in the range that is read.
+async fn has_wanted_keys(source: &mut Source, scope: &Scope, counted: i64) -> Result<bool, Trouble> {
+    if counted == 0 || !source.is_kine() {
+        return Ok(counted > 0);
+    }
+    let first = Bytes::max(scope.wanted.start.clone(), scope.read.start.clone());
+    let page = source.page(&scope.read.from(first)).await?;
+    Ok(page.kvs.iter().any(|kv| scope.wanted.contains(&kv.key)))
+}
+
+/// Fails if the source has wanted keys that are not read.
+async fn check_scope(source: &mut Source, scope: &Scope) -> Result<(), CliError> {
+    match scope.read.contains(&scope.wanted.start) {
+        true => Ok(()),
+        false => kine::reject_keys_outside_root(source).await,
+    }
 }
 
 /// Copies all keys. Unless `once` is set, follows changes until `stop` resolves.
@@ -160,8 +193,7 @@ async fn catch_up(
     tokio::select! {
         biased;
         number = &mut stop => return Err(CliError::Interrupted(number)),
-        // Completes the first pass, at any revision.
-        copied = mirror.reach(0) => copied?,
+        copied = first_copy(mirror) => copied?,
     }
     if !once {
         report.say(
@@ -176,6 +208,13 @@ async fn catch_up(
         }
     }
     unless_interrupted(last_changes(mirror, !once)).await
+}
+
+/// Completes and checks the first pass, so that a wrong copy fails before the outage of the cutover.
+async fn first_copy(mirror: &mut Mirror) -> Result<(), CliError> {
+    mirror.reach(0).await?;
+    verify(mirror).await?;
+    mirror.settle_surplus()
 }
 
 /// The last copied state of the source, which is verified.
@@ -193,29 +232,31 @@ async fn last_changes(mirror: &mut Mirror, is_switch: bool) -> Result<Last, CliE
             "cannot read the final revision of etcd ({trouble}): keep etcd running until the import exits"
         ))
     };
-    let span = mirror.span().clone();
-    let (mut keys, mut revision) = mirror.source.count(&span).await.map_err(silent)?;
+    let span = mirror.scope.read.clone();
+    let mut revision = mirror.source.revision(&span).await.map_err(silent)?;
     mirror.reach(revision).await?;
     let mut is_written = is_switch;
-    let mut is_verified = false;
+    let mut verified = None;
     for _ in 0..QUIET_TRIES {
         if !is_written {
             break;
         }
         sleep(QUIET).await;
         let earlier = revision;
-        (keys, revision) = mirror.source.count(&span).await.map_err(silent)?;
+        revision = mirror.source.revision(&span).await.map_err(silent)?;
         mirror.reach(revision).await?;
-        is_verified = revision <= earlier;
+        verified = None;
         // A lease can expire during the verification. The source then gets a further chance to become idle.
-        if is_verified {
-            (keys, revision) = verify(mirror, (keys, revision)).await?;
+        if revision <= earlier {
+            revision = verified.insert(verify(mirror).await?).1;
         }
         is_written = revision > earlier;
     }
-    if !is_verified {
-        (keys, revision) = verify(mirror, (keys, revision)).await?;
-    }
+    let (keys, revision) = match verified {
+        Some(verified) => verified,
+        None => verify(mirror).await?,
+    };
+    check_scope(&mut mirror.source, &mirror.scope).await?;
     Ok(Last {
         keys,
         revision,
@@ -239,10 +280,13 @@ async fn complete(mirror: &mut Mirror, mut last: Last) -> Result<End, CliError> 
         if !mirror.look_for_lost_keys() {
             break;
         }
-        mirror.reach(last.revision).await?;
-        (last.keys, last.revision) = verify(mirror, (last.keys, last.revision)).await?;
+        (last.keys, last.revision) = verify(mirror).await?;
     }
-    let (here, revision) = mirror.target.count(&mirror.range()).await?;
+    let range = Range::Between {
+        start: Some(mirror.scope.wanted.start.to_vec()),
+        end: mirror.scope.wanted.bound().map(|end| end.to_vec()),
+    };
+    let (here, revision) = mirror.target.count(&range).await?;
     let leap = match mirror.target.compacted_revision().await.cast_signed() <= last.revision {
         true => mirror.target.leap(last.revision.max(revision.cast_signed()) + REVISION_JUMP).await,
         false => Ok(()),
@@ -268,10 +312,10 @@ impl End {
             "was_written": is_written,
         });
         let urls = session.client.endpoints().collect::<Vec<_>>().join(",");
-        let text = format!(
-            "copied {keys} keys and {leases} leases, up to revision {revision} of etcd\nnext: switch the clients to metcd \
-             ({urls}). etcd is unchanged and can be stopped afterwards"
-        );
+        let mut text = format!("copied {keys} keys and {leases} leases, up to revision {revision} of etcd");
+        if keys > 0 && missing == 0 && !is_written {
+            text += &format!("\nnext: switch the clients to metcd ({urls}). etcd is unchanged and can be stopped afterwards");
+        }
         session.show(
             &json,
             &text,
@@ -285,8 +329,8 @@ impl End {
         let extra = here.saturating_sub(keys.cast_unsigned());
         if extra > 0 && missing == 0 {
             warn(&format!(
-                "{extra} keys exist only in metcd. They existed before, were deleted in etcd between imports, or are from clients of \
-                 metcd. If no client has written to metcd and none of these keys is needed, run the import again with --delete"
+                "{extra} keys exist only in metcd. They were kept by --keep, or are from clients of metcd. If no client has written to \
+                 metcd and none of these keys is needed, run the import again with --delete"
             ));
         }
         let copied = keys.cast_unsigned().saturating_sub((missing + mirror.expired.len()) as u64);

@@ -39,6 +39,8 @@ const MAX_ANSWER_BYTES: usize = 64 << 20;
 const QUERIES_AT_ONCE: usize = 64;
 /// Number of such queries that share one call timeout.
 const QUERIES_IN_A_CALL: usize = 1000;
+/// Replaces an open end of a range.
+const HIGH_BOUND: &[u8] = b"\xff\xff\xff\xff";
 const RANGE: &str = "etcdserverpb.KV/Range";
 
 /// A key range in the format of etcd.
@@ -78,6 +80,18 @@ impl Span {
             start: self.start.clone(),
             end: if is_part { prefix.end } else { self.end.clone() },
         }
+    }
+
+    fn request(&self) -> RangeRequest {
+        RangeRequest {
+            key: self.start.clone(),
+            range_end: self.end.clone(),
+            ..RangeRequest::default()
+        }
+    }
+
+    pub(super) fn contains(&self, key: &[u8]) -> bool {
+        self.start[..] <= *key && self.bound().is_none_or(|bound| *key < bound[..])
     }
 
     /// Returns the exclusive upper bound, if any.
@@ -123,8 +137,7 @@ pub(super) struct Source {
     page_keys: usize,
     /// Prefix length of the next subrange. See [`Span::part`].
     shared: usize,
-    /// If the source is kine, the upper bound that replaces an open end.
-    kine_bound: Option<&'static [u8]>,
+    is_kine: bool,
     /// Suppresses outage messages.
     pub(super) is_quiet: bool,
 }
@@ -156,7 +169,7 @@ impl Source {
             timeout: None,
             page_keys: FIRST_PAGE_KEYS,
             shared: 0,
-            kine_bound: None,
+            is_kine: false,
             is_quiet: false,
         }
     }
@@ -167,45 +180,27 @@ impl Source {
     }
 
     pub(super) fn is_kine(&self) -> bool {
-        self.kine_bound.is_some()
-    }
-
-    /// Whether the key is a record of the source itself, which is not copied.
-    pub(super) fn is_own_key(&self, key: &[u8]) -> bool {
-        self.is_kine() && key == kine::OWN_KEY
+        self.is_kine
     }
 
     /// Finds out whether the source is kine, which reports a version of etcd.
-    pub(super) async fn detect_kine(&mut self, span: &Span) -> Result<(), Trouble> {
-        match self.lease_times(&[1]).await {
-            Err(trouble) if kine::is_its_rejection(&trouble) => {}
-            Ok(_) | Err(Trouble::Refused(_)) => return Ok(()),
+    pub(super) async fn detect_kine(&mut self) -> Result<(), Trouble> {
+        self.is_kine = match self.lease_times(&[1]).await {
+            Err(trouble) if kine::is_its_rejection(&trouble) => true,
+            Ok(_) | Err(Trouble::Refused(_)) => false,
             Err(trouble) => return Err(trouble),
-        }
-        for bound in kine::BOUNDS {
-            self.kine_bound = Some(bound);
-            let request = RangeRequest {
-                limit: kine::MIN_PAGE_KEYS as i64,
-                ..self.request(span)
-            };
-            match self.call::<RangeResponse>(RANGE, &request, MAX_ANSWER_BYTES).await {
-                Ok(response) if !response.kvs.is_empty() => break,
-                Ok(_) | Err(Trouble::Refused(_)) => {}
-                Err(trouble) => return Err(trouble),
-            }
-        }
+        };
         Ok(())
     }
 
-    fn request(&self, span: &Span) -> RangeRequest {
-        RangeRequest {
-            key: span.start.clone(),
-            range_end: match (span.bound(), self.kine_bound) {
-                (None, Some(bound)) => Bytes::from_static(bound),
-                (Some(_), _) | (None, None) => span.end.clone(),
-            },
-            ..RangeRequest::default()
-        }
+    /// Returns the current revision. Needs only the read permission for `span`.
+    pub(super) async fn revision(&mut self, span: &Span) -> Result<i64, Trouble> {
+        let first_key = Span {
+            start: span.start.clone(),
+            end: Bytes::new(),
+        };
+        // kine ignores `count_only` for a single key.
+        Ok(self.count(if self.is_kine { span } else { &first_key }).await?.1)
     }
 
     /// Returns the number of keys and the current revision.
@@ -215,27 +210,13 @@ impl Source {
 
     /// Like [`count`](Self::count), with the number of keys at `revision` unless that is 0.
     pub(super) async fn count_at(&mut self, span: &Span, revision: i64) -> Result<(i64, i64), Trouble> {
-        // The end stays open, so that keys above kine's bound count as missing.
         let request = RangeRequest {
-            key: span.start.clone(),
-            range_end: span.end.clone(),
             revision,
             count_only: true,
-            ..RangeRequest::default()
+            ..span.request()
         };
         let response: RangeResponse = self.call(RANGE, &request, MAX_ANSWER_BYTES).await?;
-        let (mut count, current) = (response.count, self.revision_of(response.header)?);
-        if self.is_kine()
-            && let Some(rows) = kine::own_rows(span)
-        {
-            let request = RangeRequest {
-                revision: if revision == 0 { current } else { revision },
-                ..self.request(&rows)
-            };
-            let rows: RangeResponse = self.call(RANGE, &request, MAX_ANSWER_BYTES).await?;
-            count -= rows.kvs.iter().filter(|kv| self.is_own_key(&kv.key)).count() as i64;
-        }
-        Ok((count, current))
+        Ok((response.count, self.revision_of(response.header)?))
     }
 
     /// Reads each key separately, and returns the existing keys.
@@ -250,20 +231,19 @@ impl Source {
             .await?
         {
             self.revision_of(response.header)?;
-            found.extend(response.kvs.into_iter().filter(|kv| !self.is_own_key(&kv.key)));
+            found.extend(response.kvs.into_iter().filter(|kv| !self.is_kine || kv.key != kine::OWN_KEY));
         }
         Ok(found)
     }
 
     /// Reads the first page of a range at the current revision.
     pub(super) async fn page(&mut self, span: &Span) -> Result<Page, Trouble> {
-        let min_keys = if self.is_kine() { kine::MIN_PAGE_KEYS } else { 1 };
         loop {
-            // The bound of a subrange can be invalid in the database of kine.
+            // A subrange is no folder of kine.
             let part = span.part(if self.is_kine() { 0 } else { self.shared });
             let request = RangeRequest {
-                limit: self.page_keys.max(min_keys) as i64,
-                ..self.request(&part)
+                limit: self.page_keys as i64,
+                ..part.request()
             };
             let mut response = match self.range(request).await {
                 Err(Trouble::TooLarge(_)) if self.page_keys > 1 => {
@@ -272,7 +252,6 @@ impl Source {
                 }
                 response => response?,
             };
-            response.kvs.retain(|kv| !self.is_own_key(&kv.key));
             sort(&mut response, &part)?;
             let bytes: usize = response.kvs.iter().map(|kv| kv.key.len() + kv.value.len() + 1).sum();
             if let Some(average) = bytes.checked_div(response.kvs.len()) {
@@ -303,11 +282,10 @@ impl Source {
     /// Some servers with etcd's API return nothing for an open range, so a bounded range confirms an empty one.
     async fn range(&mut self, mut request: RangeRequest) -> Result<RangeResponse, Trouble> {
         let response: RangeResponse = self.call(RANGE, &request, MAX_PAGE_BYTES).await?;
-        let [highest, ..] = kine::BOUNDS;
-        if !response.kvs.is_empty() || request.range_end[..] != *b"\0" || request.key[..] >= *highest {
+        if !response.kvs.is_empty() || request.range_end[..] != *b"\0" || request.key[..] >= *HIGH_BOUND {
             return Ok(response);
         }
-        request.range_end = Bytes::from_static(highest);
+        request.range_end = Bytes::from_static(HIGH_BOUND);
         self.call(RANGE, &request, MAX_PAGE_BYTES).await
     }
 
@@ -339,7 +317,7 @@ impl Source {
         Ok(response.leases.iter().map(|lease| lease.id).collect())
     }
 
-    /// Watches a range from a revision, or from now for 0. If the revision is compacted, the call fails or the first message reports it.
+    /// Watches a range from a revision. If the revision is compacted, the call fails or the first message reports it.
     pub(super) async fn watch(&mut self, span: &Span, from: i64) -> Result<Watch, Trouble> {
         let create = WatchCreateRequest {
             key: span.start.clone(),
@@ -487,7 +465,7 @@ fn is_transient(trouble: &Trouble) -> bool {
             Code::Unavailable | Code::DeadlineExceeded | Code::Canceled | Code::Internal | Code::Aborted => true,
             // The token may have expired. Reconnecting gets a new token.
             Code::Unauthenticated => true,
-            Code::ResourceExhausted => status.message.ends_with("too many requests"),
+            Code::ResourceExhausted => is_overload(status),
             Code::Ok
             | Code::Unknown
             | Code::InvalidArgument
@@ -502,6 +480,11 @@ fn is_transient(trouble: &Trouble) -> bool {
     }
 }
 
+/// etcd reports its overload with the same code as a size limit.
+fn is_overload(status: &Status) -> bool {
+    status.message.ends_with("too many requests")
+}
+
 pub(super) enum WatchMessage {
     /// Events in revision order.
     Changes {
@@ -513,6 +496,8 @@ pub(super) enum WatchMessage {
     Progress(i64),
     /// The start revision is compacted.
     Compacted,
+    /// The message exceeds the size limit of either side. A resumed watch would get it again.
+    TooLarge,
 }
 
 /// An open watch stream.
@@ -526,7 +511,13 @@ pub(super) struct Watch {
 impl Watch {
     /// Returns the next message. Cancel safe.
     pub(super) async fn next(&mut self) -> Result<WatchMessage, Trouble> {
-        let response = next(&mut self.answers).await?;
+        let response = match next(&mut self.answers).await {
+            Err(Trouble::TooLarge(_)) => return Ok(WatchMessage::TooLarge),
+            Err(Trouble::Refused(status)) if status.code == Code::ResourceExhausted && !is_overload(&status) => {
+                return Ok(WatchMessage::TooLarge);
+            }
+            response => response?,
+        };
         if response.canceled {
             return match response.compact_revision {
                 0 => Err(Trouble::Lost(response.cancel_reason)),

@@ -11,6 +11,8 @@ spec:
   policyTypes: [Ingress]
   ingress:
     - ports: [{port: 3379}, {port: 3381}]
+      from:
+        - podSelector: {}
     - ports: [{port: 3380}]
       from:
         - podSelector:

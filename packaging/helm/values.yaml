@@ -79,6 +79,8 @@ detectOpenShift: true
 
 # Restricts the peer port to the members.
 networkPolicy: true
+# The policy also restricts the ports for clients and metrics to the pods of this namespace. Set it if authentication is disabled.
+ownNamespaceOnly: false
 
 # One certificate for clients and peers. An upgrade cannot enable or disable TLS.
 tls:

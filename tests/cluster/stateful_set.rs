@@ -17,6 +17,17 @@ fn manifests(kind: &str) -> Vec<Value> {
 }
 
 #[test]
+fn manifests_admit_only_their_own_namespace() {
+    for rule in manifests("NetworkPolicy")[0]["spec"]["ingress"].as_array().unwrap() {
+        // A rule without sources admits all of them. Without a namespace selector, a pod selector applies to the namespace of the policy.
+        let sources = rule["from"].as_array().filter(|sources| !sources.is_empty());
+        for source in sources.unwrap_or_else(|| panic!("{rule}")) {
+            assert_eq!(Vec::from_iter(source.as_object().unwrap().keys()), ["podSelector"], "{rule}");
+        }
+    }
+}
+
+#[test]
 fn manifests_are_consistent() {
     let (services, set) = (manifests("Service"), &manifests("StatefulSet")[0]["spec"]);
     let labels = &set["template"]["metadata"]["labels"];

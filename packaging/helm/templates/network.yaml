@@ -37,6 +37,10 @@ spec:
   policyTypes: [Ingress]
   ingress:
     - ports: [{port: 3379}, {port: 3381}]
+      {{- if .Values.ownNamespaceOnly }}
+      from:
+        - podSelector: {}
+      {{- end }}
     - ports: [{port: 3380}]
       from:
         - podSelector:

@@ -1,5 +1,7 @@
 //! The settings of a witness. They apply to every command that loads the configuration.
 
+use std::path::Path;
+
 use super::{Config, StoreBackend, WalEngine};
 
 /// Minimum of `raft.keep_entries`. A member that returns while its peer is down can catch up only from these entries.
@@ -11,10 +13,22 @@ const MIN_MEMBERS: usize = 3;
 pub(super) fn adapt(config: &mut Config) {
     if config.node.witness {
         config.store.backend = StoreBackend::Memory;
-        // sled needs up to 20 MB of additional memory under load.
-        config.wal.engine = WalEngine::RaftEngine;
+        config.wal.engine = engine(&config.node.data_dir, cfg!(target_os = "linux"));
         config.raft.keep_entries = config.raft.keep_entries.max(KEEP_ENTRIES);
     }
+}
+
+/// Returns the engine of the log. sled needs up to 20 MB of additional memory under load, but raft-engine is durable only on Linux.
+fn engine(data_dir: &Path, is_linux: bool) -> WalEngine {
+    let stored = || {
+        let identity: toml::Table = std::fs::read_to_string(data_dir.join("identity.toml")).ok()?.parse().ok()?;
+        let name = identity.get("wal_engine")?.as_str()?;
+        [WalEngine::Sled, WalEngine::RaftEngine]
+            .into_iter()
+            .find(|engine| engine.name() == name)
+    };
+    // The engine of a data directory cannot change.
+    stored().unwrap_or(if is_linux { WalEngine::RaftEngine } else { WalEngine::Sled })
 }
 
 impl Config {
@@ -26,6 +40,22 @@ impl Config {
         match self.node.witness && self.cluster.members.len() < MIN_MEMBERS {
             true => Err("a witness needs two members that store data: list all three with --member, or use --join".into()),
             false => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_witness_gets_a_durable_log_on_macos_and_an_existing_one_keeps_its_log() {
+        let directory = tempfile::tempdir().unwrap();
+        let engines = || [true, false].map(|is_linux| engine(directory.path(), is_linux));
+        assert_eq!(engines(), [WalEngine::RaftEngine, WalEngine::Sled]);
+        for stored in [WalEngine::RaftEngine, WalEngine::Sled] {
+            std::fs::write(directory.path().join("identity.toml"), format!("wal_engine = {:?}", stored.name())).unwrap();
+            assert_eq!(engines(), [stored; 2]);
         }
     }
 }

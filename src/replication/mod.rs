@@ -42,7 +42,7 @@
 //! ```
 //!
 //! A false alarm changes no term, because a majority that still hears L rejects the pre-vote. If the winner still applies
-//! missed entries, it cannot renew leases yet, and transfers the leadership (`consensus/lag.rs`).
+//! missed entries, it cannot renew leases yet, and transfers the leadership (`consensus/lag.rs`). So does the target of a planned transfer.
 //!
 //! Code: `consensus/leader_crash.rs`. Test: `crashed_leader_is_replaced_in_one_term_before_the_election_timeout`.
 //!

@@ -572,3 +572,25 @@ async fn leadership_transfer_causes_only_a_brief_pause() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn transfer_to_a_member_that_has_just_hung_fails_before_its_deadline_in_each_api() {
+    for (path, field, expected) in [
+        ("/leader?timeout=1m", "id", (409, "unsafe_change")),
+        ("/v3/maintenance/transfer-leadership", "targetID", (400, "bad leader transferee")),
+    ] {
+        let mut cluster = Cluster::start(Setup::of(3).set("limits.request_timeout=1m")).await;
+        let leader = cluster.leader().await;
+        let (target, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+        cluster.node(target).pause();
+        let body = serde_json::json!({field: target});
+        let (status, response) = cluster.call(reqwest::Method::POST, leader, path, Some(body)).await;
+        assert!(
+            status == expected.0 && response.to_string().contains(expected.1),
+            "{status} {response}"
+        );
+        assert!(cluster.put(other, "key", "during the hang").await.unwrap().is_success());
+        cluster.node(target).resume();
+        cluster.have_lead(leader, target).await;
+    }
+}

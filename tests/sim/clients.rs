@@ -2,6 +2,7 @@
 
 mod catch_up;
 mod chosen_ids;
+mod handover;
 mod holders;
 mod judging;
 mod lagging_leader;

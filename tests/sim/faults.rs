@@ -375,7 +375,7 @@ impl World {
     }
 
     /// Resumes a paused process. It receives all delayed events and replays 3 ticks.
-    fn resume(&mut self, slot: usize) {
+    pub fn resume(&mut self, slot: usize) {
         let machine = &mut self.machines[slot];
         if !machine.is_paused {
             return;

@@ -40,7 +40,8 @@ pub(super) struct Batching {
     last_read_ms: u64,
     /// The decision of the last drain. A repetition could differ, because callers leave on other threads.
     writes_at_ms: Option<u64>,
-    /// Proposals of followers that wait for the next batch. Each counts as one command. The interval bounds their number.
+    /// Proposals of followers that wait for the next batch. Each counts as one command. The interval or the timeout of a
+    /// transfer bounds their number.
     forwarded: Vec<Message>,
     /// Highest number of concurrent commands since the last batch was proposed, up to [`FULL_BATCH`].
     concurrent: usize,
@@ -152,6 +153,10 @@ impl Consensus {
 
     /// Appends the entries of followers, and returns the last index or 0. A former leader drops the entries.
     pub(super) fn propose_forwarded(&mut self) -> LogIndex {
+        // Raft would drop them, and after a failed transfer their senders would need another election timeout to notice that.
+        if self.transfer_target().is_some() {
+            return 0;
+        }
         let mut last = 0;
         for mut message in std::mem::take(&mut self.batching.forwarded) {
             if !self.is_leader() {
@@ -192,9 +197,6 @@ impl Consensus {
     }
 
     fn note_dropped_proposal(&mut self) {
-        // A transfer drops proposals too.
-        if self.node.raft.lead_transferee.is_none() {
-            self.batching.full_at_index = Some(self.node.raft.raft_log.persisted);
-        }
+        self.batching.full_at_index = Some(self.node.raft.raft_log.persisted);
     }
 }

@@ -18,10 +18,8 @@ pub(super) struct Growth {
 pub(super) struct Commits {
     /// The commit index at each tick, oldest first.
     indexes: VecDeque<LogIndex>,
-    /// A failed transfer delays writes, so each backlog causes at most one.
-    has_tried_transfer: bool,
-    /// The term of the last election that a leader has asked for. That leader can be about to stop, or follow an operator's request.
-    requested_term: Term,
+    /// The term of the last election that a leader has asked for, and that leader.
+    requested: Option<(Term, u64)>,
 }
 
 impl Consensus {
@@ -31,7 +29,6 @@ impl Consensus {
             self.commits.indexes.pop_front();
         }
         self.commits.indexes.push_back(self.node.raft.raft_log.committed);
-        self.commits.has_tried_transfer &= self.has_backlog();
     }
 
     /// Whether a committed entry has waited for the state machine for an election timeout, as after a catch-up. A large command is faster.
@@ -42,24 +39,29 @@ impl Consensus {
     }
 
     /// Called after a message that has made this member a candidate, as the target of a transfer.
-    pub(super) fn note_requested_election(&mut self) {
-        self.commits.requested_term = self.node.raft.term;
+    pub(super) fn note_requested_election(&mut self, by: u64) {
+        self.commits.requested = Some((self.node.raft.term, by));
     }
 
-    /// A new leader renews no lease until it has applied its log, so it passes the leadership to a peer that has. The election
-    /// does not prefer that peer, because it can lack entries, and a wait for it would delay all writes.
+    /// A new leader renews no lease until it has applied its log, so it passes the leadership to a peer that has, also after a planned
+    /// transfer. The election does not prefer that peer, because it can lack entries, and a wait for it would delay all writes.
     pub(super) fn transfer_because_of_backlog(&mut self, may_lead: impl Fn(u64) -> bool) {
         let raft = &self.node.raft;
-        let cannot_renew = self.has_backlog() && !raft.apply_to_current_term();
-        if !cannot_renew || self.commits.has_tried_transfer || self.commits.requested_term == raft.term {
+        if !self.has_backlog() || raft.apply_to_current_term() {
             return;
         }
         let health = &self.health;
         // A peer with 0.7.0 reports no backlog, and is eligible. It rarely has one too, and its limit in a catch-up is usually lower.
-        let is_eligible =
-            |id: u64| health.reports_no_fault(id) && !health.reports_unapplied_log(id) && self.log_keeps_up(id) && may_lead(id);
-        if let Some(to) = select_successor(self.options.id, &self.view().voters, &self.progress(), is_eligible) {
-            self.commits.has_tried_transfer = true;
+        let can_renew = |id: u64| health.reports_no_fault(id) && !health.reports_unapplied_log(id) && self.log_keeps_up(id);
+        let is_eligible = |id: u64| can_renew(id) && !self.has_just_failed_transfer(id) && may_lead(id);
+        let is_predecessor = |id: u64| self.commits.requested == Some((raft.term, id));
+        let (voters, peers) = (self.view().voters, self.progress());
+        let mut successor = select_successor(raft.id, &voters, &peers, |id| is_eligible(id) && !is_predecessor(id));
+        // The leader that has asked for this election can be about to stop. It is the last choice, and first gets the time to exit.
+        if successor.is_none() && self.has_led_for_a_timeout() {
+            successor = select_successor(raft.id, &voters, &peers, is_eligible);
+        }
+        if let Some(to) = successor {
             tracing::info!(to, "this leader still applies missed entries, transferring leadership");
             self.node.transfer_leader(to);
         }
@@ -99,7 +101,10 @@ impl Consensus {
 
     /// Whether a peer has not responded to this leader for an election timeout. A new leader cannot know that yet.
     pub fn is_silent(&self, id: u64) -> bool {
-        let has_led = self.growth.term == self.node.raft.term && self.growth.last_indexes.len() > self.options.election_ticks;
-        has_led && id != self.options.id && !self.responds(id)
+        self.has_led_for_a_timeout() && id != self.options.id && !self.responds(id)
+    }
+
+    fn has_led_for_a_timeout(&self) -> bool {
+        self.growth.term == self.node.raft.term && self.growth.last_indexes.len() > self.options.election_ticks
     }
 }

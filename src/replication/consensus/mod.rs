@@ -20,6 +20,7 @@ mod contacts;
 mod delivery;
 mod durability;
 mod election;
+mod failed_transfers;
 pub(crate) mod fuzzing;
 mod health;
 mod invariants;
@@ -121,6 +122,7 @@ pub struct Consensus {
     suspicion: Option<leader_crash::Suspicion>,
     growth: lag::Growth,
     commits: lag::Commits,
+    failed_transfers: failed_transfers::FailedTransfers,
     standby: witness::Standby,
     candidacy: witness_leader::Candidacy,
     /// (sender, reason) of the rejections that were logged as warnings.
@@ -196,6 +198,7 @@ impl Consensus {
             suspicion: None,
             growth: lag::Growth::default(),
             commits: lag::Commits::default(),
+            failed_transfers: failed_transfers::FailedTransfers::default(),
             standby: witness::Standby::default(),
             candidacy: witness_leader::Candidacy::default(),
             refused: BTreeSet::new(),
@@ -409,7 +412,14 @@ impl Consensus {
             // raft-rs asserts that a new leader's log is durable; a sole voter elects itself within one call.
             return;
         }
+        let target = self.transfer_target();
         self.tick_raft();
+        if let Some(to) = target
+            && self.is_leader()
+            && self.transfer_target().is_none()
+        {
+            self.note_failed_transfer(to);
+        }
         self.replicate_to_departing();
         self.note_growth();
         self.note_commits();
@@ -526,6 +536,7 @@ impl Consensus {
         let is_rejection = kind == MessageType::MsgAppendResponse && message.reject && message.term == self.node.raft.term;
         let (index, before) = (message.index, self.position_of(from));
         let confirms_read = kind == MessageType::MsgHeartbeatResponse && !message.context.is_empty() && message.term == self.node.raft.term;
+        let is_late_candidacy = self.is_late_candidacy(&message);
         let stepped = if confirms_read && has_responded_in_tick {
             self.step_without_append(message)
         } else {
@@ -538,7 +549,10 @@ impl Consensus {
             self.note_rejection(from, index, before);
         }
         if kind == MessageType::MsgTimeoutNow && self.node.raft.state == StateRole::Candidate {
-            self.note_requested_election();
+            self.note_requested_election(from);
+        }
+        if is_late_candidacy {
+            self.regain_leadership();
         }
         self.give_successor_time_to_vote();
         self.follow_witness(from, kind);

@@ -26,6 +26,7 @@ pub struct PeerProgress {
     #[serde(skip)]
     pub witness: bool,
     /// The member lacks neither an entry nor a response to a heartbeat for more than a moment, and reports no backlog of unapplied entries.
+    /// No transfer to it has just failed.
     /// Used only on the leader.
     #[serde(skip)]
     pub keeps_up: bool,

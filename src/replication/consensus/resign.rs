@@ -24,7 +24,7 @@ use super::{Consensus, select_successor};
 /// Election timeouts for which a member abstains after its resignation.
 const ABSTENTION_TIMEOUTS: u64 = 30;
 /// Election timeouts after which a failed transfer belongs to an earlier impairment.
-const ATTEMPT_TIMEOUTS: u64 = 10;
+pub(super) const ATTEMPT_TIMEOUTS: u64 = 10;
 
 /// The last attempt of this member to resign.
 #[derive(Debug, Clone, Copy)]
@@ -33,7 +33,7 @@ pub(super) struct Resignation {
     tick: Tick,
 }
 
-fn is_quorum(tracker: &raft::ProgressTracker, counts: &dyn Fn(u64) -> bool) -> bool {
+pub(super) fn is_quorum(tracker: &raft::ProgressTracker, counts: &dyn Fn(u64) -> bool) -> bool {
     tracker.has_quorum(&tracker.iter().map(|(id, _)| *id).filter(|id| counts(*id)).collect())
 }
 

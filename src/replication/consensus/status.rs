@@ -137,7 +137,9 @@ impl Consensus {
                 lags: progress.matched < due,
                 witness: self.is_witness(id),
                 reaches_leader: id == raft.id || self.is_heard(id),
-                keeps_up: self.log_keeps_up(id) && (id == raft.id || !self.health.reports_backlog(id)),
+                keeps_up: self.log_keeps_up(id)
+                    && (id == raft.id || !self.health.reports_backlog(id))
+                    && !self.has_just_failed_transfer(id),
                 round_trip_ms: if id == raft.id { Some(0) } else { self.health.round_trip_ms(id) },
             })
             .collect();

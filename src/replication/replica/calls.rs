@@ -37,8 +37,13 @@ impl<F> Replica<F> {
     }
 
     fn advance_call(&mut self, ticket: u64) {
-        let leader = self.core.leadership().1;
+        let (term, leader) = self.core.leadership();
         let Some(call) = self.calls.get_mut(&ticket) else { return };
+        // A retry could reach the successor of a target with a backlog, and would transfer the leadership again.
+        let has_new_leader = leader != raft::INVALID_ID && call.asked.is_some_and(|asked| asked != leader);
+        if has_new_leader && matches!(call.request, LeaderRequest::Transfer { to } if to == leader) {
+            return self.complete_call(ticket, Ok(LeaderReply::Transferred { id: leader, term }));
+        }
         if call.deadline_ms <= self.now_ms {
             let may_happen = call.has_begun || call.asked.is_some();
             let error = if may_happen { LeaderError::Timeout } else { LeaderError::NoLeader };
@@ -46,7 +51,7 @@ impl<F> Replica<F> {
         }
         match call.asked {
             // A hung leader keeps the connection open without responding, so retry as soon as a new leader is known.
-            Some(requested) if leader != raft::INVALID_ID && leader != requested => self.finish(ticket, Err(LeaderError::Timeout)),
+            Some(_) if has_new_leader => self.finish(ticket, Err(LeaderError::Timeout)),
             None if leader != raft::INVALID_ID && call.retry_at_ms <= self.now_ms => self.ask(ticket, leader),
             Some(_) | None => {}
         }

@@ -108,7 +108,7 @@ impl<F> Replica<F> {
         match self.duties.reconciler.next_step(self.options.id, view, &progress, &members) {
             None => {}
             Some(Step::LeaveJoint) => self.leave_joint(),
-            Some(Step::TransferLeader(to)) => self.transfer_to(to),
+            Some(Step::TransferLeader(to)) => self.transfer_as_duty(to),
             Some(Step::Change(change)) => self.change_members(change),
         }
     }
@@ -223,7 +223,7 @@ impl<F> Replica<F> {
             return;
         }
         if let Some(to) = sound_successor(own_id, view, &self.core.progress(), |id| !differs(id)) {
-            self.transfer_to(to);
+            self.transfer_as_duty(to);
         }
     }
 

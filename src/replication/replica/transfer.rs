@@ -1,23 +1,26 @@
-//! Leadership transfer on request.
+//! Leadership transfer on request, or as a step of a duty.
+//!
+//! Writes wait during each attempt. A request therefore makes one attempt. It makes a second one only if the target has lacked entries,
+//! and has caught up while the writes continued.
 
 use std::task::Poll;
 
 use super::request::conflict;
 use super::{LeaderError, LeaderReply, Replica};
-use crate::replication::consensus::Input;
+use crate::replication::consensus::{Input, LogIndex};
 use crate::state::outcome::ConflictCode;
 
 /// Time to wait for a response from the target. It covers the first heartbeats of a new leader.
 pub(super) const TARGET_RESPONSE_MS: u64 = 500;
-/// Retry interval, because Raft aborts a transfer within two election timeouts.
-const RETRY_INTERVAL_MS: u64 = 500;
 
 /// A transfer in progress. It completes when the target is the leader.
 #[derive(Debug)]
 pub(super) struct Transfer {
     to: u64,
-    since_ms: u64,
-    asked_ms: Option<u64>,
+    attempts: u8,
+    /// The time of the request, of the end of an attempt, or of the last progress of a target that catches up.
+    waits_since_ms: u64,
+    match_index: LogIndex,
 }
 
 impl<F> Replica<F> {
@@ -36,8 +39,9 @@ impl<F> Replica<F> {
         }
         Ok(Transfer {
             to,
-            since_ms: self.now_ms,
-            asked_ms: None,
+            attempts: 0,
+            waits_since_ms: self.now_ms,
+            match_index: self.core.match_index(to),
         })
     }
 
@@ -47,8 +51,8 @@ impl<F> Replica<F> {
         if leader == to {
             return Poll::Ready(Ok(LeaderReply::Transferred { id: to, term }));
         }
-        if transfer.asked_ms.is_none() && !self.is_active(to) {
-            if now_ms < deadline_ms.min(transfer.since_ms + TARGET_RESPONSE_MS) {
+        if transfer.attempts == 0 && !self.is_active(to) {
+            if now_ms < deadline_ms.min(transfer.waits_since_ms + TARGET_RESPONSE_MS) {
                 return Poll::Pending;
             }
             let detail = format!("member {to} has not responded within the last election timeout");
@@ -57,15 +61,44 @@ impl<F> Replica<F> {
         if now_ms >= deadline_ms {
             return Poll::Ready(Err(LeaderError::Timeout));
         }
-        if self.leads() && transfer.asked_ms.is_none_or(|asked_ms| now_ms >= asked_ms + RETRY_INTERVAL_MS) {
-            transfer.asked_ms = Some(now_ms);
+        // An attempt or an election is in progress. The attempt can be that of a concurrent request.
+        if !self.leads() || self.core.transfer_target() == Some(to) {
+            transfer.attempts = transfer.attempts.max(1);
+            transfer.waits_since_ms = now_ms;
+            return Poll::Pending;
+        }
+        if transfer.attempts == 0 || (transfer.attempts == 1 && self.core.lacked_entries_in_transfer(to)) {
+            if !self.core.would_repeat_failed_transfer(to) {
+                transfer.attempts += 1;
+                transfer.waits_since_ms = now_ms;
+                self.transfer_to(to);
+                return Poll::Pending;
+            }
+            let match_index = self.core.match_index(to);
+            if std::mem::replace(&mut transfer.match_index, match_index) < match_index {
+                transfer.waits_since_ms = now_ms;
+            }
+        }
+        // A target with a slow disk can still win its election.
+        if now_ms < transfer.waits_since_ms + self.election_timeout_ms() {
+            return Poll::Pending;
+        }
+        let own_id = self.options.id;
+        let detail = format!(
+            "member {to} has not taken the leadership, so member {own_id} keeps it: check the health of member {to}, or choose another member"
+        );
+        Poll::Ready(Err(conflict(ConflictCode::UnsafeChange, detail)))
+    }
+
+    /// Starts a transfer that a duty asks for again and again, unless that would keep the writes waiting.
+    pub(super) fn transfer_as_duty(&mut self, to: u64) {
+        if !self.core.has_just_failed_transfer(to) && !self.core.would_repeat_failed_transfer(to) {
             self.transfer_to(to);
         }
-        Poll::Pending
     }
 
     /// Starts a transfer for any reason. Raft first replicates the whole log to the target, including the time that is recorded here.
-    pub(super) fn transfer_to(&mut self, to: u64) {
+    fn transfer_to(&mut self, to: u64) {
         if !self.core.view().transferring {
             self.pass_on_time();
         }

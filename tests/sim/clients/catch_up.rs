@@ -6,7 +6,6 @@ use metcd::replication::consensus::Role;
 use metcd::replication::replica::Event;
 use metcd::replication::replica::reconcile::sound_successor;
 use metcd::state::command::{Body, Put};
-use raft::eraftpb::{Message, MessageType};
 
 use super::{Client, Intent, write};
 use crate::machine::{Rates, time_for};
@@ -23,10 +22,10 @@ const MISSED_BYTES: Range<u64> = 8 * MIB..14 * MIB;
 const QUICK_SEEDS: Range<u64> = 0..2;
 const FURTHER_SEEDS: Range<u64> = 2..20;
 
-struct Absence {
-    world: World,
-    leader: usize,
-    returning: usize,
+pub(super) struct Absence {
+    pub(super) world: World,
+    pub(super) leader: usize,
+    pub(super) returning: usize,
     value: String,
     /// The size of the values that were written since the member stopped.
     written_bytes: u64,
@@ -34,12 +33,12 @@ struct Absence {
 
 impl Absence {
     /// Returns a cluster of three whose stopped member has missed some writes.
-    fn new(seed: u64) -> Absence {
+    pub(super) fn new(seed: u64) -> Absence {
         Absence::beside(seed, false)
     }
 
     /// With `has_witness`, the third member is a witness.
-    fn beside(seed: u64, has_witness: bool) -> Absence {
+    pub(super) fn beside(seed: u64, has_witness: bool) -> Absence {
         Absence::among(seed, 3, has_witness)
     }
 
@@ -126,7 +125,7 @@ impl Absence {
         self.world.now - sent_at
     }
 
-    fn start_member(&mut self, rates: Rates) {
+    pub(super) fn start_member(&mut self, rates: Rates) {
         let machine = &mut self.world.machines[self.returning];
         machine.rates = rates;
         machine.received_bytes = 0;
@@ -216,7 +215,7 @@ fn with_backlog(seed: u64) -> Absence {
     after_return(Absence::new(seed), Some(200 * KIB))
 }
 
-fn after_return(mut absence: Absence, store: Option<u64>) -> Absence {
+pub(super) fn after_return(mut absence: Absence, store: Option<u64>) -> Absence {
     // The simulation closes no connection of a stopped process, so the first request for a vote on an old one would be lost.
     for other in absence.others() {
         absence.world.hold(other);
@@ -299,29 +298,6 @@ fn member_with_a_backlog_keeps_the_leadership_while_its_peer_has_a_new_one() {
         absence.world.machines[other].rates.store = Some(100 * KIB);
         absence.world.release(other);
         absence.pass(2 * SECOND);
-        assert_eq!(absence.world.leader(), Some(absence.returning), "seed {seed}");
-    }
-}
-
-/// The former leader can be about to stop.
-#[test]
-fn member_with_a_backlog_keeps_a_leadership_that_was_transferred_to_it() {
-    for seed in QUICK_SEEDS {
-        let mut absence = with_backlog(seed);
-        let id = absence.returning as u64 + 1;
-        let mut transfer = Message {
-            from: absence.leader as u64 + 1,
-            to: id,
-            term: absence.world.machines[absence.leader].process.as_ref().unwrap().replica.view().term,
-            ..Message::default()
-        };
-        transfer.set_msg_type(MessageType::MsgTimeoutNow);
-        let event = Event::Message(transfer);
-        absence
-            .world
-            .with_process(absence.returning, |process, world| process.tell(world, event));
-        // After two seconds, it resigns because of its stalled store.
-        absence.pass(1500 * MS);
         assert_eq!(absence.world.leader(), Some(absence.returning), "seed {seed}");
     }
 }

@@ -1,0 +1,303 @@
+//! Leadership transfers to a member that cannot serve, as the clients of the healthy members see them.
+
+use std::ops::Range;
+
+use metcd::replication::replica::reconcile::sound_successor;
+use metcd::replication::replica::{LeaderRequest, NewMember};
+use metcd::state::command::{Body, LeaseGrant};
+
+use super::catch_up::{Absence, after_return};
+use super::{Client, Intent, write};
+use crate::calls::Request;
+use crate::machine::Rates;
+use crate::node::peer_url;
+use crate::plan::{ELECTION_TICKS, MS, Micros, Plan, SECOND, Settings, TICK};
+use crate::rng::Rng;
+use crate::world::World;
+
+const QUICK_SEEDS: Range<u64> = 0..2;
+const FURTHER_SEEDS: Range<u64> = 2..20;
+const ELECTION_TIMEOUT: Micros = ELECTION_TICKS * TICK;
+/// The longest time for an election and a request, with the slowest clock and the longest link.
+const SLACK: Micros = 600 * MS;
+const REQUEST_INTERVAL: Micros = 50 * MS;
+
+impl World {
+    fn pass(&mut self, time: Micros) {
+        self.run_until(self.now + time);
+        assert_eq!(self.violation, None);
+    }
+
+    fn ask_once(&mut self, slot: usize, intent: Intent, request: Request) -> usize {
+        let client = self.clients.len();
+        self.clients.push(Client {
+            is_probe: true,
+            ..Client::default()
+        });
+        self.ask_member(client, slot, intent, request, 5 * SECOND);
+        client
+    }
+
+    fn administer_through(&mut self, slot: usize, request: LeaderRequest) {
+        let until = self.now + 20 * SECOND;
+        self.with_process(slot, |process, world| process.administer(world, request, until));
+    }
+
+    fn transfer_through(&mut self, slot: usize, target: usize) {
+        self.administer_through(slot, LeaderRequest::Transfer { to: target as u64 + 1 });
+    }
+
+    fn term_of(&self, slot: usize) -> u64 {
+        self.machines[slot].process.as_ref().unwrap().replica.view().term
+    }
+
+    /// Returns the longest time without a successful renewal.
+    fn renew_for(&mut self, time: Micros, slot: usize, lease: u64) -> Micros {
+        let (end, mut renewed_at, mut longest) = (self.now + time, self.now, 0);
+        while self.now < end {
+            let before = self.stats.renewals;
+            self.ask_once(slot, Intent::KeepAlive { lease }, Request::KeepAlive(lease));
+            self.pass(REQUEST_INTERVAL);
+            longest = longest.max(self.now - renewed_at);
+            if self.stats.renewals > before {
+                renewed_at = self.now;
+            }
+        }
+        longest
+    }
+
+    /// Writes through each of the members. Returns the time from the start of the first delayed write to the end of the last one.
+    fn write_for(&mut self, time: Micros, slots: &[usize]) -> Micros {
+        let end = self.now + time;
+        let mut pending: Vec<(usize, Micros)> = Vec::new();
+        let mut delayed: Option<Range<Micros>> = None;
+        while self.now < end || !pending.is_empty() {
+            if self.now < end {
+                pending.extend(slots.iter().map(|&slot| (self.probe(slot, 5 * SECOND), self.now)));
+            }
+            self.pass(REQUEST_INTERVAL);
+            for (client, sent_at) in pending.extract_if(.., |(client, _)| self.clients[*client].done > 0) {
+                if self.now - sent_at > SLACK || !self.clients[client].has_written {
+                    delayed = Some(delayed.map_or(sent_at, |earlier| earlier.start.min(sent_at))..self.now);
+                }
+            }
+        }
+        delayed.map_or(0, |delayed| delayed.end - delayed.start)
+    }
+}
+
+/// How a member with a backlog gets the leadership.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Handover {
+    ThroughLeader,
+    ThroughFollower,
+    /// The operator insists.
+    Twice,
+    /// The former leader exits, as after SIGTERM.
+    Shutdown,
+    /// Only the former leader can take the leadership back.
+    BesideWitness,
+}
+
+/// Returns the longest pause of the renewals, and the number of elections.
+fn hand_over_to_backlog(seed: u64, handover: Handover) -> (Micros, u64) {
+    let absence = Absence::beside(seed, handover == Handover::BesideWitness);
+    let (leader, returning) = (absence.leader, absence.returning);
+    let mut world = after_return(absence, Some(400 << 10)).world;
+    let grant = write(Body::LeaseGrant(LeaseGrant { ttl_ms: 30_000, id: 0 }));
+    let holder = world.ask_once(leader, Intent::Grant, grant);
+    world.pass(SECOND);
+    let lease = world.clients[holder].leases[0];
+    let healthy = if handover == Handover::BesideWitness {
+        leader
+    } else {
+        3 - leader - returning
+    };
+    let term = world.term_of(leader);
+
+    let mut longest = 0;
+    for _ in 0..if handover == Handover::Twice { 2 } else { 1 } {
+        world.transfer_through(if handover == Handover::ThroughFollower { healthy } else { leader }, returning);
+        world.wait_for("the transfer", |world| world.leader() == Some(returning));
+        if handover == Handover::Shutdown {
+            // The member still responds while it finishes its requests.
+            world.pass(TICK);
+            world.hold(leader);
+        }
+        longest = longest.max(world.renew_for(4 * SECOND, healthy, lease));
+    }
+    (longest, world.term_of(healthy) - term)
+}
+
+fn assert_renewals_continue(seeds: Range<u64>) {
+    let mut failures = Vec::new();
+    for seed in seeds {
+        for (handover, max_pause, expected_elections) in [
+            (Handover::ThroughLeader, ELECTION_TIMEOUT, 2),
+            (Handover::ThroughFollower, ELECTION_TIMEOUT, 2),
+            (Handover::Twice, ELECTION_TIMEOUT, 4),
+            (Handover::Shutdown, ELECTION_TIMEOUT, 2),
+            (Handover::BesideWitness, 2 * ELECTION_TIMEOUT, 2),
+        ] {
+            let (pause, elections) = hand_over_to_backlog(seed, handover);
+            if pause > max_pause || elections != expected_elections {
+                failures.push((seed, handover, pause / MS, elections));
+            }
+        }
+    }
+    assert!(
+        failures.is_empty(),
+        "(seed, handover, ms without a renewal, elections): {failures:?}"
+    );
+}
+
+/// The part of the target that hangs.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Hang {
+    Process,
+    Disk,
+    /// The member has each entry, but starts no election before it has applied a membership change.
+    Store,
+}
+
+/// What starts the transfer.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Cause {
+    ThroughLeader,
+    ThroughFollower,
+    /// A script repeats its request.
+    Retries,
+    RemovalOfLeader,
+}
+
+/// Returns an idle cluster of three, or of five for odd seeds.
+fn healthy_cluster(seed: u64) -> World {
+    let settings = Settings {
+        faults_until: 0,
+        ..Settings::new(seed)
+    };
+    let mut rng = Rng::new(seed);
+    let delay = [200, 2 * MS, 25 * MS][rng.range(0, 3) as usize];
+    let plan = Plan {
+        initial_members: 3 + 2 * (seed % 2),
+        has_witness: false,
+        starts_upgraded: true,
+        clients: 0,
+        heartbeat_ticks: 1,
+        max_inflight: 256,
+        max_message_bytes: 1 << 20,
+        snapshot_entries: 100_000,
+        keep_entries: 100_000,
+        latency: (delay, delay),
+        sync: (100, MS),
+        ..Plan::new(&settings, &mut rng)
+    };
+    let mut world = World::with_plan(settings, plan, rng);
+    world.pass(10 * SECOND);
+    world
+}
+
+/// Returns the time for which writes are delayed while the target hangs, and after it has resumed.
+fn transfer_to_hung_member(seed: u64, hang: Hang, cause: Cause) -> (Micros, Micros) {
+    let mut world = healthy_cluster(seed);
+    let leader = world.leader().unwrap();
+    let replica = &world.machines[leader].process.as_ref().unwrap().replica;
+    let peers = replica.consensus().progress();
+    let successor = sound_successor(leader as u64 + 1, &replica.view(), &peers, |_| true);
+    let target = successor.unwrap() as usize - 1;
+    let follower = (0..3).find(|slot| ![leader, target].contains(slot)).unwrap();
+    match hang {
+        Hang::Process => world.machines[target].is_paused = true,
+        Hang::Disk => world.machines[target].impaired.is_disk_hung = true,
+        Hang::Store => {
+            world.machines[target].impaired.is_store_hung = true;
+            let id = world.add_machine() as u64 + 1;
+            let learner = NewMember {
+                peer_url: peer_url(id),
+                voter: false,
+                ..NewMember::default()
+            };
+            world.administer_through(leader, LeaderRequest::AddMember(learner));
+            world.pass(3 * TICK);
+        }
+    }
+    let mut healthy = vec![follower, leader];
+    match cause {
+        Cause::ThroughLeader | Cause::Retries => world.transfer_through(leader, target),
+        Cause::ThroughFollower => world.transfer_through(follower, target),
+        Cause::RemovalOfLeader => {
+            let id = leader as u64 + 1;
+            world.oracle.removals.insert(id);
+            world.administer_through(leader, LeaderRequest::Remove { id, force: true });
+            healthy.pop();
+        }
+    }
+    let mut while_hung = world.write_for(2 * SECOND, &healthy);
+    for _ in 0..2 {
+        if cause == Cause::Retries {
+            world.transfer_through(leader, target);
+        }
+        while_hung += world.write_for(2 * SECOND, &healthy);
+    }
+    world.machines[target].impaired = Default::default();
+    world.resume(target);
+    (while_hung, world.write_for(3 * SECOND, &healthy))
+}
+
+fn assert_writes_wait_once(seeds: Range<u64>) {
+    let mut failures = Vec::new();
+    for seed in seeds {
+        for hang in [Hang::Process, Hang::Disk, Hang::Store] {
+            for cause in [Cause::ThroughLeader, Cause::ThroughFollower, Cause::Retries, Cause::RemovalOfLeader] {
+                let (while_hung, afterwards) = transfer_to_hung_member(seed, hang, cause);
+                if while_hung > ELECTION_TIMEOUT + SLACK || afterwards > 0 {
+                    failures.push((seed, hang, cause, while_hung / MS, afterwards / MS));
+                }
+            }
+        }
+    }
+    assert!(
+        failures.is_empty(),
+        "(seed, hang, cause, ms of delay, ms after the hang): {failures:?}"
+    );
+}
+
+#[test]
+fn renewals_continue_after_a_transfer_to_a_member_with_a_backlog() {
+    assert_renewals_continue(QUICK_SEEDS);
+}
+
+#[test]
+fn transfer_to_a_hung_member_delays_writes_once() {
+    assert_writes_wait_once(QUICK_SEEDS);
+}
+
+#[test]
+fn transfer_to_a_member_that_catches_up_completes_and_delays_writes_once() {
+    for seed in QUICK_SEEDS {
+        let mut absence = Absence::new(seed);
+        absence.start_member(Rates {
+            link: Some(2 << 20),
+            log: None,
+            store: None,
+        });
+        let (mut world, leader, returning) = (absence.world, absence.leader, absence.returning);
+        world.pass(SECOND);
+        world.transfer_through(leader, returning);
+        let delay = world.write_for(10 * SECOND, &[leader, 3 - leader - returning]);
+        assert!(delay <= ELECTION_TIMEOUT + SLACK, "seed {seed}: {} ms", delay / MS);
+        assert_eq!(world.leader(), Some(returning), "seed {seed}");
+    }
+}
+
+#[test]
+#[ignore = "extended: many simulated clusters"]
+fn further_transfers_to_a_backlog_stop_no_renewals() {
+    assert_renewals_continue(FURTHER_SEEDS);
+}
+
+#[test]
+#[ignore = "extended: many simulated clusters"]
+fn further_transfers_to_hung_members_delay_writes_once() {
+    assert_writes_wait_once(FURTHER_SEEDS);
+}

@@ -120,11 +120,10 @@ struct Observer {
 impl Observer {
     async fn next(&mut self) -> Result<LeaderResponse, FailedRequest> {
         loop {
-            let mut queue = match &self.seen {
+            let queue = match &self.seen {
                 Some(seen) => self.election.queue_after(seen, Instant::now() + RECHECK_INTERVAL).await?,
                 None => self.election.current_queue().await?,
             };
-            queue.entries.truncate(1);
             let has_changed = self.seen.as_ref().is_none_or(|seen| seen.entries != queue.entries);
             let leader = self.handlers.leader_of(&queue).filter(|_| has_changed);
             self.seen = Some(queue);

@@ -53,7 +53,6 @@ pub(crate) async fn leader(
     }
     let election = api.lock(&context, name.clone(), Dialect::Native);
     let mut queue = api.queue(&context, &name, Dialect::Native, 1).await?;
-    queue.entries.truncate(1);
     let revision = queue.revision;
     if observe {
         let form = negotiate(&headers, Form::EventStream, Form::Ndjson);
@@ -109,11 +108,10 @@ impl Observer {
     async fn next(mut self) -> (Bytes, Option<Observer>) {
         let until = Instant::now() + CONFIRM_EVERY;
         loop {
-            let mut queue = match self.election.queue_after(&self.seen, until).await {
+            let queue = match self.election.queue_after(&self.seen, until).await {
                 Ok(queue) => queue,
                 Err(failed) => return (self.error(&Problem::Refused(failed.rejection)), None),
             };
-            queue.entries.truncate(1);
             let has_changed = leader_of(&queue) != leader_of(&self.seen);
             self.seen = queue;
             if has_changed {

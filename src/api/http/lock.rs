@@ -336,7 +336,7 @@ fn describe(queue: &Queue) -> QueueJson<'_> {
     QueueJson {
         name: BytesField("name", &queue.name),
         holder: queue.entries.first().map(LockEntry::of),
-        waiters: queue.entries.iter().take(queue.with_values).skip(1).map(LockEntry::of).collect(),
-        waiting: queue.entries.len().saturating_sub(1),
+        waiters: queue.entries.iter().skip(1).map(LockEntry::of).collect(),
+        waiting: queue.length.saturating_sub(1),
     }
 }

@@ -25,7 +25,7 @@ use super::passwords::{Algorithm, Passwords};
 use super::permits::{Permit, Permits};
 use super::request::Request;
 use super::scans::{Admit, Scans, Threads};
-use super::{Api, CommandError, TimeoutCause, Unavailable, blocking, command_memory, permissions};
+use super::{Api, CommandError, TimeoutCause, Unavailable, command_memory, permissions};
 use crate::config::Config;
 use crate::replication::raft_loop::{ProposeError, WalShare};
 use crate::replication::replica::{LeaderReply, LeaderRequest};
@@ -79,14 +79,6 @@ fn is_release(body: &Body) -> bool {
 
 /// Time after the start during which a member waits for its peers to publish their feature levels.
 const SETTLES_WITHIN: Duration = Duration::from_secs(5);
-
-/// The admission that a read with a small result needs. See [`super::scans`].
-pub(super) enum Cost {
-    /// A holder must renew its lock during any overload.
-    LockQueue,
-    /// Any number of keys.
-    Survey,
-}
 
 /// Wraps the node and checks permissions on each call.
 pub(super) struct AuthorizedNode {
@@ -563,22 +555,31 @@ impl AuthorizedNode {
         Ok(found)
     }
 
-    /// Like [`find`](Self::find), for a read that can take long.
+    /// Like [`find`](Self::find), for a read that waits for a thread.
+    pub(super) async fn find_with<T, F: Future<Output = Result<T, FailedRequest>>>(
+        &self,
+        context: &Context<'_>,
+        request: Request<'_>,
+        find: impl FnOnce(StateReader) -> F,
+    ) -> Result<T, FailedRequest> {
+        let reader = self.read(context, request).await?.clone();
+        let found = Box::pin(find(reader)).await;
+        self.confirm(&context.caller, request)?;
+        found.map_err(|failed| self.counted(failed))
+    }
+
+    /// Like [`find`](Self::find), for a read that visits any number of keys for a small result.
     pub(super) async fn scan<T: Send + 'static>(
         &self,
         context: &Context<'_>,
         request: Request<'_>,
-        cost: Cost,
         scan: impl FnOnce(&StateReader) -> Result<T, ReadError> + Send + 'static,
     ) -> Result<T, FailedRequest> {
-        let reader = self.read(context, request).await?.clone();
-        let scan = move || Ok(scan(&reader)?);
-        let found = match cost {
-            Cost::LockQueue => blocking(scan).await,
-            Cost::Survey => Box::pin(async { self.scans.survey_turn(context.queue_deadline()).await?.run(scan).await }).await,
+        let survey = |reader| async move {
+            let turn = self.scans.survey_turn(context.queue_deadline()).await?;
+            turn.run(move || Ok(scan(&reader)?)).await
         };
-        self.confirm(&context.caller, request)?;
-        found.map_err(|failed| self.counted(failed))
+        self.find_with(context, request, survey).await
     }
 
     /// Like [`scan`](Self::scan), for a large result whose size is known only after the read. `encode` runs on the reading thread.

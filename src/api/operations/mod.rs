@@ -63,6 +63,7 @@ pub use self::exhausted::Limit;
 pub(crate) use self::exhausted::Rejected;
 pub use self::kv::{GetResult, MAX_KEY_BYTES, check_key, check_key_size};
 pub use self::lease::{Lease, Leases, MAX_TTL};
+use self::lock::QueueReads;
 pub use self::lock::{Acquired, Claim, Dialect, EntryId, Fence, Lock, LockError, LockPage, Queue, Tenure};
 use self::logins::Logins;
 pub use self::member::{Changed, Health, Leader, Member, Members, Progress};
@@ -132,6 +133,7 @@ struct Inner {
     local_token: Option<[u8; 32]>,
     renewals: Renewals,
     logins: Logins,
+    queue_reads: QueueReads,
     /// Open watches and long polls.
     watches: Permits,
     /// Open backups. They share the limit of watches, but a user's own watches do not reduce its share of backups.
@@ -152,6 +154,7 @@ impl Api {
             config,
             local_token,
             logins: Logins::default(),
+            queue_reads: QueueReads::default(),
             watches: Permits::default(),
             backups: Permits::default(),
             polling: Permits::default(),

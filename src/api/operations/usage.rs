@@ -4,7 +4,6 @@ use std::sync::atomic::Ordering;
 
 use tokio::time::{Instant, timeout_at};
 
-use super::access::Cost;
 use super::context::{Caller, Context, IdempotencyKey, Written};
 use super::error::{FailedRequest, RequestError};
 use super::kv::check_key_size;
@@ -39,7 +38,7 @@ impl Api {
         };
         let access = &self.0.access;
         tokio::select! {
-            usage = access.scan(context, Request::Range(&span), Cost::Survey, scan) => usage?.ok_or_else(|| TIMED_OUT.into()),
+            usage = access.scan(context, Request::Range(&span), scan) => usage?.ok_or_else(|| TIMED_OUT.into()),
             () = access.shutting_down() => Err(Unavailable::ShuttingDown.into()),
         }
     }

@@ -19,8 +19,8 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Acquired, Dialect, Lock, LockError, RETRY_DELAY, compare, delete, get, is_created_at, is_entry, is_transient, key_of, last_read,
-    operations, span_of, txn,
+    Acquired, Dialect, Lock, LockError, RETRY_DELAY, WholeQueue, compare, delete, get, is_created_at, is_entry, is_transient, key_of,
+    last_read, operations, span_of, txn,
 };
 use crate::api::operations::kv::check_put;
 use crate::api::operations::request::Request;
@@ -121,6 +121,35 @@ enum Turn {
     Missed(KeyValue),
 }
 
+/// The place of an entry in the queue.
+enum Place {
+    Missing,
+    /// Contains the current entry.
+    Holder(KeyValue),
+    Waiter(Box<Waiter>),
+}
+
+struct Waiter {
+    current: KeyValue,
+    predecessor: KeyValue,
+    holder: KeyValue,
+}
+
+impl WholeQueue {
+    fn place_of(&self, entry: &KeyValue) -> Place {
+        let is_same = |other: &KeyValue| other.create_revision == entry.create_revision && other.key == entry.key;
+        match self.entries.iter().position(is_same) {
+            None => Place::Missing,
+            Some(0) => Place::Holder(self.entries[0].clone()),
+            Some(position) => Place::Waiter(Box::new(Waiter {
+                current: self.entries[position].clone(),
+                predecessor: self.entries[position - 1].clone(),
+                holder: self.entries[0].clone(),
+            })),
+        }
+    }
+}
+
 impl Attempt {
     fn new(lock: Lock, claim: Claim, keeps_place: bool) -> Attempt {
         let id = match &claim.tenure {
@@ -208,9 +237,12 @@ impl Attempt {
         inner.access.admit(&context, Request::Range(&span_of(&self.lock.name))).await?;
         self.lock.check_write_permission(&self.key).await?;
         if self.is_over() && !self.keeps_place {
-            let entries = self.lock.queue().await?.entries;
-            if let Some(holder) = entries.first().filter(|_| entries.iter().all(|entry| entry.key != self.key)) {
-                return Err(LockError::Held(Box::new(holder.clone())));
+            let other_holder = |queue: &WholeQueue| {
+                let has_joined = queue.entries.iter().any(|entry| entry.key == self.key);
+                if has_joined { None } else { queue.entries.first().cloned() }
+            };
+            if let Some(holder) = self.lock.select(other_holder).await? {
+                return Err(LockError::Held(Box::new(holder)));
             }
         }
         Ok(())
@@ -286,7 +318,7 @@ impl Attempt {
             return Ok(false);
         }
         // The confirmation protects the first entry.
-        Ok(matches!(self.lock.queue().await?.position(entry), Some(1..)))
+        Ok(matches!(self.lock.select(|queue| queue.place_of(entry)).await?, Place::Waiter(_)))
     }
 
     async fn wait_for_turn(&self, entry: &KeyValue) -> Result<Turn, FailedRequest> {
@@ -303,28 +335,27 @@ impl Attempt {
 
     /// Reads the queue. If the entry has a predecessor, waits until the queue must be read again.
     async fn advance(&self, entry: &KeyValue, check_at: &mut Instant) -> Result<Option<Turn>, FailedRequest> {
-        let mut queue = self.lock.queue().await?;
-        let predecessor = match queue.position(entry) {
-            None => return Ok(Some(Turn::Gone(queue.revision))),
-            Some(0) => return Ok(Some(Turn::First(queue.entries.swap_remove(0), queue.revision))),
-            Some(position) => &queue.entries[position - 1],
+        let (place, revision) = self.lock.select(|queue| (queue.place_of(entry), queue.revision)).await?;
+        let Waiter { predecessor, holder, .. } = match place {
+            Place::Missing => return Ok(Some(Turn::Gone(revision))),
+            Place::Holder(current) => return Ok(Some(Turn::First(current, revision))),
+            Place::Waiter(waiter) => *waiter,
         };
         if self.is_over() {
             let is_settled = if self.keeps_place {
                 self.keep_waiting(entry, Instant::now() + self.check_interval()).await?
             } else {
-                self.delete_if(both_exist(entry, predecessor)).await?
+                self.delete_if(both_exist(entry, &predecessor)).await?
             };
             if !is_settled {
                 return Ok(None);
             }
-            return Ok(Some(Turn::Missed(queue.entries.swap_remove(0))));
+            return Ok(Some(Turn::Missed(holder)));
         }
         // A put without the lease also ends an entry.
-        let watch = self
-            .lock
-            .watch(WatchFilter::of(KeySpan::single(&predecessor.key)), queue.revision)?;
-        drop(queue);
+        let watch = self.lock.watch(WatchFilter::of(KeySpan::single(&predecessor.key)), revision)?;
+        // The value of the holder can be large.
+        drop((predecessor, holder));
         self.wait_for_event(watch, entry, check_at).await.map(|()| None)
     }
 
@@ -422,16 +453,15 @@ impl Attempt {
             return Ok(());
         }
         loop {
-            let queue = self.lock.queue().await?;
-            let Some(position @ 1..) = queue.position(entry) else {
+            let Place::Waiter(waiter) = self.lock.select(|queue| queue.place_of(entry)).await? else {
                 return Ok(());
             };
-            let current = &queue.entries[position];
+            let current = &waiter.current;
             // A retry has marked the entry.
             if self.lock.dialect == Dialect::Native && current.mod_revision != entry.mod_revision {
                 return Ok(());
             }
-            let mut conditions = both_exist(entry, &queue.entries[position - 1]);
+            let mut conditions = both_exist(entry, &waiter.predecessor);
             conditions.push(is_unchanged(current));
             if self.delete_if(conditions).await? {
                 return Ok(());

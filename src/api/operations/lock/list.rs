@@ -44,7 +44,7 @@ impl Api {
                 && bytes < MAX_PAGE_BYTES
                 && let Some(name) = names.next()
             {
-                let queue = read_queue(reader, name, pin.revision, values)?;
+                let queue = read_queue(reader, name, pin.revision, values)?.head();
                 bytes += queue.entries.iter().map(|entry| entry.key.len() + entry.value.len()).sum::<usize>();
                 queues.extend((!queue.entries.is_empty()).then_some(queue));
             }

@@ -12,6 +12,7 @@
 mod acquire;
 mod fence;
 mod list;
+mod reads;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -23,11 +24,11 @@ use tokio::time::{Instant, sleep};
 pub use self::acquire::{Claim, Tenure};
 pub use self::fence::Fence;
 pub use self::list::LockPage;
+pub(super) use self::reads::QueueReads;
 use super::context::{Caller, Consistency, Context, IdempotencyKey, WriteResult, Written};
 use super::error::{FailedRequest, RequestError};
 use super::request::Request;
 use super::{Api, CommandError, GetResult, Stages, Unavailable, Watch};
-use crate::api::operations::access::Cost;
 use crate::state::command::{Body, Compare, CompareOp, CompareTarget, DeleteRange, KeySpan, Put, Txn, TxnGet, TxnOp, TxnOpBody};
 use crate::state::folders::FolderQuery;
 use crate::state::outcome::{KeyValue, TxnResult};
@@ -89,25 +90,41 @@ pub enum Dialect {
     Etcd,
 }
 
-/// The entries of a lock at one revision.
+/// The first entries of a lock at one revision.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Queue {
     /// The name of the lock.
     pub name: Bytes,
     /// The revision of the read.
     pub revision: u64,
-    /// The holder, then the waiters in their order.
+    /// The holder, then the first waiters in their order.
     pub entries: Vec<KeyValue>,
+    /// The number of all entries.
+    pub length: usize,
+}
+
+/// All entries of a lock at one revision. No request keeps it, because a copy for each waiter would need quadratic memory.
+struct WholeQueue {
+    name: Bytes,
+    revision: u64,
+    entries: Vec<KeyValue>,
     /// The number of leading entries that include their value.
-    pub with_values: usize,
+    with_values: usize,
+}
+
+impl WholeQueue {
+    /// Returns the holder and the waiters that have their value.
+    fn head(&self) -> Queue {
+        Queue {
+            name: self.name.clone(),
+            revision: self.revision,
+            entries: Vec::from_iter(self.entries.iter().take(self.with_values.max(1)).cloned()),
+            length: self.entries.len(),
+        }
+    }
 }
 
 impl Queue {
-    fn position(&self, entry: &KeyValue) -> Option<usize> {
-        let is_same = |other: &KeyValue| other.create_revision == entry.create_revision && other.key == entry.key;
-        self.entries.iter().position(is_same)
-    }
-
     fn holder_with(&self, token: u64) -> Option<&KeyValue> {
         self.entries.first().filter(|holder| holder.create_revision == token)
     }
@@ -168,17 +185,28 @@ impl Api {
 
     /// Reads the queue of a lock with the values of up to `values` entries. It is the same in each dialect.
     pub async fn queue(&self, context: &Context<'_>, name: &Bytes, _dialect: Dialect, values: usize) -> Result<Queue, FailedRequest> {
-        let (span, name) = (span_of(name), name.clone());
-        let scan = move |reader: &StateReader| {
-            let pin = reader.pin(None)?;
-            read_queue(reader, name, pin.revision, values)
-        };
-        self.0.access.scan(context, Request::Range(&span), Cost::LockQueue, scan).await
+        self.select_in_queue(context, name, values, WholeQueue::head).await
+    }
+
+    async fn select_in_queue<T>(
+        &self,
+        context: &Context<'_>,
+        name: &Bytes,
+        values: usize,
+        select: impl FnOnce(&WholeQueue) -> T,
+    ) -> Result<T, FailedRequest> {
+        let find = |reader| self.0.queue_reads.select(reader, name, values, select);
+        self.0.access.find_with(context, Request::Range(&span_of(name)), find).await
     }
 }
 
 impl Lock {
-    /// Reads the queue, with the holder's value.
+    /// Reads the whole queue with the holder's value, and returns a part of it.
+    async fn select<T>(&self, select: impl FnOnce(&WholeQueue) -> T) -> Result<T, FailedRequest> {
+        self.api.select_in_queue(&self.context(), &self.name, 1, select).await
+    }
+
+    /// Reads the holder with its value.
     pub async fn queue(&self) -> Result<Queue, FailedRequest> {
         self.api.queue(&self.context(), &self.name, self.dialect, 1).await
     }
@@ -236,12 +264,14 @@ impl Lock {
 
     /// Deletes the entry of a holder or a waiter.
     pub async fn release(&self, id: EntryId, idempotency: Option<IdempotencyKey>) -> Result<WriteResult<TxnResult>, LockError> {
-        let queue = self.queue().await?;
-        let entry = queue.entries.iter().find(|entry| match id {
+        let is_wanted = |entry: &&KeyValue| match id {
             EntryId::Token(token) => entry.create_revision == token,
             EntryId::Lease(lease) => entry.lease == lease,
-        });
-        let condition = existence_of(entry, &queue, idempotency.as_ref())?;
+        };
+        let (queue, entry) = self
+            .select(|queue| (queue.head(), queue.entries.iter().find(is_wanted).cloned()))
+            .await?;
+        let condition = existence_of(entry.as_ref(), &queue, idempotency.as_ref())?;
         let then = vec![delete(&condition.key)];
         require_success(self.api.txn(&self.context(), txn(vec![condition], then), idempotency).await?)
     }
@@ -322,7 +352,7 @@ fn key_of(name: &[u8], id: u64) -> Bytes {
 }
 
 /// Reads a queue at a pinned revision.
-fn read_queue(reader: &StateReader, name: Bytes, revision: u64, values: usize) -> Result<Queue, ReadError> {
+fn read_queue(reader: &StateReader, name: Bytes, revision: u64, values: usize) -> Result<WholeQueue, ReadError> {
     let range = RangeQuery {
         revision: Some(revision),
         keys_only: true,
@@ -345,7 +375,7 @@ fn read_queue(reader: &StateReader, name: Bytes, revision: u64, values: usize) -
         bytes += entry.value.len();
         with_values += 1;
     }
-    Ok(Queue {
+    Ok(WholeQueue {
         name,
         revision,
         entries,

@@ -45,6 +45,66 @@ fn corpus_inputs_cause_no_panic() {
     }
 }
 
+/// Returns a random transaction as JSON, with these names of the lists and the nested transaction, and these operations.
+fn random_transaction(random: &mut Random, names: [&str; 4], comparison: &str, operations: &[&str], depth: u64) -> String {
+    let mut lists = Vec::new();
+    for (at, name) in names[..3].iter().enumerate() {
+        let length = random.below(4);
+        let element = |_| match random.below(3) {
+            _ if at == 0 => comparison.to_owned(),
+            0 if depth > 0 => {
+                let nested = random_transaction(random, names, comparison, operations, depth - 1);
+                format!(r#"{{"{}":{nested}}}"#, names[3])
+            }
+            _ => operations[random.index(operations.len())].to_owned(),
+        };
+        let list = format!(r#""{name}":[{}]"#, Vec::from_iter((0..length).map(element)).join(","));
+        lists.insert(random.index(at + 1), list);
+    }
+    format!("{{{}}}", lists[..1 + random.index(3)].join(","))
+}
+
+/// A fuzzer rarely finds nested transactions. `METCD_TRANSACTIONS` sets the number of seeds.
+#[test]
+fn generated_and_mutated_transactions_are_parsed_consistently() {
+    let descriptors = prost_reflect::DescriptorPool::decode(&include_bytes!("../src/etcd_proto/descriptors.bin")[..]).unwrap();
+    let methods = Vec::from_iter(descriptors.services().flat_map(|service| service.methods().collect::<Vec<_>>()));
+    let position = methods.iter().position(|method| method.name() == "Txn").unwrap();
+    for seed in 0..std::env::var("METCD_TRANSACTIONS").map_or(200, |count| count.parse().unwrap()) {
+        println!("seed {seed}");
+        let random = &mut Random(seed);
+        let comparison = r#"{"key":"a","target":"lease","op":"=","value":"7"}"#;
+        let operations = [r#"{"get":{"key":"a"}}"#, r#"{"put":{"key":"a","value":"","lease":1},"txn":null}"#];
+        let native = random_transaction(random, ["compare", "then", "else", "txn"], comparison, &operations, 3);
+        let operations = [
+            r#"{"requestRange":{"key":"YQ=="}}"#,
+            r#"{"request_delete_range":{"key":"YQ=="},"requestPut":null}"#,
+        ];
+        let gateway = random_transaction(
+            random,
+            ["compare", "success", "failure", "requestTxn"],
+            r#"{"key":"YQ=="}"#,
+            &operations,
+            3,
+        );
+        let message =
+            prost_reflect::DynamicMessage::deserialize(methods[position].input(), &mut serde_json::Deserializer::from_str(&gateway));
+        for mut input in [
+            native.into_bytes(),
+            [&[position as u8], gateway.as_bytes()].concat(),
+            message.unwrap().encode_to_vec(),
+        ] {
+            for _ in 0..4 {
+                assert!(metcd::testing::fuzzing::run("json_bodies", &input));
+                input.push(0);
+                let (from, to) = (random.index(input.len()), random.index(input.len()));
+                input[to] = input[from];
+                input.pop();
+            }
+        }
+    }
+}
+
 /// The fuzzers are a separate package with their own lock file. A new dependency makes it stale and breaks `scripts/fuzz`, which no test
 /// runs.
 #[test]

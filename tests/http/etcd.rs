@@ -16,8 +16,7 @@ fn descriptors() -> DescriptorPool {
 
 /// Makes a gRPC call. Returns the framed response messages and the status.
 pub fn grpc(server: &Server, path: &str, message: &[u8]) -> (Vec<u8>, String) {
-    let mut frame = vec![0, 0, 0, 0, message.len() as u8];
-    frame.extend_from_slice(message);
+    let frame = [&[0], &(message.len() as u32).to_be_bytes()[..], message].concat();
     let request = http::Request::post(format!("http://some.name.elsewhere{path}"))
         .header("content-type", "application/grpc")
         .header("te", "trailers")

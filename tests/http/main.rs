@@ -23,6 +23,7 @@ mod history;
 mod keys;
 mod leases;
 mod locks;
+mod memory;
 mod monitoring;
 mod observability;
 mod openapi;

@@ -139,6 +139,19 @@ impl Server {
         stats.map(nice).collect()
     }
 
+    /// Returns the highest resident memory of the server so far.
+    #[cfg(target_os = "linux")]
+    pub fn peak_bytes(&self) -> usize {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.process.0.id())).unwrap();
+        let kibibytes = status.split_once("VmHWM:").unwrap().1.split_whitespace().next().unwrap();
+        kibibytes.parse::<usize>().unwrap() << 10
+    }
+
+    #[cfg(target_os = "linux")]
+    pub fn signal(&self, name: &str) {
+        self.process.signal(name);
+    }
+
     pub fn data_dir(&self) -> std::path::PathBuf {
         self.data.path().join("d")
     }

@@ -5,12 +5,15 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use prost_reflect::MessageDescriptor;
+use prost::Message as _;
+use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor};
 
 use super::json::scanner::Scanner;
 use super::json::{codec, descriptions};
 use super::message::{FRAME_HEAD, decode};
-use super::{range, txn, watch, write};
+use super::proto::etcdserverpb::TxnRequest;
+use super::{lists, range, txn, watch, write};
+use crate::api::{MAX_TXN_DEPTH, Txn, TxnOp, TxnOpBody};
 
 static MESSAGES: LazyLock<Vec<MessageDescriptor>> = LazyLock::new(|| {
     let descriptions = descriptions();
@@ -28,6 +31,11 @@ pub(crate) fn messages(data: &[u8]) {
     let Some((&which, json)) = data.split_first() else { return };
     let descriptor = &MESSAGES[usize::from(which) % MESSAGES.len()];
     let Ok(message) = codec::read(descriptor, json) else { return };
+    let options = DeserializeOptions::new().deny_unknown_fields(false);
+    let whole = DynamicMessage::deserialize_with_options(descriptor.clone(), &mut serde_json::Deserializer::from_slice(json), &options);
+    if !json.trim_ascii().is_empty() {
+        assert_eq!(whole.ok().map(|whole| whole.encode_to_vec()).as_deref(), Some(&message[..]));
+    }
     parse(&message);
     let frame = [&[0; FRAME_HEAD], &message[..]].concat();
     let written = codec::write(descriptor.clone(), frame.into());
@@ -50,6 +58,26 @@ fn parse(message: &Bytes) {
     let _ = decode(message.clone()).map(range::query);
     let _ = decode(message.clone()).map(write::put);
     let _ = decode(message.clone()).map(write::delete);
-    let _ = decode(message.clone()).map(|request| txn::txn(request, 128));
+    for max in [1, 3, 128] {
+        let checked = lists::check_txn(message, max, u64::MAX);
+        // Protobuf lets a field replace an earlier one, which the check still counts. No encoder does that.
+        if let Ok(request) = decode::<TxnRequest>(message.clone())
+            && request.encode_to_vec() == *message
+            && txn::txn(request, max).is_ok_and(|txn| depth_of(&txn) <= MAX_TXN_DEPTH)
+        {
+            assert_eq!(checked, Ok(()), "a valid transaction was rejected");
+        }
+    }
     let _ = decode(message.clone()).map(watch::filter);
+}
+
+fn depth_of(txn: &Txn) -> usize {
+    let nested = |op: &TxnOp| {
+        if let Some(TxnOpBody::Txn(txn)) = &op.body {
+            depth_of(txn)
+        } else {
+            0
+        }
+    };
+    1 + txn.then.iter().chain(&txn.or_else).map(nested).max().unwrap_or(0)
 }

@@ -2,6 +2,7 @@
 //! are zero, false or empty are omitted, because clients test for their absence.
 
 pub(super) mod codec;
+mod encoded;
 mod once;
 mod range;
 pub(super) mod scanner;

@@ -27,6 +27,7 @@ mod idle;
 mod json;
 mod kv;
 mod lease;
+mod lists;
 mod lock;
 mod maintenance;
 mod message;

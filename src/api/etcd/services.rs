@@ -13,7 +13,7 @@ use super::lease::forwarded::is_forwarded;
 use super::message::{ResponseFrames, Stream, decode, decode_all, encode_all, frame};
 use super::status::{Code, Status};
 use super::temporary::Method;
-use super::{Etcd, Handlers, error, health, maintenance};
+use super::{Etcd, Handlers, error, health, lists, maintenance};
 use crate::api::Caller;
 use crate::telemetry::{AUDIT_TARGET, admit_rejection};
 
@@ -179,6 +179,7 @@ impl Handlers {
         }
         let messages = Requests {
             handlers: self,
+            name,
             stream: messages,
             counted,
         };
@@ -230,6 +231,7 @@ impl Handlers {
 /// The request messages of a call.
 pub(super) struct Requests<'a> {
     handlers: &'a Handlers,
+    name: &'a str,
     stream: Stream<Bytes>,
     counted: Option<&'a Call>,
 }
@@ -254,6 +256,7 @@ pub(super) async fn first<Q: Message + Default>(mut messages: Requests<'_>) -> R
     if let Some(counted) = messages.counted {
         counted.received(&message);
     }
+    lists::check(messages.name, &message, &messages.handlers.config)?;
     decode(message)
 }
 

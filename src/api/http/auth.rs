@@ -1,12 +1,14 @@
 //! Users, roles and tokens: `/v1/auth`.
 
+use std::marker::PhantomData;
 use std::sync::Arc;
 
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use http::{Method, StatusCode, header};
-use serde::{Deserialize, Serialize};
+use serde::de::DeserializeSeed as _;
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Number, Value, json};
 
 use super::conditions::ConditionHeaders;
@@ -14,7 +16,7 @@ use super::error::{ApiError, Reply};
 use super::extract::{
     EmptyBody, JsonBody, LenientIdempotency, LoginBody, Name, NoQuery, RawBody, Reader, Requester, TokenId, Unconditional,
 };
-use super::json::{Object, each, invalid, optional_bytes, parse};
+use super::json::{Each, Object, invalid, optional_bytes, parse, parse_with};
 use super::lease::ttl_ms;
 use super::state::App;
 use super::{respond, span};
@@ -36,6 +38,25 @@ pub(crate) struct PermissionJson {
     start_base64: Option<String>,
     end: Option<String>,
     end_base64: Option<String>,
+}
+
+/// [`v1::RoleUpdate`], whose permissions are converted while they are parsed.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RoleJson {
+    #[serde(default, deserialize_with = "permissions")]
+    permissions: Option<Reply<Vec<Permission>>>,
+}
+
+fn permissions<'de, D: Deserializer<'de>>(json: D) -> Result<Option<Reply<Vec<Permission>>>, D::Error> {
+    let mut permissions = Vec::new();
+    let each = Each {
+        name: "permissions",
+        element: PhantomData,
+        take: |Object(element)| permission(element).map(|converted| permissions.push(converted)),
+    };
+    let length = each.deserialize(json)?;
+    Ok(Some(length.map(|_| permissions)))
 }
 
 /// `GET /v1/auth`
@@ -253,13 +274,13 @@ pub(crate) async fn put_role(
     LenientIdempotency(idempotency): LenientIdempotency,
     RawBody(body): RawBody,
 ) -> Reply {
-    let role: v1::RoleUpdate<Object<PermissionJson>> = parse(&body)?;
+    let Object(RoleJson { permissions }) = parse_with(&body, PhantomData)?;
     let context = caller.context();
     let conditions = conditions.to_command();
     let idempotency = idempotency.key_for(conditions.as_ref(), &body);
     let put = PutRole {
         name: name.clone(),
-        permissions: each("permissions", role.permissions, permission)?,
+        permissions: permissions.transpose()?.unwrap_or_default(),
         conditions,
     };
     let changed = api.put_role_once(&context, put, idempotency).await?;

@@ -2,17 +2,23 @@
 //!
 //! Only the hot paths encode directly: gets, lists, transactions and watch events. Other responses use serde and [`super::objects`].
 
+use std::borrow::Cow;
 use std::marker::PhantomData;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::de::value::MapAccessDeserializer;
-use serde::de::{DeserializeOwned, MapAccess, Visitor};
+use serde::de::{DeserializeOwned, DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
 use super::error::{ApiError, Problem};
 use crate::api::KeyValue;
 use crate::text::to_utf8;
+
+/// The most values in a body whose lists are parsed before they are checked. A value takes up to a hundred times its size in the body.
+const MAX_VALUES: usize = 50_000;
+/// An error quotes at most this many characters from each end of a message, which can contain any part of the body.
+const QUOTED_CHARS: usize = 300;
 
 /// Appends the KV object: `{"key","value","create_revision","mod_revision","version","lease"?}`.
 pub(super) fn write_kv(out: &mut Vec<u8>, kv: &KeyValue, with_value: bool) {
@@ -82,21 +88,64 @@ pub(super) fn write_kvs(out: &mut Vec<u8>, before: &str, kvs: &[KeyValue], with_
 /// Parses a body. Rejects unknown and repeated fields, trailing data and wrong types, and reports the path of the field. Accepts a
 /// byte-order mark and UTF-16.
 pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
-    let body = to_utf8(body).map_err(|error| Problem::InvalidJson(format!("invalid JSON body: {error}")))?;
-    let mut deserializer = serde_json::Deserializer::from_slice(&body);
-    let Object(parsed) = serde_path_to_error::deserialize(&mut deserializer).map_err(|error| {
-        let path = error.path().to_string();
+    let body = utf8(body)?;
+    if body.len() > MAX_VALUES && count_values(&body) > MAX_VALUES {
+        return Err(invalid(format!(
+            "the body has more than {MAX_VALUES} elements and fields: shorten its lists"
+        )));
+    }
+    parse_utf8(&body, PhantomData).map(|Object(parsed)| parsed)
+}
+
+/// Like [`parse`], for a body with long lists. `seed` must check each element when it is parsed, as [`Each`] does.
+pub(super) fn parse_with<T>(body: &[u8], seed: impl for<'de> DeserializeSeed<'de, Value = T>) -> Result<T, ApiError> {
+    parse_utf8(&utf8(body)?, seed)
+}
+
+fn parse_utf8<T>(body: &[u8], seed: impl for<'de> DeserializeSeed<'de, Value = T>) -> Result<T, ApiError> {
+    let mut deserializer = serde_json::Deserializer::from_slice(body);
+    let mut track = serde_path_to_error::Track::new();
+    let parsed = seed.deserialize(serde_path_to_error::Deserializer::new(&mut deserializer, &mut track));
+    let parsed = parsed.map_err(|error| {
+        let path = shortened(track.path().to_string());
         let at = if path == "." || path == "?" {
             String::new()
         } else {
             format!("`{path}`: ")
         };
-        Problem::InvalidJson(format!("invalid JSON body: {at}{}", plain_words(&error.inner().to_string())))
+        Problem::InvalidJson(format!("invalid JSON body: {at}{}", plain_words(&shortened(error.to_string()))))
     })?;
     deserializer
         .end()
         .map_err(|error| Problem::InvalidJson(format!("invalid JSON body: {error}")))?;
     Ok(parsed)
+}
+
+fn utf8(body: &[u8]) -> Result<Cow<'_, [u8]>, Problem> {
+    to_utf8(body).map_err(|error| Problem::InvalidJson(format!("invalid JSON body: {error}")))
+}
+
+/// Counts the elements of all arrays and the fields of all objects. An empty array or object counts as one.
+fn count_values(json: &[u8]) -> usize {
+    let (mut count, mut in_string, mut is_escaped) = (0, false, false);
+    for byte in json {
+        match byte {
+            _ if is_escaped => is_escaped = false,
+            b'\\' if in_string => is_escaped = true,
+            b'"' => in_string = !in_string,
+            b',' | b'[' | b'{' if !in_string => count += 1,
+            _ => {}
+        }
+    }
+    count
+}
+
+fn shortened(message: String) -> String {
+    let mut offsets = message.char_indices().map(|(offset, _)| offset);
+    match (offsets.nth(QUOTED_CHARS), offsets.nth_back(QUOTED_CHARS)) {
+        (Some(head), Some(tail)) => format!("{}…{}", &message[..head], &message[tail..]),
+        _ => message,
+    }
 }
 
 /// Replaces Rust type names in a serde message with JSON terms.
@@ -158,12 +207,40 @@ pub(super) fn optional_bytes(name: &str, text: Option<String>, base64: Option<St
         .transpose()
 }
 
-/// Converts the elements of the array `name`. An error names the position of its element.
-pub(super) fn each<T, U>(name: &str, elements: Vec<Object<T>>, convert: impl Fn(T) -> Result<U, ApiError>) -> Result<Vec<U>, ApiError> {
-    let numbered = elements.into_iter().enumerate();
-    numbered
-        .map(|(at, Object(element))| convert(element).map_err(|error| error.within(&format!("{name}[{at}]"))))
-        .collect()
+/// Passes each element of the array `name` to `take` when it is parsed. Returns the length of the array, or the first error of `take` with
+/// the position of its element.
+pub(super) struct Each<S, F> {
+    pub(super) name: &'static str,
+    pub(super) element: S,
+    pub(super) take: F,
+}
+
+impl<'de, S: DeserializeSeed<'de> + Copy, F: FnMut(S::Value) -> Result<(), ApiError>> DeserializeSeed<'de> for Each<S, F> {
+    type Value = Result<usize, ApiError>;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
+        deserializer.deserialize_seq(self)
+    }
+}
+
+impl<'de, S: DeserializeSeed<'de> + Copy, F: FnMut(S::Value) -> Result<(), ApiError>> Visitor<'de> for Each<S, F> {
+    type Value = Result<usize, ApiError>;
+
+    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("an array")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut elements: A) -> Result<Self::Value, A::Error> {
+        let mut length = 0;
+        while let Some(element) = elements.next_element_seed(self.element)? {
+            if let Err(error) = (self.take)(element) {
+                while elements.next_element::<IgnoredAny>()?.is_some() {}
+                return Ok(Err(error.within(&format!("{}[{length}]", self.name))));
+            }
+            length += 1;
+        }
+        Ok(Ok(length))
+    }
 }
 
 #[cfg(test)]
@@ -261,6 +338,16 @@ mod tests {
             parse::<Value>(format!("{{\"a\":{}", "[".repeat(100_000)).as_bytes()).is_err(),
             "deep nesting is rejected"
         );
+    }
+
+    #[test]
+    fn values_are_counted_outside_strings() {
+        let list = |element: &str, length| format!(r#"{{"a":[{}]}}"#, vec![element; length].join(","));
+        parse::<Value>(list(r#""\",[{\\""#, MAX_VALUES - 1).as_bytes()).unwrap();
+        for body in [list("10", MAX_VALUES), list("[[0]]", MAX_VALUES / 2)] {
+            let detail = parse::<Value>(body.as_bytes()).unwrap_err().problem.detail();
+            assert!(detail.contains("more than 50000"), "{detail}");
+        }
     }
 
     #[test]

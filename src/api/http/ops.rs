@@ -236,6 +236,12 @@ pub(crate) async fn log_filter(State(app): State<Arc<App>>, caller: Requester, _
 
 /// `PUT /debug/log`
 pub(crate) async fn set_log_filter(State(app): State<Arc<App>>, caller: Requester, _: NoQuery, RawBody(body): RawBody) -> Reply {
+    const MAX_BYTES: usize = 64 << 10;
+    if body.len() > MAX_BYTES {
+        return Err(invalid(format!(
+            "the log filter has more than {MAX_BYTES} bytes: name fewer targets"
+        )));
+    }
     let filter = std::str::from_utf8(&body)
         .map_err(|_| invalid("the log filter is not valid UTF-8"))?
         .trim();

@@ -1,32 +1,27 @@
 //! `POST /v1/txn`: evaluates comparisons and runs one of two branches atomically.
 
+mod lists;
 mod response;
+
+use std::sync::Arc;
 
 use axum::extract::State;
 use http::StatusCode;
-use serde::Deserialize;
+use serde::de::{self, Visitor};
+use serde::{Deserialize, Deserializer};
 
+pub(super) use self::lists::parse;
 use self::response::Shape;
 use super::error::{ApiError, Reply};
-use super::extract::{Command, FromQuery, Query, Requester};
-use super::json::{Object, bytes_of, each, invalid, optional_bytes};
+use super::extract::{FromQuery, Query, RawCommand, Requester};
+use super::json::{bytes_of, invalid, optional_bytes};
 use super::list::{DEFAULT_LIMIT, MAX_LIMIT};
 use super::lock;
 use super::params::{Params, lease_id};
 use super::respond;
 use super::span;
-use crate::api::{self, Api, Compare, CompareOp, CompareTarget, DeleteRange, Fence, KeySpan, Put, SortBy, Txn, TxnGet, TxnOp, TxnOpBody};
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct TxnJson {
-    #[serde(default)]
-    compare: Vec<Object<CompareJson>>,
-    #[serde(default)]
-    then: Vec<Object<OpJson>>,
-    #[serde(default, rename = "else")]
-    or_else: Vec<Object<OpJson>>,
-}
+use super::state::App;
+use crate::api::{self, Compare, CompareOp, CompareTarget, DeleteRange, Fence, KeySpan, Put, SortBy, TxnGet};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -46,21 +41,29 @@ struct CompareJson {
 }
 
 /// Revisions are numbers, values are strings, and lease IDs can be either.
-#[derive(Deserialize)]
-#[serde(untagged, expecting = "expected a string or a non-negative number")]
 enum ScalarJson {
     Number(u64),
     Text(String),
 }
 
-/// Exactly one field must be set. With an enum, serde would reject a second field without naming it.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct OpJson {
-    put: Option<Object<PutJson>>,
-    get: Option<Object<GetJson>>,
-    delete: Option<Object<DeleteJson>>,
-    txn: Option<Object<TxnJson>>,
+/// An untagged enum would first copy a value of another type, however large it is.
+impl<'de> Deserialize<'de> for ScalarJson {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<ScalarJson, D::Error> {
+        struct Scalar;
+        impl Visitor<'_> for Scalar {
+            type Value = ScalarJson;
+            fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                formatter.write_str("a string or a non-negative number")
+            }
+            fn visit_u64<E: de::Error>(self, number: u64) -> Result<ScalarJson, E> {
+                Ok(ScalarJson::Number(number))
+            }
+            fn visit_str<E: de::Error>(self, text: &str) -> Result<ScalarJson, E> {
+                Ok(ScalarJson::Text(text.to_owned()))
+            }
+        }
+        deserializer.deserialize_any(Scalar)
+    }
 }
 
 #[derive(Deserialize)]
@@ -132,13 +135,14 @@ impl FromQuery for TxnOptions {
 
 /// `POST /v1/txn`
 pub(crate) async fn txn(
-    State(api): State<Api>,
+    State(app): State<Arc<App>>,
     caller: Requester,
     Query(TxnOptions { fence }): Query<TxnOptions>,
-    Command(txn, idempotency): Command<TxnJson>,
+    RawCommand(body, idempotency): RawCommand,
 ) -> Reply {
-    let context = caller.context();
-    let txn = into_command(txn)?;
+    let (api, context) = (&app.api, caller.context());
+    let txn = parse(&body, app.config.limits.max_txn_ops)?;
+    drop(body);
     api::changes_each_key_once(&txn)?;
     let shape = Shape::of(&txn);
     let applied = match &fence {
@@ -147,16 +151,6 @@ pub(crate) async fn txn(
     };
     let body = response::encode(applied.revision, &applied.result, &shape);
     Ok(respond::applied(&applied, respond::with_body(StatusCode::OK, respond::JSON, body)))
-}
-
-/// Converts the body to a command. The `api` module sets the limits.
-pub(super) fn into_command(txn: TxnJson) -> Result<Txn, ApiError> {
-    Ok(Txn {
-        compare: each("compare", txn.compare, compare)?,
-        then: each("then", txn.then, operation)?,
-        or_else: each("else", txn.or_else, operation)?,
-        ..Txn::default()
-    })
 }
 
 fn key_of(text: Option<String>, base64: Option<String>) -> Result<Vec<u8>, ApiError> {
@@ -202,17 +196,6 @@ fn number_of(name: &str, scalar: &ScalarJson, lease: bool) -> Result<u64, ApiErr
         ScalarJson::Text(text) if lease => lease_id(text.as_bytes()).ok_or_else(|| invalid(format!("`{name}` must be a decimal lease ID"))),
         ScalarJson::Text(_) => Err(invalid(format!("`{name}` must be a number"))),
     }
-}
-
-fn operation(op: OpJson) -> Result<TxnOp, ApiError> {
-    let body = match (op.put, op.get, op.delete, op.txn) {
-        (Some(Object(op)), None, None, None) => TxnOpBody::Put(put(op).map_err(|error| error.within("put"))?),
-        (None, Some(Object(op)), None, None) => TxnOpBody::Get(get(op).map_err(|error| error.within("get"))?),
-        (None, None, Some(Object(op)), None) => TxnOpBody::Delete(delete(op).map_err(|error| error.within("delete"))?),
-        (None, None, None, Some(Object(op))) => TxnOpBody::Txn(into_command(op).map_err(|error| error.within("txn"))?),
-        _ => return Err(invalid("exactly one of `put`, `get`, `delete` and `txn` is required")),
-    };
-    Ok(TxnOp { body: Some(body) })
 }
 
 fn put(put: PutJson) -> Result<Put, ApiError> {
@@ -292,12 +275,10 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::api::http::json;
+    use crate::api::{Txn, TxnOpBody};
 
     fn parse(body: &Value) -> Result<Txn, String> {
-        json::parse(body.to_string().as_bytes())
-            .and_then(into_command)
-            .map_err(|error| error.problem.detail())
+        super::parse(body.to_string().as_bytes(), 128).map_err(|error| error.problem.detail())
     }
 
     fn refused(body: Value, named: &str) {
@@ -345,6 +326,13 @@ mod tests {
     #[test]
     fn errors_name_the_invalid_field() {
         refused(json!({"thn": []}), "thn");
+        refused(json!({"then": null}), "`then`: invalid type: null, expected an array");
+        refused(json!({"then": [[]]}), "`then[0]`: an array, expected an object");
+        refused(json!({"then": [{"txn": null}]}), "then[0]: exactly one");
+        for twice in [r#"{"else":[],"else":[]}"#, r#"{"then":[{"txn":null,"txn":{}}]}"#] {
+            let detail = super::parse(twice.as_bytes(), 128).unwrap_err().problem.detail();
+            assert!(detail.contains("duplicate field"), "{detail}");
+        }
         refused(json!({"then": [{"put": {"key": "a", "value": "", "ttl": 3}}]}), "ttl");
         refused(json!({"then": [{"put": {"key": "a"}}]}), "then[0]: put: ");
         refused(json!({"then": [{"put": {"key": "", "value": ""}}]}), "then[0]: put: ");

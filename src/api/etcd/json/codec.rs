@@ -1,10 +1,10 @@
 //! Conversion between JSON and protobuf.
 
 use bytes::{Buf as _, Bytes};
-use prost::Message as _;
-use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions};
+use prost_reflect::{DynamicMessage, MessageDescriptor, SerializeOptions};
 use serde::de::DeserializeSeed as _;
 
+use super::encoded::Encoded;
 use super::once::Once;
 use crate::api::etcd::message::FRAME_HEAD;
 use crate::api::etcd::status::{Code, Status};
@@ -15,9 +15,7 @@ pub(in crate::api::etcd) fn read(descriptor: &MessageDescriptor, json: &[u8]) ->
     let invalid = |error: serde_json::Error| Status::new(Code::InvalidArgument, error.to_string());
     let reader = || serde_json::Deserializer::from_slice(json);
     Once(descriptor).deserialize(&mut reader()).map_err(invalid)?;
-    let options = DeserializeOptions::new().deny_unknown_fields(false);
-    let message = DynamicMessage::deserialize_with_options(descriptor.clone(), &mut reader(), &options).map_err(invalid)?;
-    Ok(message.encode_to_vec().into())
+    Ok(Encoded(descriptor).deserialize(&mut reader()).map_err(invalid)?.into())
 }
 
 /// Converts a framed message to JSON, omitting default values.

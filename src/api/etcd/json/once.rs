@@ -1,10 +1,12 @@
-//! Rejects duplicate JSON fields, which are ambiguous.
+//! Rejects duplicate JSON fields, which are ambiguous, and long lists of strings or numbers.
 
 use std::borrow::Cow;
 use std::fmt;
 
 use prost_reflect::{Kind, MessageDescriptor};
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+
+use crate::api::etcd::lists::MAX_SCALARS;
 
 /// Checks a message or a list of messages. The JSON name and the protobuf name count as the same field.
 pub(super) struct Once<'a>(pub(super) &'a MessageDescriptor);
@@ -34,8 +36,17 @@ impl<'de> Visitor<'de> for Once<'_> {
                 }
                 seen.push(field.number());
             }
-            match field.map(|field| field.kind()) {
-                Some(Kind::Message(inner)) => map.next_value_seed(Once(&inner))?,
+            match field.map(|field| (field.kind(), field.is_list())) {
+                Some((Kind::Message(inner), _)) => map.next_value_seed(Once(&inner))?,
+                // The elements have no size, so this list takes no memory.
+                Some((_, true)) => {
+                    if map
+                        .next_value::<Option<Vec<IgnoredAny>>>()?
+                        .is_some_and(|list| list.len() > MAX_SCALARS)
+                    {
+                        return Err(A::Error::custom(format!("{name} has more than {MAX_SCALARS} elements")));
+                    }
+                }
                 _ => _ = map.next_value::<IgnoredAny>()?,
             }
         }

@@ -84,11 +84,24 @@ impl<T: DeserializeOwned> FromRequest<HandlerState> for Command<T> {
     type Rejection = ApiError;
 
     async fn from_request(request: Request, state: &HandlerState) -> Result<Self, ApiError> {
+        let RawCommand(body, idempotency) = RawCommand::from_request(request, state).await?;
+        Ok(Command(json::parse(&body)?, idempotency))
+    }
+}
+
+/// Like [`Command`], for a handler that parses the body.
+pub(crate) struct RawCommand(pub(crate) Bytes, pub(crate) Option<IdempotencyKey>);
+
+impl FromRequest<HandlerState> for RawCommand {
+    type Rejection = ApiError;
+
+    async fn from_request(request: Request, state: &HandlerState) -> Result<Self, ApiError> {
         let (mut parts, body) = request.into_parts();
         Unconditional::from_request_parts(&mut parts, state).await?;
         let idempotency = Idempotency::from_request_parts(&mut parts, state).await?;
         let RawBody(body) = RawBody::from_request(Request::from_parts(parts, body), state).await?;
-        Ok(Command(json::parse(&body)?, idempotency.key_for(None, &body)))
+        let idempotency = idempotency.key_for(None, &body);
+        Ok(RawCommand(body, idempotency))
     }
 }
 

@@ -98,6 +98,7 @@ class Stage(Deployment):
         self.followers: dict[Program, Client] = {}
         # By election and name.
         self.candidates: dict[str, dict[str, Program]] = {}
+        self.starters: dict[str, Callable[[str], Program]] = {}
         ports = [gate.port for gate in self.gates]
         routes = {kind: self.start_proxy(kind, ports, IDLE) for kind in ("nginx", "haproxy")}
         routes["direct"] = ",".join(gate.url for gate in self.gates)
@@ -127,10 +128,11 @@ class Stage(Deployment):
 
         follower = start("follower", client.follow)
         self.followers[follower] = client
-        if client.lead:
-            self.candidates[name] = {value: start(value, client.lead(name, value)) for value in "ab"}
+        if lead := client.lead:
+            self.starters[name] = lambda value: start(value, lead(name, value))
+            self.candidates[name] = {value: self.starters[name](value) for value in "ab"}
             # Starting all programs at once would overload a small machine.
-            until(f"both candidates of {name} have queued", lambda: len(self.queues().get(name, [])) == 2)
+            until(f"both candidates of {name} have queued", partial(self.has_candidates, name, 2))
         follower.expect("first")
 
     def relay(self, *ports: int) -> Relay:
@@ -144,6 +146,9 @@ class Stage(Deployment):
 
     def queues(self) -> dict[str, list[dict[str, Any]]]:
         return {lock["name"]: [lock["holder"], *lock["waiters"]] for lock in self.members.call("GET", "/v1/locks")["locks"]}
+
+    def has_candidates(self, name: str, count: int) -> bool:
+        return len(self.queues().get(name, [])) == count
 
     def disconnect(self) -> None:
         for gate in self.all_gates:
@@ -250,6 +255,15 @@ def revoked_token(stage: Stage) -> None:
     stage.expect_same_places()
 
 
+def cancelled_waiter(stage: Stage) -> None:
+    for name, start in stage.starters.items():
+        waiter = start("c")
+        until(f"a third candidate of {name} has queued", partial(stage.has_candidates, name, 3))
+        waiter.process.terminate()
+        waiter.process.wait(PATIENCE)
+    stage.expect_same_places()
+
+
 def cancelled_leader(stage: Stage) -> None:
     for name, (leader, _) in stage.places.items():
         stage.candidates[name][leader["value"]].process.terminate()
@@ -275,7 +289,7 @@ def another_cluster(stage: Stage) -> None:
 
 
 # The last two end the elections and the cluster.
-SCENARIOS = [silence, error_page, revoked_token, hung_member, isolated_member, cancelled_leader, another_cluster]
+SCENARIOS = [silence, error_page, revoked_token, hung_member, isolated_member, cancelled_waiter, cancelled_leader, another_cluster]
 
 
 def run(directory: Path) -> None:

@@ -58,8 +58,8 @@ def check_keys(send: Library) -> None:
                 assert keys_of(send("GET", "/v1/kv", **selection)) == [name]
             assert send("GET", "/v1/changes", **selection)["changes"][0]["events"][0]["kv"]["value"] == name
             assert send("GET", "/v1/watch", from_revision="2", **selection)["events"][0]["kv"]["value"] == f"value of {name}"
-        assert [entry["prefix"] for entry in send("GET", "/v1/usage", prefix=name)["entries"]][:1] == [name]
-        assert {entry["key"] for entry in send("GET", "/v1/top", prefix=name, interval="100ms")["keys"]} <= {name}
+        assert [entry["key"] for entry in send("GET", "/v1/usage", prefix=name)["entries"]][:1] == [name]
+        assert {entry["key"] for entry in send("GET", "/v1/top", prefix=name, wait="100ms")["keys"]} <= {name}
         send("PUT", "/v1/quotas", body={"max_bytes": 1 << 20}, prefix=name)
         assert [quota["prefix"] for quota in send("GET", "/v1/quotas")["quotas"]] == [name]
         send("DELETE", "/v1/quotas", prefix=name)

@@ -209,6 +209,20 @@ fn keep_place_outlasts_the_wait_and_a_disconnect() {
 }
 
 #[test]
+fn a_waiter_leaves_the_queue_with_the_token_of_its_409() {
+    let server = Server::start();
+    let holder = token(&post(&server, "/v1/locks/job", ""));
+    let attempt = |query: &str| server.send("POST", &format!("/v1/locks/job{query}"), &[("Idempotency-Key", "k")], b"");
+    assert_eq!(attempt("?wait=10ms").json().get("waiter"), None, "this contender has left");
+    let held = attempt("?keep_place=true").json();
+    assert_eq!(held["holder"]["fencing_token"], holder);
+    assert_eq!(held["waiter"], server.get("/v1/locks/job").json()["waiters"][0]);
+    release(&server, held["waiter"]["fencing_token"].as_u64().unwrap());
+    let queue = server.get("/v1/locks/job").json();
+    assert_eq!((&queue["holder"], queue["waiting"].as_u64()), (&held["holder"], Some(0)));
+}
+
+#[test]
 fn a_waiter_learns_that_its_entry_was_deleted() {
     let server = Server::start();
     token(&post(&server, "/v1/locks/job", ""));

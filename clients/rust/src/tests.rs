@@ -445,7 +445,7 @@ async fn login_page_of_a_gateway_is_no_success() {
     assert_eq!(server.requests().len(), 2);
     let hurried = client(&[&server.url]).with_timeout(Duration::from_millis(500));
     assert!(!hurried.remove_user("bob").await.unwrap_err().is_not_met());
-    assert!(hurried.watch(WatchOptions::prefix("a")).await.is_err());
+    assert!(hurried.watch(WatchOptions::key(b"a")).await.is_err());
 }
 
 #[tokio::test]

@@ -21,10 +21,14 @@ pub(super) fn of(problem: &Problem) -> String {
         Problem::MetricsOnly => "this listener serves only `/metrics`, `/health`, `/livez` and `/readyz`: use the client port".to_owned(),
         Problem::NoSuchQuota => "quota not found: the prefix and the scope (total or per child) must match a listed quota".to_owned(),
         Problem::NoElectedLeader => "the election has no leader".to_owned(),
-        Problem::LockHeld(holder) => format!(
+        Problem::LockHeld(held) => format!(
             "the lock or leadership is held by `{}` with the fencing token {}: use `?wait=30s` to wait for it, or a longer time",
-            shown(if holder.value.is_empty() { &holder.key } else { &holder.value }),
-            holder.create_revision
+            shown(if held.holder.value.is_empty() {
+                &held.holder.key
+            } else {
+                &held.holder.value
+            }),
+            held.holder.create_revision
         ),
         Problem::LockLost => {
             "this client does not hold the lock or leadership: it has expired or was released, or the name or the fencing token is \

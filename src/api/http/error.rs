@@ -6,7 +6,7 @@ use http::{HeaderValue, StatusCode, header};
 
 use super::conditions::Tag;
 use super::{detail, respond};
-use crate::api::{AuthError, CommandError, ConflictCode, FailedRequest, KeyValue, LockError, Outcome, RequestError, Unavailable};
+use crate::api::{AuthError, CommandError, ConflictCode, FailedRequest, Held, LockError, Outcome, RequestError, Unavailable};
 
 /// The result of a handler.
 pub(crate) type Reply<T = Response> = Result<T, ApiError>;
@@ -39,7 +39,7 @@ pub(crate) enum Problem {
     /// 404: an election has no candidate.
     NoElectedLeader,
     /// 409: the lock has this holder.
-    LockHeld(Box<KeyValue>),
+    LockHeld(Box<Held>),
     /// 412: the entry of a lock does not exist, or is not the holder.
     LockLost,
     /// 503 or 504 during the wait for a lock. The entry may still be in the queue.
@@ -233,7 +233,7 @@ impl From<FailedRequest> for ApiError {
 impl From<LockError> for ApiError {
     fn from(error: LockError) -> ApiError {
         match error {
-            LockError::Held(holder) => Problem::LockHeld(holder).into(),
+            LockError::Held(held) => Problem::LockHeld(held).into(),
             LockError::Lost { revision, replayed } => ApiError {
                 revision: Some(revision),
                 replayed,

@@ -219,7 +219,7 @@ impl<'de, S: DeserializeSeed<'de> + Copy, F: FnMut(S::Value) -> Result<(), ApiEr
     type Value = Result<usize, ApiError>;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
-        deserializer.deserialize_seq(self)
+        deserializer.deserialize_any(self)
     }
 }
 
@@ -228,6 +228,11 @@ impl<'de, S: DeserializeSeed<'de> + Copy, F: FnMut(S::Value) -> Result<(), ApiEr
 
     fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.write_str("an array")
+    }
+
+    /// Go encodes an unset slice as `null`.
+    fn visit_unit<E>(self) -> Result<Self::Value, E> {
+        Ok(Ok(0))
     }
 
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut elements: A) -> Result<Self::Value, A::Error> {

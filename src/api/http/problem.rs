@@ -25,6 +25,9 @@ struct Document<'a> {
     compacted_revision: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     holder: Option<LockEntry<'a>>,
+    /// Follows `holder`, because the manual's `leader.sh` reads the last token of the body.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    waiter: Option<LockEntry<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     shortage: Option<serde_json::Value>,
     #[serde(flatten)]
@@ -49,14 +52,16 @@ impl<'a> Document<'a> {
             outcome: None,
             compacted_revision: error.problem.compacted_revision(),
             holder: None,
+            waiter: None,
             shortage: None,
             health: None,
         };
         if is_write {
             document.outcome = Some(error.problem.outcome());
         }
-        if let Problem::LockHeld(holder) = &error.problem {
-            document.holder = Some(LockEntry::of(holder));
+        if let Problem::LockHeld(held) = &error.problem {
+            document.holder = Some(LockEntry::of(&held.holder));
+            document.waiter = held.waiter.as_ref().map(LockEntry::of);
         }
         if code == "quota_exceeded" {
             document.shortage = Shortage::read(&error.problem.detail()).as_ref().map(Shortage::field);

@@ -74,8 +74,7 @@ struct PutJson {
     value: Option<String>,
     value_base64: Option<String>,
     lease: Option<ScalarJson>,
-    #[serde(default)]
-    prev: bool,
+    prev: Option<bool>,
 }
 
 #[derive(Deserialize)]
@@ -93,10 +92,8 @@ struct GetJson {
     order: Option<OrderJson>,
     sort_by: Option<SortBy>,
     revision: Option<u64>,
-    #[serde(default)]
-    keys_only: bool,
-    #[serde(default)]
-    count_only: bool,
+    keys_only: Option<bool>,
+    count_only: Option<bool>,
 }
 
 #[derive(Deserialize)]
@@ -110,8 +107,7 @@ struct DeleteJson {
     start_base64: Option<String>,
     end: Option<String>,
     end_base64: Option<String>,
-    #[serde(default)]
-    prev: bool,
+    prev: Option<bool>,
 }
 
 #[derive(Clone, Copy, PartialEq, Deserialize)]
@@ -212,7 +208,7 @@ fn put(put: PutJson) -> Result<Put, ApiError> {
         key,
         value: value.into(),
         lease,
-        want_prev: put.prev,
+        want_prev: put.prev.unwrap_or_default(),
         ..Put::default()
     })
 }
@@ -230,8 +226,8 @@ fn get(get: GetJson) -> Result<TxnGet, ApiError> {
         span,
         limit: get.limit.unwrap_or(DEFAULT_LIMIT),
         descending: get.order == Some(OrderJson::Desc),
-        keys_only: get.keys_only,
-        count_only: get.count_only,
+        keys_only: get.keys_only.unwrap_or_default(),
+        count_only: get.count_only.unwrap_or_default(),
         single,
         sort_by: get.sort_by.unwrap_or(SortBy::Key) as i32,
         revision: get.revision,
@@ -248,7 +244,7 @@ fn delete(delete: DeleteJson) -> Result<DeleteRange, ApiError> {
     let (span, _single) = key_or_range(key, span::from_bounds(prefix, start, end)?)?;
     Ok(DeleteRange {
         span,
-        want_prev: delete.prev,
+        want_prev: delete.prev.unwrap_or_default(),
         ..DeleteRange::default()
     })
 }
@@ -324,9 +320,21 @@ mod tests {
     }
 
     #[test]
+    fn null_means_absent() {
+        let with_nulls = json!({"compare": null, "else": null, "then": [
+            {"put": {"key": "a", "value": "", "lease": null, "prev": null}, "get": null, "delete": null, "txn": null},
+            {"get": {"key": "a", "prefix": null, "limit": null, "order": null, "keys_only": null, "count_only": null}},
+            {"delete": {"key": "b", "end": null, "prev": null}},
+            {"txn": {"compare": null, "then": null}},
+        ]});
+        let without = json!({"then": [{"put": {"key": "a", "value": ""}}, {"get": {"key": "a"}}, {"delete": {"key": "b"}}, {"txn": {}}]});
+        assert_eq!(parse(&with_nulls).unwrap(), parse(&without).unwrap());
+    }
+
+    #[test]
     fn errors_name_the_invalid_field() {
         refused(json!({"thn": []}), "thn");
-        refused(json!({"then": null}), "`then`: invalid type: null, expected an array");
+        refused(json!({"then": 7}), "`then`: invalid type: integer `7`, expected an array");
         refused(json!({"then": [[]]}), "`then[0]`: an array, expected an object");
         refused(json!({"then": [{"txn": null}]}), "then[0]: exactly one");
         for twice in [r#"{"else":[],"else":[]}"#, r#"{"then":[{"txn":null,"txn":{}}]}"#] {

@@ -64,7 +64,7 @@ pub(crate) use self::exhausted::Rejected;
 pub use self::kv::{GetResult, MAX_KEY_BYTES, check_key, check_key_size};
 pub use self::lease::{Lease, Leases, MAX_TTL};
 use self::lock::QueueReads;
-pub use self::lock::{Acquired, Claim, Dialect, EntryId, Fence, Lock, LockError, LockPage, Queue, Tenure};
+pub use self::lock::{Acquired, Claim, Dialect, EntryId, Fence, Held, Lock, LockError, LockPage, Queue, Tenure};
 use self::logins::Logins;
 pub use self::member::{Changed, Health, Leader, Member, Members, Progress};
 pub use self::metrics::MemberMetrics;

@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Acquired, Dialect, Lock, LockError, RETRY_DELAY, WholeQueue, compare, delete, get, is_created_at, is_entry, is_transient, key_of,
+    Acquired, Dialect, Held, Lock, LockError, RETRY_DELAY, WholeQueue, compare, delete, get, is_created_at, is_entry, is_transient, key_of,
     last_read, operations, span_of, txn,
 };
 use crate::api::operations::kv::check_put;
@@ -225,7 +225,10 @@ impl Attempt {
                 // The earlier attempt may have deleted the entry when it noticed its disconnect.
                 Turn::Gone(_) if self.is_adopted => self.entry = None,
                 Turn::Gone(revision) => return Err(LockError::lost_at(revision)),
-                Turn::Missed(holder) => return Err(LockError::Held(Box::new(holder))),
+                Turn::Missed(holder) => {
+                    let waiter = self.keeps_place.then_some(entry);
+                    return Err(LockError::Held(Box::new(Held { holder, waiter })));
+                }
             }
         }
     }
@@ -242,7 +245,7 @@ impl Attempt {
                 if has_joined { None } else { queue.entries.first().cloned() }
             };
             if let Some(holder) = self.lock.select(other_holder).await? {
-                return Err(LockError::Held(Box::new(holder)));
+                return Err(LockError::Held(Box::new(Held { holder, waiter: None })));
             }
         }
         Ok(())

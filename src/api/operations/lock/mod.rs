@@ -45,11 +45,20 @@ const MIN_POLLING: usize = 10_000;
 /// No further values of a queue are read beyond this size.
 const MAX_VALUE_BYTES: usize = 4 << 20;
 
+/// The entries of a lock that was not acquired.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Held {
+    /// The first entry.
+    pub holder: KeyValue,
+    /// The entry of the contender, if it keeps its place.
+    pub waiter: Option<KeyValue>,
+}
+
 /// The cause of a failed request that concerns a lock or an election.
 #[derive(Debug, Clone, PartialEq)]
 pub enum LockError {
-    /// The time for the acquisition is over. Contains the holder.
-    Held(Box<KeyValue>),
+    /// The time for the acquisition is over.
+    Held(Box<Held>),
     /// The entry does not exist, or is not the holder.
     Lost {
         /// The revision at which this was determined.

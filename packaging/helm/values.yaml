@@ -96,7 +96,7 @@ tls:
   extraNames: []
 
 auth:
-  # Enables authentication in a new cluster. A change needs `manualChanges`.
+  # Enables authentication. A change needs `manualChanges`.
   enabled: true
   # A Secret with the key `token`: mct_1_ and 64 random hexadecimal digits. Default: created at the installation.
   # Empty pods join as the user chart-join, so you can revoke this token unless `roles` or `users` has entries.

@@ -53,13 +53,13 @@ const MISNOMERS: [(&str, &str); 16] = [
     ("listen_client_urls", "listen.client"),
     ("listen_peer_urls", "listen.peer"),
     ("initial_cluster", "cluster.members"),
-    ("member", "cluster.members"),
     ("store", "store.backend"),
     ("wal", "wal.engine"),
     ("log", "log.level"),
     ("log_dir", "log.directory"),
     ("data", "node.data_dir"),
-    ("datadir", "node.data_dir"),
+    ("data_path", "node.data_dir"),
+    ("data_directory", "node.data_dir"),
     ("dir", "node.data_dir"),
 ];
 
@@ -92,9 +92,9 @@ pub(crate) fn misspelled_variables(variables: &[(OsString, OsString)], config: &
             found.warnings.push(format!("{name} is ignored: did you mean the flag --config?"));
             continue;
         }
-        let Some((path, edits)) = intended_key(&word) else { continue };
+        let Some((path, is_certain)) = intended_key(&word) else { continue };
         let right = format!("{SETTING}{}", path.replace('.', "__").to_uppercase());
-        let is_strict = edits <= TYPO_EDITS && strict.iter().any(|start| path.starts_with(start));
+        let is_strict = is_certain && strict.iter().any(|start| path.starts_with(start));
         if is_strict && !is_applied(&word, path, &value.to_string_lossy(), config) {
             let message = format!("this variable is not read, and {path} has another value: rename it to {right}, or unset it");
             found.errors.push(Problem::new(name, message));
@@ -105,16 +105,21 @@ pub(crate) fn misspelled_variables(variables: &[(OsString, OsString)], config: &
     found
 }
 
-/// Returns the key for a name without its prefix, and the number of edits between them.
-fn intended_key(word: &str) -> Option<(&'static str, usize)> {
+/// Returns the key for a name without its prefix, and whether the name can hardly mean anything else.
+fn intended_key(word: &str) -> Option<(&'static str, bool)> {
     let exact = names::paths()
         .find(|path| path.replace('.', "_") == word || split(path).1 == word)
         .or_else(|| MISNOMERS.iter().find(|(other, _)| *other == word).map(|(_, path)| *path));
     if let Some(path) = exact {
-        return Some((path, 0));
+        return Some((path, true));
+    }
+    // A single word, such as `certs` or `member`, can be a variable of a wrapper.
+    let is_near = |name: &str| name.len() > 3 && strsim::damerau_levenshtein(word, name) == 1;
+    if let Some(path) = names::paths().find(|path| is_near(split(path).1)) {
+        return Some((path, split(path).1.contains('_')));
     }
     let path = names::nearest_variable(word)?;
-    Some((path, strsim::damerau_levenshtein(word, &path.replace('.', "_"))))
+    Some((path, strsim::damerau_levenshtein(word, &path.replace('.', "_")) <= TYPO_EDITS))
 }
 
 /// Whether the value of a variable is in effect. A word without a section, such as `cert`, can mean several keys.
@@ -210,6 +215,20 @@ mod tests {
         ] {
             let found = warnings(&[(name, "3379")]);
             assert_eq!(found, [format!("{name} is ignored: did you mean {right}?")]);
+        }
+    }
+
+    #[test]
+    fn typo_without_a_section_is_an_error_unless_it_is_a_single_word() {
+        let count = |name: &str| {
+            let found = misspelled_variables(&[(name.into(), "/srv".into())], &Config::default(), DATA_AND_ACCESS);
+            (found.errors.len(), found.warnings.len())
+        };
+        for name in ["METCD_DATA_DRI", "METCD_DATADIR", "METCD_DATA_PATH", "METCD_ROOT_TOKEN_FLIE"] {
+            assert_eq!(count(name), (1, 0), "{name}");
+        }
+        for name in ["METCD_JOINS", "METCD_MEMBER", "METCD_CERTS"] {
+            assert_eq!(count(name), (0, 1), "{name}");
         }
     }
 

@@ -44,7 +44,7 @@ pub(crate) use environment::{DATA_AND_ACCESS, misspelled_variables};
 pub use error::{ConfigError, Problem};
 pub use filter::parse_filter;
 use home::member_of;
-pub(crate) use home::{BELOW_MEMBER, given_directory};
+pub(crate) use home::{BELOW_MEMBER, SUFFIX_IN_MEMBER, given_directory};
 pub use home::{expand_home, find_home, own_directory};
 pub use keys::*;
 pub use layer::{Flag, FlagValue};

@@ -16,7 +16,7 @@ use super::identity::{BOOT_NAME, IDENTITY_NAME};
 use super::replace::{is_mounted, names_in, remove_tree};
 use super::unbound::remove_durably;
 use super::{DataDir, DataDirError, Identity, LOCK_NAME, SNAPSHOTS_NAME, copies, marker, names, reserve};
-use crate::config::{BELOW_MEMBER, given_directory, own_directory};
+use crate::config::{BELOW_MEMBER, SUFFIX_IN_MEMBER, given_directory, own_directory};
 use crate::storage::disk::{self, Exchanger};
 
 /// With this file, releases before 0.9.0 took a missing marker as a request to empty the member.
@@ -267,7 +267,11 @@ fn move_entries(given: &Path, below: &Path) -> io::Result<Vec<String>> {
     }
     let snapshots = names::locate(below, SNAPSHOTS_NAME);
     if snapshots.is_dir() {
-        crate::snapshot::files::rename_for_member(&snapshots)?;
+        for path in names_in(&snapshots)?.iter().map(|name| snapshots.join(name)) {
+            if path.extension() == Some("snap".as_ref()) {
+                disk::move_durably(&path, &path.with_extension(SUFFIX_IN_MEMBER))?;
+            }
+        }
     }
     remove_durably(given, LOCK_NAME)?;
     disk::move_durably(&given.join(IDENTITY_NAME), &below.join(IDENTITY_NAME))?;

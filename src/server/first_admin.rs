@@ -78,6 +78,22 @@ pub async fn bootstrap_auth(node: Node, hash: [u8; 32], is_restored: bool, await
     awaits_auth.store(false, Ordering::Relaxed);
 }
 
+/// Deletes the role [`UNFINISHED`] once authentication is enabled, also after a crash. With it, a restart would undo a later `auth disable`.
+pub async fn finish_bootstrap(node: Node) {
+    tokio::select! {
+        () = node.reader().wait_auth_enabled() => {}
+        () = node.shutting_down() => return,
+    }
+    while node.reader().is_auth_enabled() && node.reader().role(UNFINISHED).is_some() {
+        let (name, conditions) = (UNFINISHED.to_owned(), None);
+        let deletion = AuthChange::DeleteRole(DeleteNamed { name, conditions });
+        tokio::select! {
+            _ = async { tokio::join!(change(&node, Some(CallerId::local()), deletion), sleep(RETRY)) } => {}
+            () = node.shutting_down() => return,
+        }
+    }
+}
+
 /// Clears `awaits_auth` once the state has arrived. A join token implies that the cluster requires authentication.
 pub async fn learn_users(node: Node, awaits_auth: Arc<AtomicBool>) {
     while node.ensure_serving().is_err() {
@@ -109,7 +125,7 @@ async fn try_bootstrap(node: &Node, hash: [u8; 32], is_restored: bool) -> bool {
         }
         // Another member was first, or the cluster has data.
         Ok(Err(CommandError::Auth(_))) => {
-            // The steps create the role before the user, and delete it after they have enabled authentication.
+            // The role is created before the user, and deleted after authentication is enabled.
             let is_administered = reader.user(BuiltIn::Root.name()).is_some() && reader.role(UNFINISHED).is_none();
             if !is_administered {
                 return enable_in_steps(node, hash).await.is_some();
@@ -162,21 +178,11 @@ async fn enable_in_steps(node: &Node, hash: [u8; 32]) -> Option<()> {
         // Fails if another member has deleted it.
         let _ = change(node, Some(CallerId::local()), AuthChange::DeleteToken(id)).await;
     }
-    // Without the role, a failed attempt would look like an `auth disable`.
-    if node.reader().is_auth_enabled() {
-        let (name, conditions) = (UNFINISHED.to_owned(), None);
-        let _ = change(
-            node,
-            Some(CallerId::local()),
-            AuthChange::DeleteRole(DeleteNamed { name, conditions }),
-        )
-        .await;
-    }
     enabled?;
     match tokens().first()? {
         1 => tracing::info!("authentication is enabled: `root` authenticates with the token in auth.root_token_file"),
         id => tracing::warn!(
-            "authentication is enabled. The token ID 1 was used before, so the token in auth.root_token_file needs the prefix mct_{id}_ instead of mct_1_. `metcd --local token new root` creates another token"
+            "authentication is enabled. The token ID 1 was used before, so clients must send the token of auth.root_token_file with the prefix mct_{id}_ instead of mct_1_. Keep the file unchanged. `metcd --local token new root` creates another token"
         ),
     }
     Some(())

@@ -414,6 +414,9 @@ fn administration(config: &Config, data_dir: &std::path::Path, first_token: Opti
     if is_restored {
         tokio::spawn(first_admin::finish_restore(node.clone(), data_dir.to_owned()));
     }
+    if first_token.is_some() {
+        tokio::spawn(first_admin::finish_bootstrap(node.clone()));
+    }
     let is_known = node.reader().is_auth_enabled() || (first_token.is_none() && config.cluster.join_token_file.is_none());
     let mut awaits_auth = None;
     // The cluster requires authentication, but this member has no users yet. It would serve every caller until it has them.

@@ -4,12 +4,10 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use crate::config::BELOW_MEMBER;
-use crate::storage::disk::{move_durably, parent_of, remove_gradually, sync_dir, write_atomically};
+use crate::config::{BELOW_MEMBER, SUFFIX_IN_MEMBER};
+use crate::storage::disk::{parent_of, remove_gradually, sync_dir, write_atomically};
 
 const SUFFIX: &str = "snap";
-/// The suffix below etcd's `member`, where cleanup jobs delete `*.snap`. etcd does not need these files, but a store in memory does.
-const SUFFIX_IN_MEMBER: &str = "state";
 const INSTALLED: &str = "installed";
 
 /// Returns the path of the snapshot at an applied index.
@@ -22,16 +20,6 @@ pub fn path_of(dir: &Path, index: u64) -> PathBuf {
     } else {
         path
     }
-}
-
-/// Gives the snapshots of a directory the suffix that they need below `member`.
-pub(crate) fn rename_for_member(dir: &Path) -> io::Result<()> {
-    for path in list(dir)? {
-        if index_of(&path).is_some() && path.extension() == Some(SUFFIX.as_ref()) {
-            move_durably(&path, &path.with_extension(SUFFIX_IN_MEMBER))?;
-        }
-    }
-    Ok(())
 }
 
 fn index_of(path: &Path) -> Option<u64> {

@@ -460,8 +460,12 @@ impl Trio {
 
     /// Returns the response to an update of the third member, also if it is an error.
     fn update(&self, urls: &[&str]) -> String {
-        let body = json!({"ID": "3", "peerURLs": urls}).to_string();
-        let url = format!("{}/v3/cluster/member/update", self.nodes[0].client_url);
+        self.change("update", &json!({"ID": "3", "peerURLs": urls}))
+    }
+
+    fn change(&self, method: &str, body: &serde_json::Value) -> String {
+        let body = body.to_string();
+        let url = format!("{}/v3/cluster/member/{method}", self.nodes[0].client_url);
         let args = [
             "-s",
             "--cacert",
@@ -487,6 +491,8 @@ fn update_of_the_scheme_names_the_setting_that_keeps_each_member_healthy() {
             let response = trio.update(urls);
             assert!(response.contains("METCD__TLS__PEER__PLAIN=accept"), "{urls:?}: {response}");
         }
+        let added = trio.change("add", &json!({"peerURLs": [format!("{new}://127.0.0.1:1")]}));
+        assert!(added.contains("METCD__TLS__PEER__PLAIN=accept"), "{added}");
         assert!(trio.update(&[&current]).contains("\"members\""));
         trio.wait_for_list();
         // The advised steps.
@@ -496,6 +502,8 @@ fn update_of_the_scheme_names_the_setting_that_keeps_each_member_healthy() {
                 trio.restart(at, accepts_plaintext);
                 trio.all_write();
             }
+            // Scripts for etcd always update the member before its restart.
+            assert!(!accepts_plaintext || trio.update(&[&changed]).contains("\"members\""));
         }
         trio.wait_for_list();
     }

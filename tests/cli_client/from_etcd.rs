@@ -418,6 +418,18 @@ fn empty_source_advises_no_cutover() {
 }
 
 #[test]
+fn new_kine_is_an_empty_source_despite_its_health_key() {
+    let (source, target) = (Server::start(), Server::start());
+    source.ok(&["put", "/registry/health", "{}"]);
+    target.ok(&["put", "/registry/pods/a", "1"]);
+    let proxy = Proxy::start(&source.url, Behavior::Kine);
+    for args in [&["--delete"][..], &["--keep", "--prefix", "/registry/"]] {
+        assert_no_cutover(&once_at(&proxy.url, &target, args), "no matching keys");
+    }
+    assert_eq!(target.ok(&["ls"]), "/registry/pods/a\n");
+}
+
+#[test]
 fn kine_is_copied_with_its_leases() {
     for behavior in [Behavior::Kine, Behavior::OlderKine] {
         let (source, target) = (Server::start(), Server::start());

@@ -132,8 +132,17 @@ async fn root_token_file_is_applied_after_a_crash_between_its_steps() {
     for step in [&["role", "add", "root_token_file"][..], &["user", "add", "root", "--role", "root"]] {
         metcd(&[step, &["--endpoints", &url, "--timeout", "60s"]].concat());
     }
-    restart_with_root_token(&mut cluster).await;
+    let token = restart_with_root_token(&mut cluster).await;
     is_never_open(&cluster).await;
+
+    // After a crash before the last step, only the role remains.
+    let (http, role) = (cluster.http.clone(), format!("{url}/v1/auth/roles/root_token_file"));
+    let is_deleted = async || (http.get(&role).bearer_auth(&token).send().await.ok()?.status() == 404).then_some(());
+    eventually("the deletion of the role", SOON, is_deleted).await;
+    let created = http.put(&role).bearer_auth(&token).body("{}").send().await.unwrap();
+    assert_eq!(created.status(), 201);
+    restart_with_root_token(&mut cluster).await;
+    eventually("the deletion of the role after a restart", SOON, is_deleted).await;
 }
 
 #[tokio::test]
@@ -181,7 +190,7 @@ async fn backup_with_disabled_authentication_is_never_open_with_a_root_token_fil
     metcd(&["user", "add", "alice", "--endpoints", &url, "--timeout", "60s"]);
     metcd(&["token", "new", "alice", "--endpoints", &url, "--timeout", "60s"]);
     let secret = restore_with_root_token(&mut cluster).await;
-    logs(&mut cluster, 1, "needs the prefix").await;
+    logs(&mut cluster, 1, "with the prefix").await;
     let log = cluster.node(1).log_text();
     let prefix = log.split_whitespace().find(|word| word.starts_with("mct_")).unwrap();
     let request = cluster.http.get(format!("{url}/k")).bearer_auth(format!("{prefix}{secret}"));

@@ -260,6 +260,13 @@ fn locks(judge: &mut Judge) {
         let held = format!("{url}?fencing_token={token}");
         judge.send(200, &format!("PUT {held}"), &path, &[], "");
         judge.send(409, &format!("POST {url}"), &path, &[], "");
+        judge.send(
+            409,
+            &format!("POST {url}?keep_place=true&ttl=1h"),
+            &path,
+            &[("Idempotency-Key", kind)],
+            "",
+        );
         judge.get(200, &format!("/v1/locks/{name}"), "/v1/locks/{name}");
         judge.get(200, &format!("/v1/elections/{name}"), "/v1/elections/{name}");
         judge.get(200, &format!("/v1/elections/{name}?raw=true"), "/v1/elections/{name}");

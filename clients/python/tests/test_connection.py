@@ -42,6 +42,16 @@ def test_invalid_endpoints_are_rejected(endpoints: str) -> None:
     assert "secret" not in str(error.value)
 
 
+def test_misspelled_variable_does_not_select_the_default_endpoint(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("METCD_ENDPOINTS", raising=False)
+    monkeypatch.setenv("METCD_ENDPOINT", "http://127.0.0.1:1")
+    with pytest.raises(ValueError, match="METCD_ENDPOINT is not read"):
+        metcd.Client()
+    metcd.Client("http://127.0.0.1:1").close()
+    monkeypatch.setenv("METCD_ENDPOINT", "localhost:3379")
+    metcd.Client().close()
+
+
 def test_tokens_permissions_and_certificates(cluster: Cluster, p: str) -> None:
     context = ssl.create_default_context(cafile=cluster.cacert)
     with metcd.Client(cluster.urls(), token=cluster.new_token("bob", "read", p) + "\n", cacert=context) as db:

@@ -55,7 +55,7 @@
 //! - Each request has one deadline for all attempts ([`Client::with_timeout`]).
 //! - A request fails over to the next endpoint if the attempt cannot have had an effect: the connection failed, or the response was 429 or
 //!   503 with `not_applied`.
-//! - An error response that does not come from metcd counts as a lost connection.
+//! - A response that does not come from metcd counts as a lost connection.
 //! - A single endpoint can be a load balancer. The client repeats an unanswered request on a new connection, and takes the first result.
 //! - A write without a response may have been applied. It is retried only with an `Idempotency-Key`, which the client sends on all routes
 //!   that support it. Otherwise, and at the deadline, the error reports [`Outcome::Unknown`]. An error never reports

@@ -440,11 +440,10 @@ async fn page_of_a_proxy_is_retried_and_is_no_result() {
 #[tokio::test]
 async fn login_page_of_a_gateway_is_no_success() {
     const LOGIN: Step = Step::Answer(200, "", "<html>Log in</html>");
-    let server = Scripted::new(&[LOGIN, Step::Answer(204, "", ""), LOGIN]).await;
-    client(&[&server.url]).remove_user("bob").await.unwrap();
-    assert_eq!(server.requests().len(), 2);
+    let server = Scripted::new(&[LOGIN, CREATED, LOGIN]).await;
+    assert_eq!(client(&[&server.url]).put(b"a", "1").await.unwrap().revision, 7);
     let hurried = client(&[&server.url]).with_timeout(Duration::from_millis(500));
-    assert!(!hurried.remove_user("bob").await.unwrap_err().is_not_met());
+    assert_eq!(hurried.remove_user("bob").await.unwrap_err().outcome(), Outcome::Unknown);
     assert!(hurried.watch(WatchOptions::key(b"a")).await.is_err());
 }
 

@@ -18,6 +18,8 @@ impl Handlers {
             voter: !is_learner,
             ..NewMember::default()
         };
+        let checked = self.api.check_scheme(&call.context(), None, &peer_ur_ls).await;
+        checked.map_err(error::rejected_change)?;
         let added = self.api.add_member(&call.context(), member).await.map_err(error::rejected_change)?;
         if added.progress == Progress::Before {
             return Err(error::known(Code::FailedPrecondition, "Peer URLs already exists"));

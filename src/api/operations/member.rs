@@ -237,29 +237,39 @@ impl Api {
         given_urls: &[String],
     ) -> Result<Changed, FailedRequest> {
         let id = update.id;
-        self.check_scheme(context, &update, given_urls).await?;
+        self.check_scheme(context, Some(&update), given_urls).await?;
         self.0.access.propose(context, Body::MemberUpdate(update), None).await?;
         self.changed(id, Progress::Done)
     }
 
-    /// Rejects a change of the scheme, because a record has none. After a restart with that scheme, the member would be isolated.
-    async fn check_scheme(&self, context: &Context<'_>, update: &MemberUpdate, given_urls: &[String]) -> Result<(), FailedRequest> {
+    /// Rejects the peer URLs of an update or of a new member if they have another scheme than the cluster. A record has no scheme, and the
+    /// member would be isolated.
+    pub async fn check_scheme(
+        &self,
+        context: &Context<'_>,
+        update: Option<&MemberUpdate>,
+        given_urls: &[String],
+    ) -> Result<(), FailedRequest> {
         let is_secure = self.requires_peer_tls();
         let is_https = |url: &String| Url::parse(url).is_ok_and(|url| url.scheme() == "https");
-        if given_urls.iter().all(|url| is_https(url) == is_secure) {
+        let serves_both = self.0.config.tls_peer.plain == PlainHttp::Accept;
+        if serves_both || given_urls.iter().all(|url| is_https(url) == is_secure) {
             return Ok(());
         }
         let members = self.0.access.read(context, Request::Members).await?.members();
-        let Some(record) = members.iter().find(|member| member.id == update.id) else {
-            return Ok(());
-        };
         // A single member has no peer to lose, and gets the scheme with its restart.
         if members.len() == 1 {
             return Ok(());
         }
-        // The settings of `metcd serve` have `http://` also with TLS, so such a URL only changes the address.
-        let moves = update.peer_url.as_ref().is_some_and(|url| *url != record.peer_url);
-        if is_secure && moves && self.0.config.as_etcd.is_none() {
+        let has_new_address = match update {
+            None => true,
+            Some(update) => match members.iter().find(|member| member.id == update.id) {
+                Some(record) => update.peer_url.as_ref().is_some_and(|url| *url != record.peer_url),
+                None => return Ok(()),
+            },
+        };
+        // The settings of `metcd serve` have `http://` also with TLS, so such a URL only names the address.
+        if is_secure && has_new_address && self.0.config.as_etcd.is_none() {
             return Ok(());
         }
         let scheme = if is_secure { "https" } else { "http" };
@@ -268,7 +278,7 @@ impl Api {
             None => "tls.peer.plain = \"accept\"",
         };
         Err(RequestError::Invalid(format!(
-            "an update changes only the address of a peer URL: write it with {scheme}://. The scheme needs no update: restart one member \
+            "all peer URLs of this cluster have the scheme {scheme}://: write this one with it too. To change the scheme, restart one member \
              at a time with {setting}, then with its new TLS settings, and at last without that setting"
         ))
         .into())

@@ -20,6 +20,15 @@ const SECTIONS: [&str; 5] = [
     "discovery-config: client",
 ];
 
+/// Without these flags, a member has other data or admits anyone.
+const DATA_AND_ACCESS: [&str; 5] = [
+    "data-dir",
+    "client-cert-auth",
+    "peer-client-cert-auth",
+    "trusted-ca-file",
+    "peer-trusted-ca-file",
+];
+
 /// The meaning of a command line.
 pub(super) enum Request {
     Help,
@@ -46,6 +55,8 @@ pub(super) struct Input {
     pub is_file: bool,
     /// The rejected flags, variables and keys.
     errors: Vec<String>,
+    /// The origins of unknown names that resemble one of [`DATA_AND_ACCESS`], each with that flag.
+    near_misses: Vec<(String, &'static str)>,
 }
 
 impl Input {
@@ -62,8 +73,24 @@ impl Input {
         Ok(())
     }
 
+    fn note_unknown(&mut self, name: &str, origin: &str) -> Result<(), String> {
+        let meant = misspelled(name, &DATA_AND_ACCESS);
+        self.near_misses.extend(meant.map(|flag| (origin.to_owned(), flag)));
+        // Without its member list, each member would create a cluster of its own.
+        misspelled(name, &["initial-cluster", "initial-cluster-state"]).map_or(Ok(()), |flag| {
+            Err(format!(
+                "{origin} is not a setting of etcd, so this member could create a second cluster: did you mean {flag}?"
+            ))
+        })
+    }
+
     /// Fails with one line for each error.
-    fn checked(self, error: fn(String) -> CliError) -> Result<Input, CliError> {
+    fn checked(mut self, error: fn(String) -> CliError) -> Result<Input, CliError> {
+        // A wrapper can pass its own variable in the flag.
+        for (origin, flag) in self.near_misses.iter().filter(|(_, flag)| !self.given.contains_key(flag)) {
+            let message = format!("{origin} is not a setting of etcd, and {flag} is not set: correct the name, or set {flag}");
+            self.errors.push(message);
+        }
         if self.errors.is_empty() {
             Ok(self)
         } else {
@@ -195,15 +222,6 @@ pub(super) fn misspelled<'a>(name: &str, names: &[&'a str]) -> Option<&'a str> {
     names.iter().copied().find(is_meant)
 }
 
-/// Without its member list, each member would create a cluster of its own.
-fn reject_misspelled_cluster_setting(name: &str, origin: &str) -> Result<(), String> {
-    misspelled(name, &["initial-cluster", "initial-cluster-state"]).map_or(Ok(()), |flag| {
-        Err(format!(
-            "{origin} is not a setting of etcd, so this member could create a second cluster: did you mean {flag}?"
-        ))
-    })
-}
-
 /// `name` has no prefix.
 fn flag_of_variable(name: &str) -> Option<Definition> {
     flags::find(&name.to_lowercase().replace('_', "-"))
@@ -215,7 +233,7 @@ fn add_variable(input: &mut Input, variable: &str, value: &OsStr) -> Result<(), 
     };
     // Kubernetes sets variables such as ETCD_PORT for a Service named etcd, so an unknown variable is no error.
     let Some(flag) = flag_of_variable(name) else {
-        reject_misspelled_cluster_setting(name, variable)?;
+        input.note_unknown(name, variable)?;
         input.warnings.push(format!("{variable} is not a setting of etcd and is ignored"));
         return Ok(());
     };
@@ -280,7 +298,7 @@ fn add_key(input: &mut Input, origin: String, section: &str, key: &str, value: &
         if let Some(meant) = misspelled(key, &PROTECTIONS).filter(|_| section.contains("security")) {
             return Err(format!("{origin} is not a known TLS setting: did you mean {meant}?"));
         }
-        reject_misspelled_cluster_setting(key, &origin)?;
+        input.note_unknown(key, &origin)?;
         let suggestion = if section.is_empty() { suggestion(key, "") } else { String::new() };
         input
             .warnings

@@ -264,6 +264,17 @@ fn misspelled_tls_setting_in_the_file_is_an_error() {
 }
 
 #[test]
+fn misspelled_setting_for_data_or_access_is_an_error_unless_its_flag_is_set() {
+    for (variable, flag) in [("ETCD_DATADIR", "data-dir"), ("ETCD_CLIENT_CERTAUTH", "client-cert-auth")] {
+        let error = try_load("", &[(variable, "true")]).unwrap_err().to_string();
+        assert!(error.contains(variable) && error.contains(flag), "{error}");
+    }
+    try_load("--data-dir=/srv", &[("ETCD_DATADIR", "/srv")]).unwrap();
+    let error = input::from_yaml("etcd.yml", "datadir: /srv\n").unwrap_err();
+    assert!(error.to_string().contains("data-dir is not set"), "{error}");
+}
+
+#[test]
 fn setting_that_describes_a_cluster_is_never_dropped() {
     for (file, message) in [
         ("discovery-config:\n  token: t\n", "discovery-config: token is not supported"),

@@ -3,6 +3,7 @@
 import codecs
 import ipaddress
 import os
+import re
 import ssl
 from collections.abc import Iterable
 from contextlib import suppress
@@ -53,7 +54,7 @@ def read_settings(
             cert, key = os.environ.get("METCD_CLIENT_CERT"), key or os.environ.get("METCD_CLIENT_KEY")
         tls = _tls(cacert or os.environ.get("METCD_CACERT"), cert, key)
     if endpoints is None:
-        endpoints = os.environ.get("METCD_ENDPOINTS") or f"http://127.0.0.1:{_DEFAULT_PORT}"
+        endpoints = os.environ.get("METCD_ENDPOINTS") or _default_endpoint()
     addresses = (endpoints if isinstance(endpoints, str) else ",".join(endpoints)).replace(",", " ").split()
     if not addresses:
         raise ValueError("endpoints is empty: pass the client URL of each member")
@@ -61,6 +62,16 @@ def read_settings(
     if tls is None and any(url.startswith("https://") for url in urls):
         tls = _system_trust()
     return Settings(tuple(urls), token or None, tls, timeout)
+
+
+def _default_endpoint() -> str:
+    """Fails if a misspelled variable names another cluster, because the program would change the wrong keys."""
+    default = f"http://127.0.0.1:{_DEFAULT_PORT}"
+    is_default = re.compile(rf"((https?://)?(127\.0\.0\.1|0\.0\.0\.0|localhost|\[::1?\])?(:{_DEFAULT_PORT})?/?)").fullmatch
+    for name in ("METCD_ENDPOINT", "METCD_URL", "METCD_ADDR", "METCD_HOST", "METCD_SERVER"):
+        if not is_default(os.environ.get(name, "").strip()):
+            raise ValueError(f"{name} is not read, and differs from the default endpoint {default}: rename it to METCD_ENDPOINTS, or pass endpoints")
+    return default
 
 
 def _token_of_environment() -> str | TokenFunction:

@@ -126,7 +126,7 @@ pub(super) async fn run(session: &Session, args: &LiveArgs, urls: &str) -> Resul
 
 fn so_far(mirror: &Mirror) -> String {
     let position = mirror.position;
-    format!("the copy is not complete (at revision {position} of etcd): run the import again to copy the rest")
+    format!("the copy is not complete (at revision {position} of etcd), and a repeated import continues it")
 }
 
 /// Validates source and target before the first change. Also returns the revision of the target.
@@ -172,7 +172,10 @@ async fn has_wanted_keys(source: &mut Source, scope: &Scope, counted: i64) -> Re
     }
     let first = Bytes::max(scope.wanted.start.clone(), scope.read.start.clone());
     let page = source.page(&scope.read.from(first)).await?;
-    Ok(page.kvs.iter().any(|kv| scope.wanted.contains(&kv.key)))
+    Ok(page
+        .kvs
+        .iter()
+        .any(|kv| scope.wanted.contains(&kv.key) && kv.key != kine::HEALTH_KEY))
 }
 
 /// Fails if the source has wanted keys that are not read.

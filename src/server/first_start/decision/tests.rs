@@ -494,7 +494,8 @@ fn cluster_of_an_older_member_is_recognized_by_its_id() {
 
 #[test]
 fn majority_waits_longer_for_an_older_member_that_probes_before_it_listens() {
-    let config = config(Setup::Listed, false);
+    let mut config = config(Setup::Listed, false);
+    config.as_etcd = Some(crate::config::AsEtcd::default());
     let directory = Unbound::default();
     let own = first_member(&config, &directory);
     let mut survey = survey(&own, [Kind::Twin, Kind::Silent], None, WAIT_FOR_ALL);

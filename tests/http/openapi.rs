@@ -260,17 +260,17 @@ fn locks(judge: &mut Judge) {
         let held = format!("{url}?fencing_token={token}");
         judge.send(200, &format!("PUT {held}"), &path, &[], "");
         judge.send(409, &format!("POST {url}"), &path, &[], "");
-        judge.send(
-            409,
-            &format!("POST {url}?keep_place=true&ttl=1h"),
-            &path,
-            &[("Idempotency-Key", kind)],
-            "",
-        );
         judge.get(200, &format!("/v1/locks/{name}"), "/v1/locks/{name}");
         judge.get(200, &format!("/v1/elections/{name}"), "/v1/elections/{name}");
         judge.get(200, &format!("/v1/elections/{name}?raw=true"), "/v1/elections/{name}");
         judge.send(200, &format!("POST {url}/other?raw=true"), &path, &[], "");
+        judge.send(
+            409,
+            &format!("POST {url}/other?keep_place=true&ttl=1h"),
+            &path,
+            &[("Idempotency-Key", kind)],
+            "",
+        );
         judge.get(200, "/v1/locks?limit=1", "/v1/locks");
         judge.send(204, &format!("DELETE {held}"), &path, &[], "");
         judge.send(412, &format!("DELETE {held}"), &path, &[], "");

@@ -209,17 +209,32 @@ def silence(stage: Stage) -> None:
     stage.expect_same_places()
 
 
-def error_page(stage: Stage) -> None:
+@contextmanager
+def _page_of_a_gateway(stage: Stage, status: int) -> Iterator[None]:
     with stage.expecting_interruption():
         for gate in stage.all_gates:
-            gate.sends_page = True
+            gate.page_status = status
         stage.disconnect()
-        get = stage.start("get", [BINARY, "get", "--timeout=1s", "absent"], METCD_ENDPOINTS=stage.gates[0].url)
-        assert get.process.wait(PATIENCE) == 1, "3 would mean that the key does not exist"
+        yield
     for gate in stage.all_gates:
-        gate.sends_page = False
+        gate.page_status = None
     stage.expect_current()
     stage.expect_same_places()
+
+
+def error_page(stage: Stage) -> None:
+    with _page_of_a_gateway(stage, 404):
+        get = stage.start("get", [BINARY, "get", "--timeout=1s", "absent"], METCD_ENDPOINTS=stage.gates[0].url)
+        assert get.process.wait(PATIENCE) == 1, "3 would mean that the key does not exist"
+
+
+def login_page(stage: Stage) -> None:
+    commands: dict[str, Command] = {file: ["sh", "-c", _recipe(file), "sh", "off"] for file in ("flag.sh", "discover.sh")}
+    commands["remove"] = [BINARY, "user", "remove", "--timeout=1s", "bob"]
+    with _page_of_a_gateway(stage, 200):
+        for name, command in commands.items():
+            program = stage.start(name, command, METCD_ENDPOINTS=stage.gates[0].url, M=stage.gates[0].url)
+            assert program.process.wait(PATIENCE) == 1, program.output()
 
 
 def hung_member(stage: Stage) -> None:
@@ -289,7 +304,7 @@ def another_cluster(stage: Stage) -> None:
 
 
 # The last two end the elections and the cluster.
-SCENARIOS = [silence, error_page, revoked_token, hung_member, isolated_member, cancelled_waiter, cancelled_leader, another_cluster]
+SCENARIOS = [silence, error_page, login_page, revoked_token, hung_member, isolated_member, cancelled_waiter, cancelled_leader, another_cluster]
 
 
 def run(directory: Path) -> None:

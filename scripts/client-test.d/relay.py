@@ -5,7 +5,7 @@ import socket
 import threading
 from contextlib import suppress
 
-PAGE = b"HTTP/1.1 404 Not Found\r\nContent-Length: 8\r\nConnection: close\r\n\r\nno route"
+PAGE = b"HTTP/1.1 %d Gateway\r\nContent-Length: 6\r\nConnection: close\r\n\r\n<html>"
 
 
 class Relay:
@@ -14,7 +14,7 @@ class Relay:
     def __init__(self, *ports: int) -> None:
         self.ports = ports
         self.is_closed = False
-        self.sends_page = False
+        self.page_status: int | None = None
         self._sockets: set[socket.socket] = set()
         self._listener = socket.create_server(("127.0.0.1", 0), backlog=512)
         self.port: int = self._listener.getsockname()[1]
@@ -40,9 +40,9 @@ class Relay:
     def _serve(self, near: socket.socket, port: int) -> None:
         self._sockets.add(near)
         with suppress(OSError), near:
-            if self.sends_page:
+            if status := self.page_status:
                 near.recv(65536)
-                near.sendall(PAGE)
+                near.sendall(PAGE % status)
                 near.shutdown(socket.SHUT_WR)
                 # Unread bytes would turn the close into a reset.
                 while near.recv(65536):

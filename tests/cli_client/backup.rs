@@ -540,7 +540,7 @@ fn stalled() -> String {
         for stream in listener.incoming() {
             let mut stream = stream.unwrap();
             // The client may have disconnected.
-            let _ = stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 100000\r\n\r\nbegun");
+            let _ = stream.write_all(b"HTTP/1.1 200 OK\r\nmetcd-member: 1\r\ncontent-length: 100000\r\n\r\nbegun");
             kept.push(stream);
         }
     });

@@ -150,7 +150,7 @@ fn status_shows_releases_that_differ() {
             BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
             let (body, head) = (
                 status.to_string(),
-                "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-type: application/json",
+                "HTTP/1.1 200 OK\r\nconnection: close\r\nmetcd-member: 2\r\ncontent-type: application/json",
             );
             let _ = write!(stream, "{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
         }

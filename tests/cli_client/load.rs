@@ -494,7 +494,7 @@ fn answer_slowly(mut stream: BufReader<TcpStream>, pause: Duration, seen: &Mutex
         seen.lock().unwrap().push((first, length));
         std::thread::sleep(pause);
         // The client may have disconnected.
-        let _ = stream.get_mut().write_all(b"HTTP/1.1 204 No Content\r\n\r\n");
+        let _ = stream.get_mut().write_all(b"HTTP/1.1 204 No Content\r\nmetcd-member: 1\r\n\r\n");
     }
 }
 

@@ -52,7 +52,7 @@ fn needed(path: &str, method: &str, name: &str) -> (&'static str, &'static str) 
     let query = match (path, method, name) {
         ("/v1/kv" | "/v1/watch" | "/v1/changes", "get" | "head" | "delete", "end") => "start=0&",
         ("/v1/kv", "delete", "prefix" | "start") | ("/v1/watch" | "/v1/changes", _, "key" | "prefix" | "start") => "",
-        ("/v1/quotas", "put" | "delete", "prefix") | ("/v1/top", _, "wait") => "",
+        ("/v1/quotas", "put" | "delete", "prefix" | "all") | ("/v1/top", _, "wait") => "",
         ("/v1/quotas", "put" | "delete", _) => "prefix=unused&",
         ("/v1/top", _, _) => "wait=1ms&",
         ("/v1/kv", "delete", _) | ("/v1/watch" | "/v1/changes", _, _) => "prefix=a&",

@@ -222,6 +222,8 @@ fn a_range_delete_requires_a_range_and_enforces_its_limit() {
     }
     let bare = server.post("/v1/txn", &json!({"then": [{"delete": {"start": ""}}]}));
     assert!(bare.text().contains("`start` is empty"), "{bare:?}");
+    let bare = server.put("/v1/auth/roles/r", r#"{"permissions":[{"start":"","access":"read"}]}"#);
+    assert!(bare.text().contains("`start` is empty"), "{bare:?}");
     assert_eq!(keys(&server.get("/v1/kv")).len(), 3);
     assert_eq!(server.delete("/v1/kv?start=b").json(), json!({"revision": 5, "deleted": 2}));
     assert_eq!(server.delete("/v1/kv?prefix=zzz").json(), json!({"revision": 5, "deleted": 0}));

@@ -86,7 +86,15 @@ fn invalid_usage_parameters_and_quotas_are_rejected() {
         server.get(&format!("/v1/usage?{query}")).refused(400, "invalid_request");
         server.get(&format!("/v1/top?{query}")).refused(400, "invalid_request");
     }
-    server.put("/v1/quotas", r#"{"max_bytes":1}"#).refused(400, "invalid_request");
+    // An unset variable must not limit all keys.
+    for query in ["", "?prefix=", "?prefix=a&all=true"] {
+        let rejected = server.put(&format!("/v1/quotas{query}"), r#"{"max_bytes":1}"#);
+        assert!(rejected.status == 400 && rejected.text().contains("`all=true`"), "{rejected:?}");
+    }
+    assert_eq!(server.put("/v1/quotas?all=true", r#"{"max_bytes":1}"#).status, 204);
+    assert_eq!(server.get("/v1/quotas").json()["quotas"][0]["prefix"], "");
+    server.delete("/v1/quotas?prefix=").refused(400, "invalid_request");
+    assert_eq!(server.delete("/v1/quotas?all=true").status, 204);
     server
         .put("/v1/quotas?prefix=a", r#"{"max_bytes":0}"#)
         .refused(400, "invalid_request");

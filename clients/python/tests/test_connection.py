@@ -78,7 +78,7 @@ def test_ca_files_of_the_command_line_are_accepted(cluster: Cluster, p: str, tmp
 
     monkeypatch.setattr(ssl, "create_default_context", as_in_python_3_13)
     pem, file = Path(cluster.cacert).read_text(), tmp_path / "ca.pem"
-    for saved in (pem.encode("utf-8-sig"), pem.encode("utf-16"), f"# Zürich\n{pem}".replace("\n", "\r\n  ").encode()):
+    for saved in (pem.encode("utf-8-sig"), pem.encode("utf-16"), f"# Zürich\n{pem}".replace("\n", "\r\n\n  ").encode()):
         file.write_bytes(saved)
         with metcd.Client(cluster.urls(), cacert=file) as db:
             assert db.get(p) is None

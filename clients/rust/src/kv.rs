@@ -211,6 +211,10 @@ impl Client {
     /// # Errors
     /// See [`ClientError`]. An empty prefix or bound is rejected: to delete all keys, pass [`Range::all`].
     pub async fn delete_range(&self, range: &Range) -> Result<Deleted, ClientError> {
+        if matches!(range, Range::Prefix(first) | Range::Between { start: Some(first), .. } if first.is_empty()) {
+            let advice = "the prefix or start is empty: to delete all keys, pass Range::all()";
+            return Err(ClientError::Invalid(advice.to_owned()));
+        }
         let mut target = Target::new("/v1/kv");
         range.set(&mut target);
         self.fetch(&self.writing(Method::DELETE, target, Bytes::new())).await

@@ -76,7 +76,7 @@ impl Client {
     pub async fn try_lock(&self, name: &[u8], ttl: Duration) -> Result<Option<Lock>, LockError> {
         let mut lock = Lock::prepare(self, name, ttl).await?;
         lock.join(Bytes::new()).await?;
-        if lock.predecessors().await?.1.is_empty() {
+        if lock.entries_ahead().await?.1.is_empty() {
             return Ok(Some(lock));
         }
         lock.release().await?;
@@ -99,7 +99,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn contenders(&self, name: &[u8]) -> Result<Vec<KeyValue>, ClientError> {
-        Ok(self.read_queue(name).await?.1)
+        Ok(self.read_queue(name, ListOptions::default()).await?.1)
     }
 
     /// Follows the leader of an election.
@@ -115,8 +115,8 @@ impl Client {
     }
 
     /// Returns the revision of the read and the entries in their order.
-    async fn read_queue(&self, name: &[u8]) -> Result<(u64, Vec<KeyValue>), ClientError> {
-        let (range, mut options) = (range_of(name), ListOptions::default());
+    async fn read_queue(&self, name: &[u8], mut options: ListOptions) -> Result<(u64, Vec<KeyValue>), ClientError> {
+        let range = range_of(name);
         let mut entries = Vec::new();
         loop {
             let page = self.list(&range, &options).await?;
@@ -277,10 +277,22 @@ impl Lock {
         }
     }
 
-    /// Returns the current revision and the entries ahead of this one, starting with the holder.
+    /// Returns the holder, unless it is this contender.
     #[doc(hidden)]
-    pub async fn predecessors(&self) -> Result<(u64, Vec<KeyValue>), LockError> {
-        let (revision, mut entries) = self.client.read_queue(&self.name).await?;
+    pub async fn other_holder(&self) -> Result<Option<KeyValue>, LockError> {
+        let Some(first) = self.entries_ahead().await?.1.into_iter().next() else {
+            return Ok(None);
+        };
+        Ok(Some(self.client.get(&first.key).await?.unwrap_or(first)))
+    }
+
+    /// Returns the current revision and the entries ahead of this one. It reads no values, because large data can lie below the name.
+    async fn entries_ahead(&self) -> Result<(u64, Vec<KeyValue>), LockError> {
+        let keys_only = ListOptions {
+            keys_only: true,
+            ..ListOptions::default()
+        };
+        let (revision, mut entries) = self.client.read_queue(&self.name, keys_only).await?;
         let position = entries.iter().position(|kv| kv.key == self.key && kv.create_revision == self.token);
         entries.truncate(position.ok_or_else(|| self.deleted())?);
         Ok((revision, entries))
@@ -290,7 +302,7 @@ impl Lock {
     #[doc(hidden)]
     pub async fn wait_for_turn(&self) -> Result<(), LockError> {
         let is_first = async || {
-            let (revision, ahead) = self.predecessors().await?;
+            let (revision, ahead) = self.entries_ahead().await?;
             if let Some(previous) = ahead.last() {
                 self.wait_for_change(&previous.key, revision).await?;
             }

@@ -438,6 +438,14 @@ async fn page_of_a_proxy_is_retried_and_is_no_result() {
 }
 
 #[tokio::test]
+async fn deletion_of_an_empty_prefix_is_not_sent() {
+    let server = Scripted::new(&[CREATED]).await;
+    let error = client(&[&server.url]).delete_range(&Range::Prefix(Vec::new())).await.unwrap_err();
+    assert!(error.to_string().contains("Range::all()"), "{error}");
+    assert!(server.requests().is_empty());
+}
+
+#[tokio::test]
 async fn login_page_of_a_gateway_is_no_success() {
     const LOGIN: Step = Step::Answer(200, "", "<html>Log in</html>");
     let server = Scripted::new(&[LOGIN, CREATED, LOGIN]).await;

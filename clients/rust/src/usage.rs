@@ -21,7 +21,10 @@ fn grouped(path: &str, query: &UsageQuery) -> Target {
 
 fn quota(prefix: &[u8], per_child: bool) -> Target {
     let mut target = Target::new("/v1/quotas");
-    target.set("prefix", prefix);
+    match prefix {
+        [] => target.set_flag("all", true),
+        _ => target.set("prefix", prefix),
+    }
     target.set_flag("per_child", per_child);
     target
 }

@@ -311,6 +311,7 @@ fn permission(json: PermissionJson) -> Result<Permission, ApiError> {
     let prefix = optional_bytes("prefix", json.prefix, json.prefix_base64)?;
     let start = optional_bytes("start", json.start, json.start_base64)?;
     let end = optional_bytes("end", json.end, json.end_base64)?;
+    span::reject_bare_start(start.as_deref(), end.as_deref())?;
     let span = match (key, span::from_bounds(prefix, start, end)?) {
         (Some(key), None) => {
             check_key(&key)?;

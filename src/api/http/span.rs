@@ -46,10 +46,10 @@ pub(super) fn of_key_or_range(key: Option<Vec<u8>>, range: Option<KeySpan>) -> R
     }
 }
 
-/// Rejects an empty `start` without `end` in a delete. An unset shell variable must not delete all keys.
+/// Rejects an empty `start` without `end` in a delete or a permission. An unset shell variable must not select all keys.
 pub(super) fn reject_bare_start(start: Option<&[u8]>, end: Option<&[u8]>) -> Result<(), ApiError> {
     match (start, end) {
-        (Some(b""), None) => Err(invalid("`start` is empty; to delete all keys, use an empty `prefix`")),
+        (Some(b""), None) => Err(invalid("`start` is empty; to select all keys, use an empty `prefix`")),
         _ => Ok(()),
     }
 }

@@ -118,8 +118,17 @@ impl FromQuery for SetQuota {
     fn from_query(params: &mut Params) -> Result<Self, ApiError> {
         let prefix = params.bytes("prefix");
         let per_child = params.flag("per_child")?;
+        let is_for_all = params.flag("all")?;
         params.finish()?;
-        let prefix = prefix.ok_or_else(|| invalid("`prefix` is required; `prefix=` matches all keys"))?;
+        let prefix = match (prefix, is_for_all) {
+            (None, true) => Vec::new(),
+            (Some(prefix), false) if !prefix.is_empty() => prefix,
+            _ => {
+                return Err(invalid(
+                    "a `prefix` that is not empty is required; for all keys, use `all=true` instead",
+                ));
+            }
+        };
         Ok(SetQuota {
             prefix: prefix.into(),
             per_child,

@@ -298,7 +298,9 @@ fn add_key(input: &mut Input, origin: String, section: &str, key: &str, value: &
         if let Some(meant) = misspelled(key, &PROTECTIONS).filter(|_| section.contains("security")) {
             return Err(format!("{origin} is not a known TLS setting: did you mean {meant}?"));
         }
-        input.note_unknown(key, &origin)?;
+        if section.is_empty() {
+            input.note_unknown(key, &origin)?;
+        }
         let suggestion = if section.is_empty() { suggestion(key, "") } else { String::new() };
         input
             .warnings

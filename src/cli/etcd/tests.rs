@@ -129,7 +129,7 @@ fn configuration_file_replaces_flags_and_variables() {
     let yaml = "name: rke2\ndata-dir:\nheartbeat-interval: 500\nelection-timeout: 5000\nproxy: 'off'\nforce-new-cluster: false\n\
         listen-client-urls: https://127.0.0.1:2379\nlisten-client-http-urls: https://127.0.0.1:2382\nadvertise-client-urls: https://a:2379\n\
         listen-peer-urls: https://127.0.0.1:2380,https://10.0.0.1:2380\nlog-outputs:\n- stderr\nsocket-options:\n  reuse-port: true\n\
-        experimental-watch-progress-notify-interval: 7000000000\nauto-compaction-retention: '2'\ndata-dri: x\n\
+        experimental-watch-progress-notify-interval: 7000000000\nauto-compaction-retention: '2'\nmax-wlas: x\n\
         client-transport-security:\n  cert-file: c\n  key-file: k\n  client-cert-auth: true\n  trusted-ca-file: ca\n  allowed-cn: [api]\n\
         peer-transport-security:\n  cert-file: pc\n  key-file: pk\n  trusted-ca-file: pca\n  allowed-cn: [one, two]\n";
     for text in [yaml.to_owned(), format!("\u{feff}{}", yaml.replace('\n', "\r\n"))] {
@@ -152,7 +152,7 @@ fn configuration_file_replaces_flags_and_variables() {
         );
         let warnings = warnings.join("\n");
         assert!(
-            warnings.contains("did you mean data-dir?") && warnings.contains("--name is ignored"),
+            warnings.contains("did you mean max-wals?") && warnings.contains("--name is ignored"),
             "{warnings}"
         );
     }

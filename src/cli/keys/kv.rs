@@ -42,7 +42,7 @@ pub struct PutArgs {
     #[arg(long, value_parser = duration, value_name = "TIME", conflicts_with = "lease")]
     ttl: Option<Duration>,
     /// Attach the key to this lease (decimal, or hexadecimal as in etcdctl).
-    #[arg(long, value_name = "ID", value_parser = lease_id, allow_hyphen_values = true)]
+    #[arg(long, value_name = "ID", value_parser = lease_id, allow_negative_numbers = true)]
     lease: Option<u64>,
     /// Write only if the key was last modified at this revision. * matches any existing key.
     #[arg(long, value_name = "REVISION", value_parser = if_match, conflicts_with = "if_absent")]

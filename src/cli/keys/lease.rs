@@ -33,14 +33,14 @@ pub enum LeaseCommand {
     #[command(after_help = "Example:\n  metcd lease show 7587862094")]
     Show {
         /// Lease ID (decimal, or hexadecimal as in etcdctl).
-        #[arg(value_parser = lease_id, allow_hyphen_values = true)]
+        #[arg(value_parser = lease_id, allow_negative_numbers = true)]
         id: u64,
     },
     /// Renew a lease.
     #[command(after_help = "Examples:\n  metcd lease keepalive 7587862094\n  metcd lease keepalive 7587862094 --forever")]
     Keepalive {
         /// Lease ID (decimal, or hexadecimal as in etcdctl).
-        #[arg(value_parser = lease_id, allow_hyphen_values = true)]
+        #[arg(value_parser = lease_id, allow_negative_numbers = true)]
         id: u64,
         /// Keep renewing until interrupted, or until the lease is lost, or can have expired during an outage.
         #[arg(long)]
@@ -50,7 +50,7 @@ pub enum LeaseCommand {
     #[command(after_help = "Example:\n  metcd lease revoke 7587862094")]
     Revoke {
         /// Lease ID (decimal, or hexadecimal as in etcdctl).
-        #[arg(value_parser = lease_id, allow_hyphen_values = true)]
+        #[arg(value_parser = lease_id, allow_negative_numbers = true)]
         id: u64,
     },
 }

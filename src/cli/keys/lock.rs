@@ -343,8 +343,9 @@ async fn until(deadline: Option<Instant>) {
 }
 
 async fn wait_in_queue(session: &Session, lock: &Lock, value: Option<&[u8]>, deadline: Option<Instant>) -> Result<(), CliError> {
-    let (_, ahead) = lock.predecessors().await.map_err(failed)?;
-    let Some(first) = ahead.first() else { return Ok(()) };
+    let Some(first) = &lock.other_holder().await.map_err(failed)? else {
+        return Ok(());
+    };
     let subject = if value.is_some() { "leadership" } else { "lock" };
     let expired = async {
         if deadline.is_none_or(|deadline| deadline > Instant::now() + REPORT_AFTER) {
@@ -369,6 +370,6 @@ async fn wait_in_queue(session: &Session, lock: &Lock, value: Option<&[u8]>, dea
 
 /// Describes the current holder, or `known` if the queue cannot be read in time.
 async fn describe_holder(session: &Session, lock: &Lock, known: &KeyValue) -> String {
-    let current = timeout(DETAIL_TIMEOUT, lock.predecessors()).await.ok().and_then(Result::ok);
-    holder::describe(session, current.as_ref().and_then(|(_, ahead)| ahead.first()).unwrap_or(known)).await
+    let current = timeout(DETAIL_TIMEOUT, lock.other_holder()).await.ok().and_then(Result::ok);
+    holder::describe(session, current.flatten().as_ref().unwrap_or(known)).await
 }

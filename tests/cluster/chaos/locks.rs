@@ -21,7 +21,6 @@ use crate::secrets::Credentials;
 
 /// All keys of this workload have this prefix.
 pub const PREFIX: &str = "lock/";
-/// The full name of `metcd lock chaos`.
 const NAME: &str = "lock/chaos";
 const TTL: Duration = Duration::from_secs(30);
 /// No lease expires, and the command line does not give up, within this time after the start of an acquisition.

@@ -84,10 +84,10 @@ def _token_of_environment() -> str | TokenFunction:
 
 
 def _read_pem(file: File) -> str:
-    """Removes byte-order marks and indentation, as the command line does. The result is never empty, which would trust the system."""
+    """Removes byte-order marks, empty lines and indentation, as the command line does. The result is never empty, which would trust the system."""
     data = Path(os.path.expanduser(file)).read_bytes()
     text = data.decode("utf-16", "ignore") if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else data.decode("latin-1")
-    return "\n".join(line.strip() for line in text.encode("ascii", "ignore").decode().splitlines()) + "\n"
+    return "\n".join(line.strip() for line in text.encode("ascii", "ignore").decode().splitlines() if line.strip()) + "\n"
 
 
 def _trust(certificates: str | None) -> ssl.SSLContext:

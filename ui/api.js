@@ -2,7 +2,8 @@
 //
 // - Reads are linearizable. Without a leader, they return the member's local state and set `connection.stale`.
 // - Writes have a precondition, which the caller supplies, and an `Idempotency-Key`. They are retried until their outcome is known.
-// - No request goes to another origin.
+// - No request goes to another origin, and a success must come from metcd.
+// - A closed login aborts all requests and blocks new ones. `session.js` has the other effects.
 
 import { storage } from './dom.js';
 
@@ -16,7 +17,7 @@ export class Problem extends Error {
 
 /** @typedef {{headers?: any, body?: any, signal?: AbortSignal, timeout?: number, waiting?: Function, id?: string, token?: string}} Options */
 
-/** State of the connected member. `oldest` is the lowest revision that was read. Only `live.js` and this module modify it. */
+/** State of the connected member. `stale.revision` is 0 if it is unknown. `oldest` is the lowest revision that was read. Only `live.js` and this module modify it. */
 export const connection = { leaderless: false, stale: undefined, oldest: Infinity, member: /** @type {number | string} */ (0) };
 
 const session = storage('sessionStorage');
@@ -25,25 +26,40 @@ const TOKEN = 'metcd-token';
 const LOGIN = 'metcd-login';
 export const loggedIn = () => session.get(TOKEN) !== null;
 export const isPasswordLogin = () => session.get(LOGIN) !== null;
-export const sessionTokenId = () => session.get(TOKEN)?.split('_')[1];
+/** The part of the token that is no secret. */
+export const sessionTokenId = () => (loggedIn() ? /^mct_(\d+)_/.exec(session.get(TOKEN))?.[1] ?? 'local' : undefined);
 
-/** Logs in with a password or, if `user` is empty, with a token. The session changes only if the credentials are valid. */
-export async function logIn(user, secret) {
-  const login = user ? await call('POST', 'v1/auth/login', { user, password: secret }, null) : { token: secret };
-  if (!user) await call('GET', 'v1/auth/me', undefined, secret);
-  logOut();
-  session.set(TOKEN, login.token);
-  session.set(LOGIN, login.id ?? null);
+/** @typedef {{token: string, user: string | null, id?: string}} Login Only a password login has an `id`. */
+
+/** The requests of the current login, including their response bodies. */
+let requests = new AbortController();
+
+/**
+ * Checks a password or, if `user` is empty, a token. A token needs no quorum.
+ * @returns {Promise<Login>}
+ */
+export async function authenticate(user, secret) {
+  if (user) return call('POST', 'v1/auth/login', { user, password: secret }, null);
+  // The browser would reject such a header like a network failure.
+  if (!/^[!-~]+$/.test(secret)) throw new Error('This is not a token, because it has spaces or special characters. For a password, enter the user name.');
+  return { token: secret, user: (await call('GET', 'v1/auth/me?consistency=serializable', undefined, secret)).user };
 }
 
-/** Ends the session and revokes a password login. A token that the user entered stays valid, because it may be in use elsewhere. */
-export function logOut() {
-  const login = session.get(LOGIN);
-  // If the revocation fails, the login expires within 12 hours.
-  if (login) call('DELETE', `v1/auth/tokens/${login}`, undefined, session.get(TOKEN)).catch(() => {});
-  session.set(TOKEN, null);
-  session.set(LOGIN, null);
+/** @param {Login} login */
+export function storeLogin({ token, id }) {
+  session.set(TOKEN, token);
+  session.set(LOGIN, id ?? null);
 }
+
+/** Deletes the stored data of this tab, and blocks its requests until `resumeRequests`. Returns the login. */
+export function closeLogin() {
+  const login = { token: session.get(TOKEN), id: session.get(LOGIN) };
+  requests.abort();
+  session.clear();
+  return login;
+}
+
+export const resumeRequests = () => (requests = new AbortController());
 
 /** @type {Function} */
 let slow = () => {};
@@ -61,7 +77,10 @@ const parse = (path, text) => JSON.parse(hasMemberIds(path)
   ? text.replace(/"(?:[^"\\]|\\.)*"|:(\d{16,})(?=[,}])/g, (all, digits) => (digits ? `:${JSON.stringify(exact(digits))}` : all)) : text);
 const stringify = (path, body) => (hasMemberIds(path) ? JSON.stringify(body).replace(/([{,]"(?:id|remove)":)"(\d+)"/g, '$1$2') : JSON.stringify(body));
 
-const lost = () => new Problem(0, { code: 'unreachable', detail: 'The member is unreachable.', outcome: 'unknown' });
+const lost = (detail = 'The member is unreachable.') => new Problem(0, { code: 'unreachable', detail, outcome: 'unknown' });
+
+/** A gateway can send its login page with the status 200. */
+const isFromMetcd = ({ headers }) => headers.has('Metcd-Member') || headers.has('Metcd-Revision');
 
 /** Timeout for the response headers in milliseconds. Exceeds the server's own timeout. */
 const TIMEOUT = 8000;
@@ -74,28 +93,36 @@ export const pause = ms => new Promise(resolve => setTimeout(resolve, ms));
  */
 async function send(method, path, options = /** @type {Options} */ ({})) {
   const { body, signal, timeout = TIMEOUT, token = session.get(TOKEN) } = options;
-  const controller = new AbortController();
-  const timer = setTimeout(() => controller.abort(), timeout);
-  const stop = () => controller.abort();
-  signal?.addEventListener('abort', stop);
+  const login = options.token === undefined ? requests.signal : undefined;
+  if (login?.aborted) throw new Problem(401, { code: 'unauthenticated', detail: 'Your login was no longer valid.' });
+  // A browser would resolve these names to other routes.
+  const dots = /^[^?]*\/(\.\.?)(\?|$)/.exec(path)?.[1];
+  if (dots) throw new Problem(0, { detail: `A browser cannot request the name “${dots}”. Use the command line.` });
+  const late = new AbortController();
+  const timer = setTimeout(() => late.abort(), timeout);
+  const stop = AbortSignal.any([late.signal, signal, login].filter(Boolean));
   const headers = token ? { ...options.headers, Authorization: `Bearer ${token}` } : options.headers;
   let response;
   try {
-    response = await fetch(path, { method, headers, body, signal: controller.signal, cache: 'no-store', credentials: 'same-origin' });
+    response = await fetch(path, { method, headers, body, signal: stop, cache: 'no-store', credentials: 'same-origin' });
   } catch (error) {
     if (signal?.aborted) throw error;
     throw lost();
   } finally {
     clearTimeout(timer);
   }
+  // The 401 of a gateway is no verdict on the token.
+  if ((response.ok || response.status === 401) && !isFromMetcd(response)) {
+    throw lost('The response is not from metcd. If a gateway requires a login, reload the page.');
+  }
   connection.member = exact(response.headers.get('Metcd-Member')) || connection.member;
   const revision = Number(response.headers.get('Metcd-Revision'));
   if (revision && method === 'GET') connection.oldest = Math.min(connection.oldest, revision);
   if (response.ok) return response;
   const problem = await response.json().catch(() => ({ title: response.statusText }));
-  if (response.status === 401 && options.token === undefined) {
+  if (response.status === 401 && login && !login.aborted) {
     if (token === session.get(TOKEN)) unauthenticated();
-    // The session changed while the request was in flight. Writes are not repeated, because the user may have changed too.
+    // The user has logged in while the request was in flight. Writes are not repeated, because they were anonymous.
     else if (method === 'GET' && !signal?.aborted) return send(method, path, options);
   }
   throw new Problem(response.status, problem);

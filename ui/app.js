@@ -1,14 +1,15 @@
 // Entry point: routing, page header and keyboard shortcuts.
 //
 // A view is a function of the URL fragment. It returns `node` and `title`, and optionally `path` (its key), `changed(keys)`, `dirty()`, `save()`
-// and `close()`.
+// `refresh()` and `close()`.
 
 import { hasRole, loadAccount, mayList, me } from './account.js';
-import { connection, logOut, onSlow, onUnauthenticated, loggedIn } from './api.js';
+import { connection, onSlow, onUnauthenticated, loggedIn, storeLogin } from './api.js';
 import { backupFails } from './backup.js';
-import { bytesOf, duration, number, pathOf } from './bytes.js';
+import { bytesOf, duration, number, pathOf, visible } from './bytes.js';
 import { cluster } from './cluster.js';
-import { announce, ask, button, clearNotifications, fill, h, link, storage, notify } from './dom.js';
+import { isDeleting } from './deletion.js';
+import { announce, ask, button, fill, h, link, root, storage, notify } from './dom.js';
 import { edit } from './edit.js';
 import { find, findBox } from './find.js';
 import { folder, restricted } from './folder.js';
@@ -19,6 +20,7 @@ import * as live from './live.js';
 import { locks } from './locks.js';
 import { lostMembers, unreachable } from './quorum.js';
 import { roles } from './roles.js';
+import { closeInvalidLogin, logOut, setUrl, takeNotice } from './session.js';
 import { showLogin } from './signin.js';
 import { tokens } from './tokens.js';
 import { focused, reset, reveal, tree } from './tree.js';
@@ -28,9 +30,13 @@ import { value } from './value.js';
 
 /** The first prefix that the user can read. */
 const home = () => me.prefixes[0] ?? '';
+const hasOneRange = () => me.prefixes.length === 1 && me.keys.length === 0;
 const views = {
   keys: () => folder(home()), folder, value, edit, new: (path, query) => edit(path, query, true), history: versions, find, locks, leases, users, roles, tokens, cluster,
-  usage: path => (mayList(path || home()) ? usage(path || home()) : restricted(path, 'usage')),
+  usage: path => {
+    const prefix = path || (hasOneRange() ? home() : '');
+    return mayList(prefix) ? usage(prefix) : restricted(path, 'usage');
+  },
 };
 /** The tab of each view that has no key tree. */
 const tabOf = { find: 'keys', locks: 'locks', leases: 'leases', usage: 'usage', users: 'users', roles: 'users', tokens: 'users', cluster: 'cluster' };
@@ -68,13 +74,13 @@ let hasAccount = false;
 async function navigate(event = /** @type {HashChangeEvent} */ (undefined)) {
   // If the URL changes and returns before this event, the view is recreated, because a saved editor cannot be reused.
   const wasLeft = event !== undefined && new URL(event.oldURL).hash === shown && !view?.dirty?.();
-  if (!hasAccount || (view && location.hash === shown && !wasLeft)) return;
+  if (!hasAccount || !root.isConnected || (view && location.hash === shown && !wasLeft)) return;
   const wanted = location.hash;
   if (view?.dirty?.()) {
-    history.replaceState(null, '', shown);
+    setUrl(shown);
     if (!await ask({ title: 'Leave without saving?', body: h('p', {}, 'Unsaved changes will be lost.'), yes: 'Leave', no: 'Stay', danger: true })) return;
-    history.replaceState(null, '', wanted);
   }
+  setUrl(wanted);
   const hadFocus = tree.contains(document.activeElement) || !view;
   view?.close?.();
   shown = wanted;
@@ -101,29 +107,52 @@ async function navigate(event = /** @type {HashChangeEvent} */ (undefined)) {
 }
 
 const needsLogin = () => me.problem?.status === 401;
-const loginButton = () => button('Log in', () => showLogin(restart), { class: 'quiet' });
+const loginButton = () => button('Log in', () => logIn(), { class: 'quiet' });
 const loginView = () => ({ title: 'Log in', node: [h('h1', { tabindex: '-1' }, 'Login required'), h('p', {}, 'This cluster requires authentication. Log in with a password or a token.')] });
 
-function endSession() {
-  logOut();
-  clearNotifications();
+/** Why the previous login of this tab was closed. */
+let notice = takeNotice();
+
+/** Opens the login dialog over a page without a login, which keeps its view. */
+function logIn() {
+  showLogin(login => {
+    storeLogin(login);
+    restart();
+  }, notice);
+  notice = undefined;
+}
+
+const hasUnfinishedWork = () => view?.dirty?.() || isDeleting();
+
+async function confirmLogout() {
+  const body = h('p', {}, isDeleting() ? 'A deletion or an Undo is in progress, and will stay incomplete.' : 'Unsaved changes will be lost.');
+  if (!hasUnfinishedWork() || await ask({ title: 'Log out?', body, yes: 'Log out', no: 'Stay', danger: true })) logOut();
+}
+
+function resume() {
+  document.title = `${view.title} – metcd`;
   restart();
 }
 
 let isAsked = false;
-/** Opens the login dialog once. After a cancellation, the button in the header reopens it. */
+/** Handles a 401. Without a login, the dialog opens once. After a cancellation, the button in the header reopens it. */
 function requireLogin() {
+  if (loggedIn()) return closeInvalidLogin(view?.dirty?.() ? { user: me.user, resumed: resume } : undefined);
   if (account.textContent !== 'Log in') fill(account, loginButton());
-  if (!isAsked) showLogin(restart);
+  if (!isAsked) logIn();
   isAsked = true;
 }
 
-/** Loads all data, at startup and after a login or logout. An editor with unsaved changes is kept. */
+/** Loads all data, at startup and after a login. An editor with unsaved changes is kept. */
 const restart = live.serialized(async () => {
   isAsked = false;
   await loadAccount();
   hasAccount = true;
-  fill(account, me.user !== null && h('span', { class: 'key', title: me.user }, me.user), needsLogin() || me.isAnonymous ? loginButton() : loggedIn() && button('Log out', endSession, { class: 'quiet' }));
+  // No dialog has shown the notice, because the user `anonymous` exists.
+  if (notice) notify(notice);
+  notice = undefined;
+  fill(account, me.user !== null && h('span', { class: 'key', title: me.user }, visible(me.user)),
+    needsLogin() || me.isAnonymous ? loginButton() : loggedIn() && button('Log out', confirmLogout, { class: 'quiet' }));
   leasesTab.hidden = !hasRole('root');
   // Request the tree before the layout, because it determines the load time.
   reset(needsLogin() ? { prefixes: [], keys: [] } : me);
@@ -133,7 +162,7 @@ const restart = live.serialized(async () => {
     navigate();
   }
   // With several key ranges, the views reload when the revision changes.
-  live.watch(me.prefixes.length === 1 && !me.keys.length && !needsLogin() ? `prefix=${me.prefixes[0]}` : undefined);
+  live.watch(hasOneRange() && !needsLogin() ? `prefix=${me.prefixes[0]}` : undefined);
 });
 
 /** Updates the status line and the banner. Unchanged links are kept, so that they stay clickable. */
@@ -146,6 +175,7 @@ function showState() {
   const faults = isOutdated ? '' : lostMembers() + (backupFails(status) ? 'The continuous backup has an error. ' : '');
   let kind = '';
   if (lostSince) kind = problem?.code === 'quarantined' ? 'quarantined' : 'lost';
+  else if (isOutdated) kind = '';
   else if (leaderlessSince) kind = 'leaderless';
   else if (connection.stale) kind = 'stale';
   // The cluster view has the details.
@@ -155,7 +185,7 @@ function showState() {
     lost: () => `${member} has been unreachable for ${since(lostSince)}. The displayed data may be stale.`,
     quarantined: () => `${member} is quarantined: ${problem.message}.`,
     leaderless: () => `No leader for ${since(leaderlessSince)}. ${unreachable()}Changes need a leader. Showing revision ${status.revision} on member ${status.id}.`,
-    stale: () => `Possibly stale: showing revision ${connection.stale.revision} on member ${connection.stale.member}.`,
+    stale: () => `Possibly stale: showing revision ${connection.stale.revision || status?.revision || 'unknown'} on member ${connection.stale.member}.`,
     degraded: () => faults,
   }[kind]?.() ?? '';
   const id = kind + location.hash;
@@ -168,7 +198,7 @@ function showState() {
   if (kind !== banner.dataset.kind && !isOutdated) announce(text || faults || 'The member is reachable and has a leader.');
   banner.dataset.kind = kind;
   const rate = now.rate >= 1 ? ` · ${number(Math.round(now.rate))} changes/s` : '';
-  const parts = status && !lostSince ? [`${status.name} · ${status.role}`, ` · revision ${number(status.revision)}`, rate] : ['', '', ''];
+  const parts = status && !problem ? [`${status.name} · ${status.role}`, ` · revision ${number(status.revision)}`, rate] : ['', '', ''];
   [stateOfMember.textContent, stateOfStore.textContent, stateOfLoad.textContent] = parts;
   stateOfMember.title = parts[0];
 }
@@ -188,10 +218,10 @@ const whyReadOnly = () => ask({
   body: h('p', {}, h('code', {}, 'http.ui = "read-only"'), ' hides the controls that write. It is not access control: the API still accepts writes.'),
 });
 
-const search = findBox();
+const search = findBox(() => view?.refresh?.());
 
 function keyDown(event) {
-  if (document.querySelector('dialog[open]')) return;
+  if (!root.isConnected || document.querySelector('dialog[open]')) return;
   if (event.key === 'Enter' && (event.ctrlKey || event.metaKey) && view?.save) {
     event.preventDefault();
     return view.save();
@@ -216,7 +246,7 @@ function keyDown(event) {
 }
 
 setScheme(preferences.get('metcd-colours') ?? 'light dark');
-document.body.prepend(
+root.prepend(
   link('Skip to content', '#main', { class: 'skip', onclick: event => { event.preventDefault(); main.querySelector('h1')?.focus(); } }),
   h('header', {}, link('metcd', '#/keys', { class: 'brand' }), nav, search, state,
     isPlaintext && h('span', { class: 'quiet small' }, 'not encrypted'),
@@ -226,7 +256,7 @@ document.body.prepend(
 
 addEventListener('hashchange', navigate);
 addEventListener('keydown', keyDown);
-addEventListener('beforeunload', event => view?.dirty?.() && event.preventDefault());
+addEventListener('beforeunload', event => hasUnfinishedWork() && event.preventDefault());
 onUnauthenticated(requireLogin);
 onSlow(problem => notify(`${problem.message} Retrying…`));
 live.on('state', showState);

@@ -39,13 +39,23 @@ export function decode(bytes) {
   }
 }
 
-/** Formats a key for display. Invalid UTF-8 appears as `\xff`. Control characters and outer spaces appear as symbols. */
+/**
+ * Formats a name for display. Control characters appear as symbols, and other invisible characters as `\u{a0}`, except U+200C and
+ * U+200D, which scripts and emoji need. A space appears as `␣` unless it is a single space between words.
+ * @param {string} text
+ */
+export const visible = text => text
+  .replace(/[\0-\x1f]/g, control => String.fromCharCode(0x2400 + control.charCodeAt(0)))
+  .replace(/(?![ \u200c\u200d])[\p{Cc}\p{Cf}\p{Z}]/gu, hidden => `\\u{${hidden.codePointAt(0).toString(16)}}`)
+  .replace(/(?<![^ /]) | (?![^ /])/g, '␣');
+
+/** Whether an input is a name or its display. A keyboard produces only one Unicode form of an accent. */
+export const confirms = (input, name) => visible(input).normalize() === visible(name).normalize();
+
+/** Formats a key like `visible`. Invalid UTF-8 appears as `\xff`. */
 export function readable(path) {
   const bytes = bytesOf(path);
-  const text = decode(bytes) ?? Array.from(bytes, byte => (byte < 128 ? String.fromCharCode(byte) : '\\x' + byte.toString(16))).join('');
-  return text
-    .replace(/[\0-\x1f]/g, control => String.fromCharCode(0x2400 + control.charCodeAt(0)))
-    .replace(/^ | $/g, '␠');
+  return visible(decode(bytes) ?? Array.from(bytes, byte => (byte < 128 ? String.fromCharCode(byte) : '\\x' + byte.toString(16))).join(''));
 }
 
 /** Formats the name of a key within its folder. */

@@ -8,7 +8,7 @@ import { announce, ask, fact, fill, h, link, notify, table } from './dom.js';
 import { now, on, serialized, setPollInterval } from './live.js';
 import { addMember, commandOf, memberActions } from './members.js';
 import { showMinutes } from './minutes.js';
-import { healthyOf, quorumOf, spare, tolerates, unreachable, voters } from './quorum.js';
+import { hasStarted, healthyOf, quorumOf, spare, tolerates, unreachable, voters } from './quorum.js';
 import { writeButton } from './writable.js';
 
 /** Milliseconds between requests for the versions, for which the member asks all its peers. */
@@ -37,17 +37,20 @@ export function cluster() {
   function show() {
     const { status, cluster } = now;
     if (!status || !cluster) return fill(reason, now.problem?.message);
+    // After a failed poll, the last report is not a fact.
+    const isKnown = !now.problem;
     const [level, title, text] = tolerance();
     verdict.dataset.level = level;
     if (headline.textContent !== title) headline.textContent = title;
     reason.textContent = text;
     // The report of the connected member is newer than that of the leader.
     const impairments = cluster.members.map(({ id, impairment }) => (status.impairments?.find(({ member }) => member === id) ?? impairment)?.detail);
-    fill(warnings, [...impairments, status.cluster_conflict, status.writes_refused, status.store_warning, backupFails(status) && 'The continuous backup has an error. See the section Backup.']
+    fill(warnings, isKnown && [...impairments, status.cluster_conflict, status.writes_refused, status.store_warning, backupFails(status) && 'The continuous backup has an error. See the section Backup.']
       .map(warning => warning && h('p', { class: 'notice' }, warning)));
     const leading = cluster.members.find(member => member.id === status.leader);
-    fill(summary, status.leader ? `${leading?.name || `Member ${status.leader}`} is the leader in term ${status.term}` : 'No leader',
-      ` · ${number(Math.round(now.rate))} changes/s · revision ${number(status.revision)}`);
+    fill(summary, !isKnown ? `This is the last report of the member, at revision ${number(status.revision)}.` : [
+      status.leader ? `${leading?.name || `Member ${status.leader}`} is the leader in term ${status.term}` : 'No leader',
+      ` · ${number(Math.round(now.rate))} changes/s · revision ${number(status.revision)}`]);
     if (leader !== undefined && leader !== status.leader) announce(status.leader ? `Member ${status.leader} is the new leader` : 'No leader');
     leader = status.leader;
     // A member that returns may have been upgraded.
@@ -57,10 +60,10 @@ export function cluster() {
       loadVersions();
     }
     // The lag changes constantly. It is updated in place, so that no button is replaced during a click.
-    members.show(cluster.members.map(({ match_index, impairment, ...member }) => ({ ...member, impaired: impairment && `${impairment.stalled ? 'stalled' : 'slow'} ${impairment.resource}`, leader, isProbed: cluster.isProbed, version: versions[member.id], command: commandOf(member.id) })),
+    members.show(cluster.members.map(({ match_index, impairment, ...member }) => ({ ...member, impaired: impairment && `${impairment.stalled ? 'stalled' : 'slow'} ${impairment.resource}`, leader, isKnown, isProbed: cluster.isProbed, version: versions[member.id], command: commandOf(member.id) })),
       member => row(member, status.id));
     for (const cell of members.node.querySelectorAll('[data-lag]')) {
-      const lag = now.lag[cell.dataset.lag];
+      const lag = isKnown ? now.lag[cell.dataset.lag] : undefined;
       cell.textContent = lag === undefined ? '–' : lag === 1 ? '1 entry' : `${number(lag)} entries`;
     }
     actions.hidden = false;
@@ -91,6 +94,7 @@ function tolerance() {
   const all = voters();
   const quorum = `A quorum is ${quorumOf(all)} of ${plural(all.length, 'voter')}.`;
   if (now.lostSince) return ['bad', 'Fault tolerance unknown', 'The connected member does not respond.'];
+  if (now.problem) return ['bad', 'Fault tolerance unknown', now.problem.message];
   if (!now.status.leader) return ['bad', 'No leader', `This member accepts no writes until a quorum has elected a leader. ${unreachable()}${quorum}`];
   if (now.cluster.isProbed) return ['warn', 'Fault tolerance unknown', `The leader does not report the state of the members. ${unreachable()}${quorum}`];
   const title = tolerates(all).replace(/^./, first => first.toUpperCase());
@@ -107,8 +111,12 @@ async function compact() {
   const body = h('p', {}, `The history before revision ${number(revision)} will be deleted permanently. Current values are kept. Compaction frees space, even if the store is full.`);
   const warning = h('p', {}, 'Undo and Restore read this history. If you may need deleted keys or old values, download a snapshot first.');
   if (!await ask({ title: 'Compact history?', body: [body, warning], yes: 'Compact', danger: true })) return;
-  await write('POST', 'v1/compact', { body: JSON.stringify({ revision }) })
-    .then(() => notify(`History compacted to revision ${number(revision)}.`), problem => notify(`Compaction failed: ${problem.message}`));
+  try {
+    await write('POST', 'v1/compact', { body: JSON.stringify({ revision }) });
+    notify(`History compacted to revision ${number(revision)}.`);
+  } catch (problem) {
+    notify(problem.code === 'compacted' ? `The history is already compacted to revision ${number(problem.body.compacted_revision)}.` : `Compaction failed: ${problem.message}`);
+  }
 }
 
 function roleOf({ id, leader, role, witness, replaces, wanted_role }) {
@@ -117,10 +125,12 @@ function roleOf({ id, leader, role, witness, replaces, wanted_role }) {
   return h('div', {}, name, pending && h('div', { class: 'quiet small' }, pending));
 }
 
-function stateOf({ impaired, healthy, isProbed, role, client_url }) {
+function stateOf(member) {
+  const { isKnown, impaired, healthy, isProbed } = member;
+  if (!isKnown) return 'unknown';
   if (impaired) return impaired;
   if (healthy) return isProbed ? 'reachable' : 'healthy';
-  return role === 'voter' || client_url ? 'unreachable' : 'not started';
+  return hasStarted(member) ? 'unreachable' : 'not started';
 }
 
 function row(member, ownId) {

@@ -86,8 +86,6 @@ async function loadValue(row) {
 }
 
 async function previewOf(path, revision) {
-  // A browser would resolve these keys to other routes.
-  if (path === '.' || path === '..') return note('not loaded');
   // Behind a load balancer, the responding member can lag behind the list.
   const url = `${urlOf(path)}?raw=true&min_revision=${revision}`;
   const length = Number((await readLocal('HEAD', url)).headers.get('Content-Length'));

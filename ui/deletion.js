@@ -9,10 +9,13 @@ import { bytesOf, keyOf, number, plural, readable, sameBytes, valueOf } from './
 import { ask, button, download, h, link, notify, report } from './dom.js';
 import { readKey } from './kv.js';
 import { checkSpace, restoreError } from './space.js';
+import { isFolder } from './tree.js';
 import { writeButton } from './writable.js';
 
 /** Keys that a report names for each reason. */
 const MAX_NAMED = 10;
+/** Folders and keys that are read for the confirmation of a prefix. */
+const MAX_LISTED = 1000;
 /** Characters of values that Undo keeps in memory. */
 const MAX_COPY_LENGTH = 64 << 20;
 
@@ -33,37 +36,54 @@ const SKIP_REASONS = [
   ['too large', 'exceeded the size limit. Raise limits.max_value_bytes or the limit of your proxy, and retry'],
 ];
 
+let running = 0;
+/** Whether a deletion or an Undo is in progress. Closing the page would stop it without a report. */
+export const isDeleting = () => running > 0;
+
+/** @param {Promise<void>} work */
+function keepPageOpen(work) {
+  running++;
+  return work.finally(() => running--);
+}
+
 /**
  * Deletes the keys that were counted for the confirmation. Keys that were modified since then are kept.
  * @param {string} prefix
  */
 export async function deleteFolder(prefix) {
   let counted;
+  let selection;
   try {
     counted = await get(`v1/kv?prefix=${prefix}&count_only=true`);
+    selection = await describeSelection(prefix, counted);
   } catch (problem) {
     notify(`Not deleted: ${problem.message}`);
     return;
   }
   const { count, revision } = counted;
-  const body = [
-    h('p', {}, `${plural(count, 'key')} under `, h('strong', { class: 'key' }, readable(prefix)),
-      '. Keys that are modified in the meantime are kept.'),
-    h('p', {}, 'Undo does not restore keys with a lease or a TTL, such as locks and registrations.'),
-  ];
+  const body = [selection,
+    h('p', {}, 'Keys that are modified in the meantime are kept. Undo does not restore keys with a lease or a TTL, such as locks and registrations.')];
   if (await ask({ title: `Delete ${plural(count, 'key')}?`, body, yes: 'Delete', typed: readable(prefix), danger: true })) {
     await keepPageOpen(deleteKeys({ prefix, revision, keys: new Map() }, count));
   }
 }
 
 /**
- * Lets the browser ask before it closes the page, which would end the work without a report.
- * @param {Promise<void>} work
+ * Describes the keys of a prefix. A prefix that is no folder also selects its neighbors, such as `app2/` for `app`.
+ * @param {string} prefix
+ * @param {{count: number, revision: number}} counted
  */
-function keepPageOpen(work) {
-  const confirm = event => event.preventDefault();
-  addEventListener('beforeunload', confirm);
-  return work.finally(() => removeEventListener('beforeunload', confirm));
+async function describeSelection(prefix, { count, revision }) {
+  const name = h('strong', { class: 'key' }, readable(prefix));
+  if (isFolder(prefix)) return h('p', {}, `${plural(count, 'key')} under `, name, '.');
+  const { folders = [], kvs, more } = await get(`v1/kv?prefix=${prefix}&delimiter=/&keys_only=true&revision=${revision}&limit=${MAX_LISTED}`);
+  const item = kind => entry => h('li', {}, `the ${kind} `, h('span', { class: 'key' }, readable(keyOf(entry))));
+  return [
+    h('p', { class: 'notice' }, name, ' is not a folder. This deletes each key whose name starts with that text:'),
+    h('ul', {}, folders.map(item('folder')), kvs.slice(0, MAX_NAMED).map(item('key')),
+      kvs.length > MAX_NAMED && h('li', {}, plural(kvs.length - MAX_NAMED, 'more key')),
+      more && h('li', { class: 'error' }, `further folders and keys after the first ${number(MAX_LISTED)}`)),
+  ];
 }
 
 /**

@@ -1,5 +1,7 @@
 // DOM and browser helpers. All elements are created with `h`, so stored data is never parsed as HTML.
 
+import { confirms, visible } from './bytes.js';
+
 const SVG = new Set(['svg', 'g', 'path', 'line', 'text', 'rect']);
 
 /**
@@ -37,7 +39,21 @@ function refocus(element) {
   at?.focus({ preventScroll: true });
 }
 
-export const button = (text, onclick, props) => h('button', { type: 'button', onclick, ...props }, text);
+/** Creates a button. If `act` returns a promise, further clicks are ignored until that promise settles. */
+export function button(text, act, props) {
+  let isBusy = false;
+  async function onclick() {
+    if (isBusy) return;
+    isBusy = true;
+    try {
+      await act();
+    } finally {
+      isBusy = false;
+    }
+  }
+  return h('button', { type: 'button', onclick, ...props }, text);
+}
+
 export const link = (text, href, props) => h('a', { href, ...props }, text);
 export const fact = (name, value) => h('div', {}, h('dt', {}, name), h('dd', {}, value));
 
@@ -61,14 +77,12 @@ export function table(label, columns) {
 
 const notifications = h('div', { class: 'notifications' });
 const spoken = h('div', { class: 'hidden', 'aria-live': 'polite' });
-document.body.append(notifications, spoken);
+/** The parent of each element that can show data of a login. */
+export const root = h('div', { class: 'root' }, notifications, spoken);
+document.body.append(root);
 
 /** The notification that the next one replaces. */
 let temporary;
-/** The notification with actions. Only another one with actions replaces it. */
-let offer;
-
-export const clearNotifications = () => fill(notifications);
 
 /** Shows a notification. Each action closes it. */
 function showNote(props, content, actions) {
@@ -80,17 +94,23 @@ function showNote(props, content, actions) {
   return note;
 }
 
-/** Shows a temporary notification with optional actions. */
+/** Shows a temporary notification. One with actions, such as Undo, stays for a minute and is never replaced. */
 export function notify(text, ...actions) {
   const note = showNote({}, h('span', {}, text), actions);
-  if (actions.length > 0) {
-    offer?.remove();
-    offer = note;
-  } else {
-    temporary = note;
-  }
+  if (actions.length === 0) temporary = note;
   announce(text);
   setTimeout(() => note.remove(), actions.length ? 60000 : 8000);
+}
+
+/**
+ * Shows a notification until `work` settles.
+ * @param {string} text
+ * @param {Promise<any>} work
+ */
+export function notifyDuring(text, work) {
+  const note = showNote({}, h('span', {}, text), []);
+  announce(text);
+  return work.finally(() => note.remove());
 }
 
 /** Shows an incomplete result until the user closes it. */
@@ -122,10 +142,12 @@ export function announce(text) {
  * @returns {Promise<boolean>}
  */
 export function ask({ title, body, yes, no = 'Cancel', typed, danger, act }) {
+  // An action of a closed login can still be running.
+  if (!root.isConnected) return Promise.resolve(false);
   const before = document.activeElement;
   return new Promise(resolve => {
     const confirm = h('button', { value: 'yes', class: danger ? 'danger' : 'primary', disabled: typed !== undefined }, yes);
-    const check = event => (confirm.disabled = event.target.value !== typed);
+    const check = event => (confirm.disabled = !confirms(event.target.value, typed));
     const input = typed !== undefined && h('input', { oninput: check, autocomplete: 'off', spellcheck: 'false', class: 'mono' });
     const failure = h('p', { role: 'alert', class: 'error' });
     let acting;
@@ -146,7 +168,7 @@ export function ask({ title, body, yes, no = 'Cancel', typed, danger, act }) {
       h('form', { method: 'dialog', onsubmit: submit },
         h('h2', { id: 'question' }, title),
         body,
-        input && h('label', {}, 'Type ', h('strong', { class: 'key' }, typed), ' to confirm', input),
+        input && h('label', {}, 'Type ', h('strong', { class: 'key' }, visible(typed)), ' to confirm', visible(typed).includes('␣') && ' (␣ is a space)', input),
         failure,
         h('div', { class: 'actions' }, yes && confirm, h('button', { value: 'no', formnovalidate: true, autofocus: typed === undefined }, no))));
     dialog.addEventListener('close', () => {
@@ -155,7 +177,7 @@ export function ask({ title, body, yes, no = 'Cancel', typed, danger, act }) {
       // Closing the dialog does not cancel a request in flight.
       resolve(acting ?? dialog.returnValue === 'yes');
     });
-    document.body.append(dialog);
+    root.append(dialog);
     dialog.showModal();
     dialog.querySelector('input, select')?.focus();
   });
@@ -169,7 +191,7 @@ export async function copy(text, what) {
     const area = h('textarea', { value: text, class: 'hidden' });
     const focused = /** @type {any} */ (document.activeElement);
     // An open dialog makes the rest of the page inert.
-    (document.querySelector('dialog[open]') ?? document.body).append(area);
+    (document.querySelector('dialog[open]') ?? root).append(area);
     area.select();
     document.execCommand('copy');
     area.remove();
@@ -193,7 +215,7 @@ export function download(bytes, name) {
 
 /**
  * Wraps Web Storage, which throws if site data is blocked or the quota is exceeded. Values then last until the page is reloaded.
- * Setting null removes a value.
+ * Setting null removes a value, and `clear` removes all values of the web UI.
  * @param {'localStorage' | 'sessionStorage'} area
  */
 export function storage(area) {
@@ -210,6 +232,10 @@ export function storage(area) {
     set(key, value) {
       written.set(key, value);
       attempt(store => (value === null ? store.removeItem(key) : store.setItem(key, value)));
+    },
+    clear() {
+      written.clear();
+      attempt(store => Object.keys(store).filter(key => key.startsWith('metcd-')).forEach(key => store.removeItem(key)));
     },
   };
 }

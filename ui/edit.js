@@ -1,5 +1,6 @@
 // Editor view. It forwards each input to `editor-state.js` and displays that state. It keeps no data of its own.
 
+import { mayWrite } from './account.js';
 import { get, unchanged, write } from './api.js';
 import { decode, readable, sameBytes, size, urlOf, valueOf } from './bytes.js';
 import { showDiff } from './diff.js';
@@ -15,6 +16,7 @@ const DIFF_DELAY = 150;
 
 /**
  * `#/edit/KEY` edits a key, `#/edit/KEY?from=REVISION` restores a version, and `#/new/PREFIX` creates a key.
+ * With `?shown=REVISION`, the editor restores that version if the key no longer exists.
  * @param {string} path
  * @param {URLSearchParams} query
  * @param {boolean} [isNew]
@@ -32,7 +34,8 @@ export function edit(path, query, isNew) {
   const focusValue = () => (area.hidden ? save : area).focus();
   const expiry = expiryField(editor);
   const conflict = conflictSection(editor, focusValue);
-  const sourceNote = h('p', { class: 'notice', hidden: !from });
+  const sourceNote = h('p', { class: 'notice' });
+  const readOnlyNote = !isNew && !mayWrite(path) && h('p', { class: 'notice' }, 'Your roles cannot write this key, so a save will be rejected.');
   const failure = h('div');
   const replaced = h('div');
   const difference = h('div');
@@ -41,7 +44,7 @@ export function edit(path, query, isNew) {
   const status = h('span');
   const form = h('form', { onsubmit: submit },
     isNew && h('label', {}, 'Key', name),
-    failure, conflict.node, replaced, from ? difference : area, warning, syntax,
+    conflict.node, replaced, from ? difference : area, syntax, warning, failure,
     h('div', { class: 'actions' },
       save,
       link('Cancel', path && !isNew ? `#/value/${path}` : '#/keys', { class: 'button' }),
@@ -59,7 +62,6 @@ export function edit(path, query, isNew) {
     const { state } = editor;
     if (state.phase === 'unavailable') {
       form.replaceWith(h('p', { class: 'error' }, restoreError(state.failure)));
-      sourceNote.hidden = true;
       return;
     }
     // Only typing puts a new value into the text area before it reaches the state.
@@ -70,8 +72,8 @@ export function edit(path, query, isNew) {
     expiry.render();
     setText(status, statusText(state));
     setText(warning, state.warning ?? '');
-    if (from) setText(sourceNote, sourceText(state, from));
-    if (state.failure !== rendered.failure) fill(failure, state.failure && failureNote(state));
+    setText(sourceNote, sourceText(state));
+    if (state.failure !== rendered.failure) fill(failure, state.failure && failureNote(state, conflict.reveal));
     if (state.replaced !== rendered.replaced) fill(replaced, state.replaced.map(value => replacedEdit(editor, value, focusValue)));
     renderAvailability();
     if (state.phase === 'loading') return;
@@ -112,7 +114,8 @@ export function edit(path, query, isNew) {
   async function submit(event) {
     event.preventDefault();
     const revision = await editor.save();
-    if (revision === undefined) return;
+    // The reason is directly above the button, which a keyboard shortcut or a new conflict can leave outside the window.
+    if (revision === undefined) return [warning, failure, save].forEach(node => node.scrollIntoView({ block: 'nearest' }));
     if (form.isConnected) location.hash = `#/value/${editor.state.key}`;
     notify(`Saved as revision ${revision}.`);
   }
@@ -128,7 +131,7 @@ export function edit(path, query, isNew) {
 
   async function start() {
     render();
-    await (isNew ? editor.create() : editor.load(from));
+    await (isNew ? editor.create() : editor.load(from, query.get('shown')));
     if (isNew) name.focus();
     else if (from) save.focus();
     else area.focus();
@@ -137,7 +140,7 @@ export function edit(path, query, isNew) {
   const started = start();
   return {
     title: isNew ? 'New key' : `Edit ${readable(path)}`,
-    node: [isNew ? h('h1', { tabindex: '-1' }, 'New key') : crumbs(path), sourceNote, form],
+    node: [isNew ? h('h1', { tabindex: '-1' }, 'New key') : crumbs(path), readOnlyNote, sourceNote, form],
     path,
     dirty: () => editor.isDirty,
     close: sender.stop,
@@ -183,21 +186,24 @@ function statusText({ phase, value, unknownPut }) {
   return sentences.join(' ');
 }
 
-/**
- * @param {State} state
- * @param {string} revision
- */
-function sourceText({ source }, revision) {
-  const text = `Save to restore the value of revision ${revision}.`;
-  if (!source || source.expiry.kind === 'never') return text;
+/** @param {State} state */
+function sourceText({ base, source }) {
+  if (!source) return '';
+  const text = `${base ? '' : 'The key was deleted. '}Save to restore the value of revision ${source.revision}.`;
+  if (source.expiry.kind === 'never') return text;
   return `${text} That version had a lease or a TTL. If it is a lock or a registration, let its owner create it again. ` +
     'Otherwise select its expiry under “Expires”. The old lease may no longer exist.';
 }
 
-/** @param {State} state */
-function failureNote({ failure, source }) {
+/**
+ * @param {State} state
+ * @param {() => void} showConflict
+ */
+function failureNote({ failure, source, conflict }, showConflict) {
   const note = h('p', { class: 'error', role: 'alert' }, failure.unknown ? 'Outcome unknown: ' : 'Not saved: ');
-  if (failure.code === 'lease_not_found') {
+  if (failure.status === 412 && conflict) {
+    note.append('resolve the conflict first. ', button('Show the conflict', showConflict));
+  } else if (failure.code === 'lease_not_found') {
     note.append(`${failure.message}. Select another option under “Expires”.`);
   } else if (source) {
     // A compaction would delete the version that is being restored.
@@ -272,9 +278,10 @@ function conflictSection(editor, resolved) {
   const title = h('h2');
   const explanation = h('p');
   const columns = h('div', { class: 'columns' });
+  const advice = h('p');
   const actions = h('div', { class: 'actions' });
   // The alert omits the diffs, which a screen reader would repeat after each keystroke.
-  const section = h('section', { class: 'conflict' }, h('div', { role: 'alert' }, title, explanation), columns, actions);
+  const section = h('section', { class: 'conflict' }, h('div', { role: 'alert' }, title, explanation), columns, advice, actions);
   const node = h('div');
 
   function render() {
@@ -284,17 +291,32 @@ function conflictSection(editor, resolved) {
       return;
     }
     const { theirs } = conflict;
-    const since = base ? `Changes since revision ${base.revision}:` : 'The key did not exist when you started editing.';
-    setText(title, theirs ? `Conflict: the key was modified at revision ${theirs.revision}` : 'Conflict: the key was deleted');
-    setText(explanation, `Your edit is kept, but not saved yet. ${since}`);
+    const canMerge = editor.mergedText() !== undefined;
+    setText(title, conflictTitle(editor.state));
+    setText(explanation, `Your edit is kept, but not saved yet.${base ? ` Changes since revision ${base.revision}:` : ''}`);
+    setText(advice, canMerge || !theirs ? '' : noMergeText(editor.state));
     fill(columns, h('div', {}, h('h3', {}, 'Theirs'), diff(base, theirs)), h('div', {}, h('h3', {}, 'Yours'), diff(base, value)));
-    const offered = [editor.mergedText() !== undefined && merge, keepMine, theirs && keepTheirs].filter(Boolean);
+    const offered = [canMerge && merge, keepMine, theirs && keepTheirs].filter(Boolean);
     for (const control of offered) control.disabled = !editor.acceptsInput;
     // Inserting a button again would cancel a click.
     if (offered.length !== actions.childElementCount) fill(actions, offered);
     if (!section.parentNode) node.append(section);
   }
-  return { node, render };
+  return { node, render, reveal: () => actions.scrollIntoView({ block: 'end' }) };
+}
+
+/** @param {State} state */
+function conflictTitle({ base, conflict: { theirs } }) {
+  if (!theirs) return 'Conflict: the key was deleted';
+  return base ? `Conflict: the key was modified at revision ${theirs.revision}` : 'Conflict: the key already exists';
+}
+
+/** @param {State} state */
+function noMergeText({ base, value, conflict: { theirs } }) {
+  if (!base) return '“Keep mine” replaces the existing value.';
+  const isBinary = [base, value, theirs].some(({ bytes }) => decode(bytes) === undefined);
+  return `The edits cannot be merged, because ${isBinary ? 'a value is binary' : 'they change the same or adjacent lines'}. ` +
+    '“Keep mine” discards their change. After “Keep theirs”, you can copy from your edit.';
 }
 
 /** Sends the writes of an editor. During retries, `node` has their cause and a button that stops them. */

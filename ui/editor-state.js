@@ -131,11 +131,13 @@ export class Editor {
 
   /**
    * Starts with the current value of the key, or with its value at a revision.
-   * @param {string} [revision]
+   * @param {string} [from]
+   * @param {string} [shown] The revision that the user has seen. It is restored if the key was deleted since then.
    */
-  async load(revision) {
+  async load(from, shown) {
     try {
       const base = await this.#environment.read(this.state.key);
+      const revision = base ? from : from ?? shown;
       const source = revision ? await this.#environment.read(this.state.key, revision) : undefined;
       if (revision && !source) throw new Error(`The key did not exist at revision ${revision}.`);
       let inheritedExpiry = base?.expiry ?? NEVER;
@@ -159,7 +161,7 @@ export class Editor {
     const key = typedPath(name);
     if (!this.acceptsInput || key === this.state.key) return;
     // The keys of one transaction share a revision, so the base of the previous name could match another key.
-    this.#update({ key, base: undefined, conflict: undefined, inheritedExpiry: NEVER });
+    this.#update({ key, base: undefined, conflict: undefined, inheritedExpiry: NEVER, failure: undefined });
   }
 
   /**
@@ -283,7 +285,7 @@ export class Editor {
     }
     try {
       await this.#checkForConflict();
-      this.#update({ phase: 'editing', unknownPut: undefined, failure: this.state.conflict ? undefined : failure });
+      this.#update({ phase: 'editing', unknownPut: undefined, failure });
     } catch (error) {
       this.#update({ phase: 'editing', unknownPut: undefined, failure: /** @type {Failure} */ (error) });
     }

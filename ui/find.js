@@ -14,7 +14,7 @@ export function find(path) {
   const first = h('ul', { class: 'found' });
   const found = h('ul', { class: 'found' });
   const progress = h('p', { class: 'small' });
-  const values = h('input', { type: 'checkbox', onchange: search });
+  const values = h('input', { type: 'checkbox', checked: Boolean(history.state?.withValues), onchange: toggleValues });
   let scan;
 
   async function searchPrefix() {
@@ -68,13 +68,25 @@ export function find(path) {
     announce(progress.textContent);
   }
 
-  searchPrefix();
-  if (text) search();
+  /** The history entry stores the option, so that the button Back repeats the same search. */
+  function toggleValues() {
+    history.replaceState({ ...history.state, withValues: values.checked }, '');
+    search();
+  }
+
+  function refresh() {
+    fill(first);
+    searchPrefix();
+    if (text) search();
+  }
+
+  refresh();
   return {
     title: `Search ${text}`,
-    node: [h('h1', { tabindex: '-1' }, 'Search ', h('span', { class: 'key' }, text)),
+    node: [h('h1', { tabindex: '-1' }, 'Search ', h('span', { class: 'key' }, readable(path))),
       scopeNote('') && h('p', { class: 'notice' }, scopeNote('')),
       h('h2', {}, 'Prefix matches'), first, h('h2', {}, 'Substring matches'), h('label', { class: 'inline' }, values, ' Include values'), progress, found],
+    refresh,
     close: () => scan?.abort(),
   };
 }
@@ -97,12 +109,16 @@ function row(kv) {
   return h('li', {}, link(readable(key), `#/value/${key}`, { class: 'key' }), kv.value && h('span', { class: 'mono preview quiet' }, preview(kv)));
 }
 
-/** Creates the search box of the page header. */
-export function findBox() {
+/** Creates the search box of the page header. It calls `repeat` if the search is already shown. */
+export function findBox(repeat) {
   const input = h('input', { type: 'search', placeholder: 'Search', 'aria-label': 'Search keys', autocomplete: 'off', spellcheck: 'false', maxlength: '1000' });
   const go = event => {
     event.preventDefault();
-    if (input.value) location.hash = `#/find/${typedPath(input.value)}`;
+    if (!input.value) return;
+    // Pasted text often has outer spaces. A key with such spaces still matches.
+    const hash = `#/find/${typedPath(input.value.trim() || input.value)}`;
+    if (hash === location.hash) repeat();
+    else location.hash = hash;
   };
   return h('form', { role: 'search', class: 'find', onsubmit: go }, input);
 }

@@ -8,6 +8,7 @@ import { deleteFolder } from './deletion.js';
 import { button, fill, h, link } from './dom.js';
 import { crumbs, compactionNote, when } from './kv.js';
 import { serialized } from './live.js';
+import { isFolder } from './tree.js';
 import { writeButton } from './writable.js';
 
 const PAGE = 30;
@@ -17,9 +18,10 @@ export function restricted(path, view = 'folder') {
   const item = to => key => h('li', {}, link(readable(key), `#/${to}/${key}`, { class: 'key' }));
   const items = [...prefixesIn(path).map(item(view)), ...me.keys.filter(key => key.startsWith(path)).map(item('value'))];
   const none = me.isAnonymous ? 'Log in, or search for a prefix that the user anonymous can read.' : 'Your roles can read no keys here. An administrator can grant the permission.';
+  const heading = view === 'usage' ? 'Usage of your keys' : 'Your keys';
   return {
-    title: path ? readable(path) : 'Keys',
-    node: [path ? crumbs(path) : h('h1', { tabindex: '-1' }, 'Your keys'),
+    title: path ? readable(path) : heading,
+    node: [path ? crumbs(path) : h('h1', { tabindex: '-1' }, heading),
       h('p', {}, items.length ? 'Your roles can read:' : none), h('ul', { class: 'plain' }, items), h('p', {}, rangeNote())],
   };
 }
@@ -28,16 +30,21 @@ export function restricted(path, view = 'folder') {
 export function folder(path) {
   if (!mayList(path)) return restricted(path);
   const count = h('div', { class: 'facts' });
-  const list = contents(path, keys => fill(count, plural(keys, 'key'), keys > 0 && [' · ', link('Size', `#/usage/${path}`)], keys === 0 && !path && welcome()));
+  const list = contents(path, keys => fill(count, plural(keys, 'key'), !isFolder(path) && ' with this prefix, which is not a folder', keys > 0 && [' · ', link('Size', `#/usage/${path}`)], keys === 0 && !path && welcome()));
   const updates = h('div');
   const changes = h('ol', { class: 'changes' });
   const more = h('div', {}, h('p', { class: 'quiet' }, 'Loading…'));
   /** Suspends live updates while older changes are displayed. */
   let isEarlier = false;
+  /** The revision before which the list continues. */
+  let end;
 
   async function read(before) {
     try {
       const { changes: found, next } = await get(`v1/changes?prefix=${path}&limit=${PAGE}&values=false${before ? `&before=${before}` : ''}`);
+      // A live update has replaced the list that this page would continue.
+      if (before && before !== end) return read(end);
+      end = next;
       isEarlier = Boolean(before);
       if (before) changes.append(...found.map(row));
       else fill(changes, found.map(row));
@@ -50,12 +57,17 @@ export function folder(path) {
   const load = serialized(() => read());
   const loadAll = () => Promise.all([list.load(), load()]);
 
+  async function remove() {
+    await deleteFolder(path);
+    loadAll();
+  }
+
   loadAll();
   return {
     title: path ? readable(path) : 'Keys',
     node: [path ? crumbs(path) : h('h1', { tabindex: '-1' }, 'All keys'), count,
       path && mayWriteIn(path) && h('div', { class: 'actions' }, link('New key here', `#/new/${path}`, { class: 'button' }),
-        mayWriteAll(path) && writeButton('Delete folder…', () => deleteFolder(path).then(loadAll), { class: 'danger' })),
+        mayWriteAll(path) && writeButton(isFolder(path) ? 'Delete folder…' : 'Delete prefix…', remove, { class: 'danger' })),
       list.node, h('h2', {}, 'Recent changes'), updates, changes, more],
     path,
     changed: keys => {

@@ -19,6 +19,8 @@ export function history(path) {
   let newer;
   /** Suspends live updates after the user selects versions or loads older versions. */
   let isHeld = false;
+  /** The revision before which the list continues. */
+  let end;
   const updates = h('div');
   const list = h('ol', { class: 'versions' });
   const more = h('div');
@@ -27,6 +29,9 @@ export function history(path) {
   async function read(before) {
     try {
       const page = await get(`v1/changes?key=${path}&limit=${PAGE}${before ? `&before=${before}` : ''}`);
+      // A live update has replaced the list that this page would continue.
+      if (before && before !== end) return read(end);
+      end = page.next;
       const found = page.changes.map(change => ({ ...change, event: change.events[0] }));
       changes = before ? [...changes, ...found] : found;
       if (!before) [newer, older] = [changes[0]?.revision, changes[1]?.revision];

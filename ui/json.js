@@ -32,10 +32,10 @@ export function formatJson(text) {
   tokens.forEach((token, at) => {
     if (token === '}' || token === ']') {
       depth--;
-      out += /[{[]/.test(tokens[at - 1]) ? token : line() + token;
+      out += /^[{[]/.test(tokens[at - 1]) ? token : line() + token;
     } else if (token === '{' || token === '[') {
       depth++;
-      out += /[}\]]/.test(tokens[at + 1]) ? token : token + line();
+      out += /^[}\]]/.test(tokens[at + 1]) ? token : token + line();
     } else if (token === ',') out += token + line();
     else out += token === ':' ? ': ' : token;
   });

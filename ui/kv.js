@@ -1,6 +1,6 @@
 // Helpers that read and display keys, shared by the views.
 
-import { Problem, get } from './api.js';
+import { get } from './api.js';
 import { decode, hexdump, moment, readable, shortened, urlOf, valueOf } from './bytes.js';
 import { h, link } from './dom.js';
 import { isJson, formatJson } from './json.js';
@@ -14,7 +14,6 @@ export const readOnly = document.documentElement.dataset.mode === 'read-only';
  * The oldest retained version can predate the compacted revision. That version is read at the compacted revision.
  */
 export async function readKey(path, revision) {
-  if (path === '.' || path === '..') throw new Problem(0, { detail: `A browser cannot request the key “${path}”. Use: metcd get ${path}` });
   try {
     return await get(urlOf(path) + (revision ? `?revision=${revision}` : ''));
   } catch (problem) {

@@ -1,8 +1,9 @@
 // Lease view: remaining TTLs, attached keys and revocation.
 
+import { hasRole } from './account.js';
 import { get, write } from './api.js';
 import { duration, fromBase64, pathOf, plural, readable, typedPath } from './bytes.js';
-import { ask, button, fill, h, link, notify } from './dom.js';
+import { ask, button, fill, h, link, notify, table } from './dom.js';
 import { readOnly } from './kv.js';
 import { serialized } from './live.js';
 import { writeButton } from './writable.js';
@@ -13,38 +14,62 @@ const MAX_KEYS = 20;
 
 /** `#/leases`, `#/leases/ID` */
 export function leases(wanted) {
-  const rows = h('tbody');
+  const list = table('Leases', ['Lease', 'Remaining TTL', 'Granted TTL', 'Attached keys', 'Actions']);
   const note = h('p', { class: 'facts' });
+  const allLeases = hasRole('root') && link('All leases', '#/leases');
   let shown = PAGE;
+  /** The displayed leases. */
+  let found = [];
   const closed = new AbortController();
 
   const load = serialized(async () => {
     try {
       const all = wanted ? [{ id: wanted }] : (await get('v1/leases')).leases;
-      fill(note, wanted ? link('All leases', '#/leases') : plural(all.length, 'lease'),
+      fill(note, wanted ? allLeases : plural(all.length, 'lease'),
         all.length > shown && button(`Show ${PAGE} more`, () => {
           shown += PAGE;
-          load();
+          return load();
         }, { class: 'quiet' }));
-      const found = [];
+      const read = [];
       for (const { id } of all.slice(0, shown)) {
         if (closed.signal.aborted) return;
-        found.push(await readLease(id));
+        read.push(await readLease(id));
       }
-      fill(rows, found.filter(Boolean).map(row));
-      if (wanted && !found[0]) fill(note, 'This lease has expired or was revoked. ', link('All leases', '#/leases'));
+      found = read.filter(Boolean);
+      show();
+      if (wanted && !found[0]) fill(note, allLeases ? ['This lease has expired or was revoked. ', allLeases] : 'This lease no longer exists, or your roles cannot read its keys.');
     } catch (problem) {
       fill(note, h('span', { class: 'error' }, problem.message));
     }
   });
 
-  function row(lease) {
-    if (lease.problem) {
-      return h('tr', {}, h('th', { scope: 'row' }, lease.id), h('td', { colspan: 4, class: 'error' }, `Not loaded: ${lease.problem.message}`));
+  /** The end of a countdown is no expiry, because the lease may have been renewed. */
+  const checkDue = serialized(async () => {
+    for (const lease of found.filter(({ ends }) => ends - Date.now() < 1000)) {
+      if (closed.signal.aborted) return;
+      const current = await readLease(lease.id);
+      if (!current) return load();
+      found = found.map(other => (other === lease ? current : other));
+      show();
     }
-    const ends = Date.now() + (lease.remaining ?? lease.ttl) * 1000;
+  });
+
+  function show() {
+    // The remaining TTL is updated in place, so that no button is replaced during a click.
+    list.show(found.map(({ remaining, ends, problem, ...lease }) => ({ ...lease, error: problem?.message })), row, 'No leases.');
+    for (const cell of list.node.querySelectorAll('[data-lease]')) {
+      const { ends } = found.find(({ id }) => id === cell.dataset.lease);
+      const seconds = Math.ceil((ends - Date.now()) / 1000);
+      cell.textContent = ends === undefined ? 'unknown (no leader)' : seconds > 0 ? duration(seconds) : 'checking…';
+    }
+  }
+
+  function row(lease) {
+    if (lease.error) {
+      return h('tr', {}, h('th', { scope: 'row' }, lease.id), h('td', { colspan: 4, class: 'error' }, `Not loaded: ${lease.error}`));
+    }
     return h('tr', {}, h('th', { scope: 'row' }, link(lease.id, `#/leases/${lease.id}`)),
-      h('td', { 'data-ends': ends }, lease.remaining === undefined ? 'unknown (no leader)' : duration(lease.remaining)),
+      h('td', { 'data-lease': lease.id }),
       h('td', {}, duration(lease.ttl), lease.owned && ' (key TTL)'),
       h('td', {}, keys(lease, 5)),
       h('td', {}, !readOnly && writeButton('Revoke…', () => revoke(lease), { class: 'danger', 'aria-label': `Revoke lease ${lease.id}` })));
@@ -52,7 +77,10 @@ export function leases(wanted) {
 
   async function revoke({ id }) {
     const lease = await readLease(id);
-    if (!lease) return load();
+    if (!lease) {
+      notify(`Lease ${id} has already expired or was revoked.`);
+      return load();
+    }
     if (lease.problem) return notify(`Not revoked: ${lease.problem.message}`);
     const count = lease.keys.length + (lease.keys_base64?.length ?? 0);
     const body = count > 0
@@ -69,18 +97,16 @@ export function leases(wanted) {
   }
 
   const tick = setInterval(() => {
-    for (const cell of rows.querySelectorAll('[data-ends]')) {
-      if (/\d/.test(cell.textContent)) cell.textContent = duration(Math.round((cell.dataset.ends - Date.now()) / 1000));
-    }
+    if (found.length === 0 || document.visibilityState !== 'visible') return;
+    show();
+    checkDue();
   }, 1000);
   const again = setInterval(() => document.visibilityState === 'visible' && load(), 10000);
 
   load();
   return {
     title: 'Leases',
-    node: [h('h1', { tabindex: '-1' }, wanted ? `Lease ${wanted}` : 'Leases'), note,
-      h('div', { class: 'scroll', tabindex: '0', role: 'group', 'aria-label': 'Leases' }, h('table', {},
-        h('thead', {}, h('tr', {}, ['Lease', 'Remaining TTL', 'Granted TTL', 'Attached keys', 'Actions'].map(title => h('th', { scope: 'col' }, title)))), rows))],
+    node: [h('h1', { tabindex: '-1' }, wanted ? `Lease ${wanted}` : 'Leases'), note, list.node],
     close: () => {
       closed.abort();
       clearInterval(tick);
@@ -89,8 +115,10 @@ export function leases(wanted) {
   };
 }
 
-/** Returns undefined if the lease does not exist, and `{id, problem}` after any other error. */
-const readLease = id => get(`v1/leases/${id}`).catch(problem => (problem.status === 404 ? undefined : { id, problem }));
+/** Returns a lease with `ends`, the epoch milliseconds of its expiry. Returns undefined if it does not exist, and `{id, problem}` after any other error. */
+const readLease = id => get(`v1/leases/${id}`).then(
+  lease => ({ ...lease, ends: lease.remaining === undefined ? undefined : Date.now() + lease.remaining * 1000 }),
+  problem => (problem.status === 404 ? undefined : { id, problem }));
 
 function keys(lease, most) {
   const names = [...lease.keys.map(typedPath), ...(lease.keys_base64 ?? []).map(key => pathOf(fromBase64(key)))];

@@ -112,7 +112,9 @@ async function poll() {
     if (watching && Date.now() - receivedAt > 30000) restart();
   } catch (problem) {
     now.problem = problem;
-    if (problem.code === 'unreachable' || problem.status >= 500) now.lostSince ||= Date.now();
+    // A member that demands a login is reachable. An error without a code is from a proxy.
+    if (problem.status === 401) now.lostSince = 0;
+    else if (problem.code === 'unreachable' || problem.status >= 500 || !problem.code) now.lostSince ||= Date.now();
   }
   emit('state');
 }
@@ -127,9 +129,10 @@ async function readMembers() {
 /** Reloads the member list at the next poll. */
 export const refreshMembers = () => (membersAt = 0);
 
+/** A leader reports no position, or 0, for a member that has not responded in its term. */
 function lags({ leader, members }) {
   const head = members.find(member => member.id === leader)?.match_index;
-  return Object.fromEntries(members.map(member => [member.id, head === undefined ? undefined : Math.max(0, head - (member.match_index ?? 0))]));
+  return Object.fromEntries(members.map(({ id, match_index }) => [id, head && match_index ? Math.max(0, head - match_index) : undefined]));
 }
 
 /** Replaces the samples by the member's samples. Only a leader records the lag, so the lag that this tab has seen is kept. */

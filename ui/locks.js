@@ -58,7 +58,10 @@ export function locks(path) {
   async function evict(name, entry, holds) {
     const body = h('p', {}, h('span', { class: 'key' }, describe(entry)),
       holds ? ' loses the lock, and the next waiter gets it. The old holder can keep working until it notices. Only its fenced writes are rejected.' : ' loses its position in the queue.');
-    const act = () => write('DELETE', `${urlOf(name, 'v1/locks/')}?fencing_token=${entry.fencing_token}`, { signal: AbortSignal.timeout(15000) });
+    const act = () => write('DELETE', `${urlOf(name, 'v1/locks/')}?fencing_token=${entry.fencing_token}`, { signal: AbortSignal.timeout(15000) }).catch(problem => {
+      if (problem.code !== 'lock_lost') throw problem;
+      throw new Error(`This client no longer ${holds ? 'holds' : 'waits for'} the lock. Nothing was changed.`);
+    });
     const yes = holds ? 'Release' : 'Remove';
     if (await ask({ title: holds ? `Release ${readable(name)}?` : `Remove a waiter of ${readable(name)}?`, body, yes, danger: true, act })) notify(`${yes}d.`);
     load();
@@ -66,7 +69,8 @@ export function locks(path) {
 
   const filter = event => {
     event.preventDefault();
-    location.hash = `#/locks/${typedPath(prefix.value)}`;
+    if (typedPath(prefix.value) === path) load();
+    else location.hash = `#/locks/${typedPath(prefix.value)}`;
   };
   load();
   return {
@@ -80,6 +84,7 @@ export function locks(path) {
 
   function example(mayRead) {
     if (!mayRead) return h('p', {}, 'Your roles cannot read this prefix.');
+    if (path) return h('p', {}, 'No lock matches the prefix ', h('span', { class: 'key' }, readable(path)), '. ', link('All locks', '#/locks'));
     return h('div', { class: 'notice' }, h('p', {}, 'No lock is held. New locks appear here automatically:'),
       h('pre', {}, 'metcd lock demo -- sleep 60'));
   }

@@ -2,9 +2,9 @@
 
 import { call } from './api.js';
 import { plural } from './bytes.js';
-import { ask, button, copyable, h, notify, storage } from './dom.js';
+import { ask, button, copyable, h, notify, notifyDuring, storage } from './dom.js';
 import { refreshMembers, now } from './live.js';
-import { effect, healthyOf, spare, voters } from './quorum.js';
+import { effect, hasStarted, healthyOf, spare, voters } from './quorum.js';
 import { writeButton } from './writable.js';
 
 /** The start commands of the members that this tab has added. */
@@ -19,9 +19,8 @@ const danger = rest => spare(rest) < 0 &&
   h('p', { class: 'error' }, `Only ${healthyOf(rest).length} of the remaining ${plural(rest.length, 'voter')} can be reached, which is not a quorum with a data member. The server will reject the change.`);
 
 async function run(what, method, path, body) {
-  notify(`${what}…`);
   try {
-    await call(method, `${path}?timeout=30s`, body);
+    await notifyDuring(`${what}…`, call(method, `${path}?timeout=30s`, body));
     notify(`${what}: done.`);
   } catch (problem) {
     notify(`${what}: ${problem.message}`);
@@ -63,7 +62,7 @@ async function remove(member, name) {
 }
 
 /** Prompts for a new member, passes it to `send`, and shows the start command of the response. */
-async function askForMember(title, yes, words, withRole, send) {
+async function askForMember(title, yes, words, isAddition, send) {
   const scheme = now.cluster.members[0].peer_url.split(':')[0];
   const fields = {
     peer_url: h('input', { type: 'url', class: 'mono', placeholder: `${scheme}://host:3380`, required: true }),
@@ -73,17 +72,22 @@ async function askForMember(title, yes, words, withRole, send) {
   };
   const role = h('select', {}, h('option', { value: 'voter' }, 'voter (promoted after catching up)'), h('option', { value: 'learner' }, 'learner (no automatic promotion)'));
   const body = h('div', {}, h('p', {}, words), h('label', {}, 'Peer URL', fields.peer_url), h('label', {}, 'Client URL (optional)', fields.client_url),
-    h('label', {}, 'Name (optional)', fields.name), h('label', {}, 'ID (optional)', fields.id), withRole && h('label', {}, 'Role', role),
+    h('label', {}, 'Name (optional)', fields.name), h('label', {}, 'ID (optional)', fields.id), isAddition && h('label', {}, 'Role', role),
     h('p', { class: 'quiet small' }, 'The next step shows the command that starts the member.'));
   /** @type {any} */
   let added;
   const act = async () => {
     const given = Object.fromEntries(Object.entries(fields).filter(([, input]) => input.value).map(([name, { value }]) => [name, value]));
+    const started = now.cluster.members.filter(hasStarted);
     added = await send({ ...given, role: role.value });
+    // For a known peer URL, the server returns that member. Its command would start the member with a new directory.
+    if (!started.some(({ id }) => id === added.id)) return;
+    if (isAddition) throw new Error(`This address belongs to member ${added.id}. No member was added.`);
+    added = { ...added, command: undefined };
   };
   if (!await ask({ title, body, yes, act })) return;
   refreshMembers();
-  if (!added.command) return notify(`Member ${added.id} was added.`);
+  if (!added.command) return notify(isAddition ? `Member ${added.id} was added.` : `Member ${added.id} is the replacement.`);
   commands.set(commandKey(added.id), added.command);
   await showCommand(added.id, added.command);
 }

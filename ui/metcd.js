@@ -156,7 +156,9 @@ function connect(member, token, signal, resumed) {
       if (typeof problem?.code !== 'string' || problem.detail === undefined) throw foreign(member, response.status);
       throw failure(response.status, problem);
     }
-    if (!response.headers.get('Content-Type')?.startsWith(accept)) throw foreign(member, response.status);
+    // A gateway can send its login page with the status 200.
+    const isFromMetcd = response.headers.has('Metcd-Member') || response.headers.has('Metcd-Revision');
+    if (!isFromMetcd || !response.headers.get('Content-Type')?.startsWith(accept)) throw foreign(member, response.status);
     const responding = response.headers.get('Metcd-Cluster');
     isOld = !responding;
     cluster ??= responding;

@@ -6,6 +6,8 @@ import { now } from './live.js';
 export const voters = () => now.cluster.members.filter(member => member.role === 'voter');
 export const quorumOf = members => Math.floor(members.length / 2) + 1;
 export const healthyOf = members => members.filter(member => member.healthy !== false);
+/** A learner without a client URL has never run. */
+export const hasStarted = member => member.role === 'voter' || Boolean(member.client_url);
 const named = down => `Unreachable: ${down.map(member => member.name || `member ${member.id}`).join(', ')}. `;
 
 /** Returns a message that names the unreachable voters, with a trailing space. Empty if none is known. */

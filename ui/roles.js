@@ -2,7 +2,7 @@
 
 import { administers } from './account.js';
 import { call, get, getTagged } from './api.js';
-import { bytesOf, pathIn, pathOf, readable } from './bytes.js';
+import { bytesOf, pathIn, pathOf, readable, visible } from './bytes.js';
 import { button, h, notify, table } from './dom.js';
 import { accessView, askToChange, nameInput } from './users.js';
 import { writeButton } from './writable.js';
@@ -62,13 +62,12 @@ export function roles() {
     const [{ roles: all }, { users }] = await Promise.all([get('v1/auth/roles'), get('v1/auth/users')]);
     const withUsers = all.map(role => ({ ...role, users: users.filter(user => user.roles.includes(role.name)).map(user => user.name) }));
     list.show(withUsers.sort((a, b) => Number(Boolean(a.builtin)) - Number(Boolean(b.builtin))), row);
-  }, list.node, administers() && h('div', { class: 'actions' }, writeButton('Add role…', () => run(editRole))));
+  }, list.node, administers() && h('div', { class: 'actions' }, writeButton('Add role…', () => view.run(editRole))));
 
-  const run = (action, role) => action(role).catch(problem => notify(problem.message)).then(view.reload);
-  const action = (text, does, role, props) => writeButton(text, () => run(does, role), { 'aria-label': `${text} ${role.name}`, ...props });
-  const row = role => h('tr', {}, h('th', { scope: 'row', class: 'key' }, role.name),
+  const action = (text, does, role, props) => writeButton(text, () => view.run(does, role), { 'aria-label': `${text} ${role.name}`, ...props });
+  const row = role => h('tr', {}, h('th', { scope: 'row', class: 'key' }, visible(role.name)),
     h('td', {}, role.builtin ? `Built in: ${BUILT_IN[role.name]}` : role.permissions.length ? permissionList(role.permissions) : 'none'),
-    h('td', { class: 'key' }, role.users.join(', ') || 'none'),
+    h('td', { class: 'key' }, role.users.map(visible).join(', ') || 'none'),
     h('td', {}, administers() && !role.builtin && h('div', { class: 'actions' }, action('Edit…', editRole, role), action('Remove…', removeRole, role, { class: 'danger' }))));
   return view;
 }
@@ -111,12 +110,12 @@ async function editRole({ name } = { name: undefined }) {
   const rule = !isNew && h('p', { class: 'quiet' }, 'A new permission replaces the existing one for the same keys.');
   const body = h('div', {}, isNew && h('label', {}, 'Name', newName), h('fieldset', {}, h('legend', {}, 'Permissions'), list, more), rule);
   const act = () => call('PUT', urlOf(name ?? newName.value), { permissions: savedFrom([...rows]) }, undefined, isNew ? { 'If-None-Match': '*' } : { 'If-Match': tag });
-  if (await askToChange({ title: isNew ? 'Add role' : `Edit the role ${name}`, body, yes: 'Save', act }, isNew)) notify(`Saved the role ${name ?? newName.value}.`);
+  if (await askToChange({ title: isNew ? 'Add role' : `Edit the role ${visible(name)}`, body, yes: 'Save', act }, isNew)) notify(`Saved the role ${name ?? newName.value}.`);
 }
 
 async function removeRole({ name, users }) {
   const [, tag] = await getTagged(urlOf(name));
-  const body = h('p', {}, users.length ? `These users lose its permissions: ${users.join(', ')}.` : 'No user has this role.');
+  const body = h('p', {}, users.length ? `These users lose its permissions: ${users.map(visible).join(', ')}.` : 'No user has this role.');
   const act = () => call('DELETE', urlOf(name), undefined, undefined, { 'If-Match': tag });
-  if (await askToChange({ title: `Remove the role ${name}?`, body, yes: 'Remove', typed: name, danger: true, act })) notify(`Removed the role ${name}.`);
+  if (await askToChange({ title: `Remove the role ${visible(name)}?`, body, yes: 'Remove', typed: name, danger: true, act })) notify(`Removed the role ${name}.`);
 }

@@ -2,7 +2,7 @@
 
 import { hasRole, me } from './account.js';
 import { call, get, isPasswordLogin, sessionTokenId } from './api.js';
-import { duration } from './bytes.js';
+import { duration, visible } from './bytes.js';
 import { ask, copyable, h, link, notify, table } from './dom.js';
 import { readOnly } from './kv.js';
 import { permissionList } from './roles.js';
@@ -18,20 +18,20 @@ export function tokens(_, query) {
   const view = accessView('Tokens', async () => {
     const found = (await get('v1/auth/tokens')).tokens.filter(({ user }) => only === null || user === only);
     list.show(found.map(({ remaining, ...token }) => ({ ...token, expires: remaining === undefined ? 'never' : `in ${duration(remaining)}` })), row, 'No tokens.');
-  }, only !== null && h('p', { class: 'facts' }, 'Tokens of ', h('span', { class: 'key' }, only), ' · ', link('All tokens', '#/tokens')), list.node,
-  !readOnly && h('div', { class: 'actions' }, writeButton('New token…', () => create(only ?? me.user).catch(problem => notify(problem.message)).then(view.reload))),
+  }, only !== null && h('p', { class: 'facts' }, 'Tokens of ', h('span', { class: 'key' }, visible(only)), ' · ', link('All tokens', '#/tokens')), list.node,
+  !readOnly && h('div', { class: 'actions' }, writeButton('New token…', () => view.run(create, only ?? me.user))),
   !hasRole('root') && [h('h2', {}, 'Your permissions'), h('p', {}, 'Roles: ', h('span', { class: 'key' }, me.roles.join(', ') || 'none')), permissionList(me.permissions)]);
 
   const row = token => h('tr', {}, h('th', { scope: 'row' }, token.id, token.id === sessionTokenId() && h('span', { class: 'quiet' }, ' (this session)')),
-    h('td', { class: 'key' }, token.user), h('td', { class: 'key' }, token.label || '–'), h('td', {}, token.expires),
-    h('td', {}, !readOnly && writeButton('Revoke…', () => revoke(token).then(view.reload), { class: 'danger', 'aria-label': `Revoke… token ${token.id}` })));
+    h('td', { class: 'key' }, visible(token.user)), h('td', { class: 'key' }, token.label || '–'), h('td', {}, token.expires),
+    h('td', {}, !readOnly && writeButton('Revoke…', () => view.run(revoke, token), { class: 'danger', 'aria-label': `Revoke… token ${token.id}` })));
   return view;
 }
 
 async function create(preferred) {
   const names = hasRole('root') ? (await get('v1/auth/users')).users.map(({ name }) => name) : [me.user];
   if (!names.length) throw new Error('A token belongs to a user. Add a user first.');
-  const user = h('select', {}, names.map(name => h('option', { value: name, selected: name === preferred }, name)));
+  const user = h('select', {}, names.map(name => h('option', { value: name, selected: name === preferred }, visible(name))));
   const label = h('input', { autocomplete: 'off' });
   const lifetime = h('select', {}, LIFETIMES.map(([value, text]) => h('option', { value, selected: value === '720h' }, text)));
   const derived = isPasswordLogin()

@@ -15,7 +15,7 @@ const list = h('div', { class: 'rows' });
 const separator = h('input', { value: delimiter, size: 2, maxlength: 8, class: 'mono', 'aria-label': 'Delimiter', title: 'Delimiter' });
 const hint = h('p', { class: 'quiet small' });
 
-/** @typedef {{prefix: string, ul: HTMLElement, more: HTMLElement, loaded: number, generation: number, loading?: Promise<void>}} Folder */
+/** @typedef {{prefix: string, ul: HTMLElement, more: HTMLElement, limit: number, loaded: number, isCut: boolean, generation: number, loading?: Promise<void>}} Folder */
 /** Open folders by prefix. @type {Map<string, Folder>} */
 const open = new Map();
 let selected = '';
@@ -32,6 +32,9 @@ separator.addEventListener('change', () => {
   reset(roots);
 });
 
+/** Whether a prefix ends with a slash or with the delimiter of the tree. The empty prefix is the top folder. */
+export const isFolder = prefix => prefix === '' || prefix.endsWith('/') || (delimiter !== '' && prefix.endsWith(typedPath(delimiter)));
+
 /** Rebuilds the tree. Prefixes other than the empty prefix appear with their full names. */
 export async function reset({ prefixes, keys }) {
   roots = { prefixes, keys };
@@ -47,10 +50,10 @@ export async function reset({ prefixes, keys }) {
 }
 
 async function openFolder(prefix, parent) {
-  const folder = { prefix, ul: h('ul'), more: h('div'), loaded: 0, generation: 0, loading: undefined };
+  const folder = { prefix, ul: h('ul'), more: h('div'), limit: PAGE, loaded: 0, isCut: false, generation: 0 };
   parent.append(folder.ul, folder.more);
   open.set(prefix, folder);
-  await (folder.loading = load(folder, PAGE));
+  await load(folder);
   return folder;
 }
 
@@ -63,45 +66,78 @@ function closeFolder(prefix) {
   }
 }
 
-/** Loads the first `limit` rows of a folder and reuses existing rows. */
-async function load(folder, limit) {
-  const generation = ++folder.generation;
-  const capacity = MAX_ROWS - list.querySelectorAll('li').length + folder.ul.childElementCount;
+/**
+ * Loads the rows of a folder and reuses existing rows. Resolves when the latest load has finished.
+ * @param {Folder} folder
+ */
+const load = folder => (folder.loading = read(folder, ++folder.generation));
+
+/** Loads the folders that `MAX_ROWS` has cut. */
+async function loadCutFolders() {
+  for (const folder of [...open.values()].filter(({ isCut }) => isCut)) await load(folder);
+}
+
+async function read(folder, generation) {
+  const free = MAX_ROWS - list.querySelectorAll('li').length + folder.ul.childElementCount;
+  // In a full tree, a new row must not push the existing rows out of a small folder.
+  const capacity = folder.loaded ? Math.max(free, PAGE) : free;
   const full = () => h('p', { class: 'quiet small' }, `${number(MAX_ROWS)} rows are shown. Close a folder, or search by prefix.`);
-  if (capacity < 1) return fill(folder.more, full());
+  if (capacity < 1) {
+    folder.isCut = true;
+    return fill(folder.more, full());
+  }
   const splits = delimiter ? `&delimiter=${typedPath(delimiter)}` : '';
-  let page;
+  let page, rows, beyond;
   try {
-    page = await get(`v1/kv?prefix=${folder.prefix}${splits}&keys_only=true&limit=${Math.min(limit, capacity)}`);
+    page = await get(`v1/kv?prefix=${folder.prefix}${splits}&keys_only=true&limit=${Math.min(folder.limit, capacity)}`);
+    rows = [...(page.folders ?? []).map(found => ({ path: keyOf(found), kind: 'folder' })), ...page.kvs.map(kv => ({ path: keyOf(kv), kind: 'key' }))];
+    beyond = page.more ? await selectedBeyond(folder, rows) : undefined;
   } catch (problem) {
     if (generation === folder.generation && !folder.loaded) fill(folder.more, h('p', { class: 'error' }, problem.message));
     return;
   }
-  if (generation !== folder.generation) return;
-  const rows = [...(page.folders ?? []).map(found => [keyOf(found), true]), ...page.kvs.map(kv => [keyOf(kv), false])];
-  show(folder, rows);
+  if (generation !== folder.generation) return folder.loading;
+  show(folder, beyond ? [...rows, beyond] : rows);
+  for (const li of folder.ul.children) li.classList.toggle('beyond', Boolean(beyond) && !li.nextSibling);
   folder.loaded = rows.length;
-  fill(folder.more, page.more && (rows.length >= capacity
-    ? full()
-    : button(`Show ${PAGE} more`, () => load(folder, folder.loaded + PAGE), { class: 'row quiet' })));
+  folder.isCut = page.more && rows.length >= capacity;
+  fill(folder.more, page.more && (folder.isCut ? full() : button(`Show ${PAGE} more`, () => {
+    folder.limit = folder.loaded + PAGE;
+    return load(folder);
+  }, { class: 'row quiet' })));
   if (!folder.prefix) hint.textContent = rows.length ? '' : 'No keys.';
   mark();
 }
 
+/** Returns the row of a folder that is or contains the selected path, if that path is inside the folder. */
+function rowToSelected({ prefix }) {
+  if (selected === prefix || !selected.startsWith(prefix)) return undefined;
+  const split = typedPath(delimiter);
+  const at = split ? selected.indexOf(split, prefix.length) : -1;
+  return at < 0 ? { path: selected, kind: 'key' } : { path: selected.slice(0, at + split.length), kind: 'folder' };
+}
+
+/** Returns the row that leads to the selected path, if it exists after `rows`. */
+async function selectedBeyond(folder, rows) {
+  const row = rowToSelected(folder);
+  if (!row || rows.some(({ path, kind }) => path === row.path && kind === row.kind)) return undefined;
+  const [first] = (await get(`v1/kv?prefix=${row.path}&keys_only=true&limit=1`)).kvs;
+  return first && (row.kind === 'folder' || keyOf(first) === row.path) ? row : undefined;
+}
+
 function show(folder, rows) {
   const known = new Map([...folder.ul.children].map(li => [li.dataset.path + li.dataset.kind, li]));
-  const wanted = rows.map(([path, isFolder]) => [path, isFolder, path + (isFolder ? 'folder' : 'key')]);
-  const keep = new Set(wanted.map(([, , id]) => id));
+  const keep = new Set(rows.map(({ path, kind }) => path + kind));
   for (const [id, li] of known) {
     if (keep.has(id)) continue;
     if (li.dataset.kind === 'folder') closeFolder(li.dataset.path);
     li.remove();
   }
   let at = folder.ul.firstElementChild;
-  for (const [path, isFolder, id] of wanted) {
-    const li = known.get(id);
+  for (const { path, kind } of rows) {
+    const li = known.get(path + kind);
     if (li && li === at) at = at.nextElementSibling;
-    else folder.ul.insertBefore(li ?? (isFolder ? folderRow : keyRow)(path, folder.prefix), at);
+    else folder.ul.insertBefore(li ?? (kind === 'folder' ? folderRow : keyRow)(path, folder.prefix), at);
   }
 }
 
@@ -112,7 +148,7 @@ function keyRow(path, prefix) {
 
 function folderRow(path, prefix) {
   const li = h('li', { 'data-path': path, 'data-kind': 'folder' });
-  const row = button(nameIn(path, prefix), () => toggle(li), { class: 'row key folder', 'aria-expanded': 'false', tabindex: '-1' });
+  const row = button(nameIn(path, prefix), () => void toggle(li), { class: 'row key folder', 'aria-expanded': 'false', tabindex: '-1' });
   li.append(row, link('⋯', `#/folder/${path}`, { class: 'about', tabindex: '-1', 'aria-label': `Details of ${readable(path)}` }));
   return li;
 }
@@ -122,20 +158,29 @@ async function toggle(li, wanted) {
   const isOpen = row.getAttribute('aria-expanded') === 'true';
   if (isOpen === wanted) return open.get(li.dataset.path)?.loading;
   row.setAttribute('aria-expanded', String(!isOpen));
-  if (isOpen) return closeFolder(li.dataset.path);
+  if (isOpen) {
+    closeFolder(li.dataset.path);
+    return loadCutFolders();
+  }
   const folder = await openFolder(li.dataset.path, li);
   announce(`${readable(li.dataset.path)}: ${folder.loaded} rows`);
 }
 
-/** Opens the listed ancestors of a key and selects the key. */
+/** Opens the ancestors of a key and selects the key. */
 export async function reveal(path) {
   selected = path;
-  const root = find(roots.prefixes.find(prefix => path.startsWith(prefix)), 'folder');
-  if (root) await toggle(root, true);
-  const split = typedPath(delimiter);
-  for (let at = path.indexOf(split); split && at >= 0; at = path.indexOf(split, at + split.length)) {
-    const li = find(path.slice(0, at + split.length), 'folder');
-    if (li && at + split.length < path.length) await toggle(li, true);
+  const root = roots.prefixes.find(prefix => path.startsWith(prefix));
+  if (root) await toggle(find(root, 'folder'), true);
+  for (let folder = open.get(root); folder; ) {
+    await folder.loading;
+    const row = selected === path && rowToSelected(folder);
+    if (!row) break;
+    // The row can be new, or after the rows that are shown.
+    if (!find(row.path, row.kind)) await load(folder);
+    const li = find(row.path, 'folder');
+    if (!li || row.path === path) break;
+    await toggle(li, true);
+    folder = open.get(row.path);
   }
   if (selected === path) mark(true);
 }
@@ -192,7 +237,7 @@ const refresh = serialized(async () => {
   const batches = changed;
   changed = [];
   const isAffected = ({ prefix }) => batches.some(keys => !keys || [...keys].some(([path, what]) => what !== 'put' && path.startsWith(prefix)));
-  for (const folder of [...open.values()].filter(isAffected)) await load(folder, Math.max(PAGE, folder.loaded));
+  for (const folder of [...open.values()].filter(isAffected)) await load(folder);
 });
 on('change', keys => {
   changed.push(keys);

@@ -2,12 +2,12 @@
 
 import { administers, hasRole, me } from './account.js';
 import { call, get, getTagged } from './api.js';
-import { plural } from './bytes.js';
+import { plural, visible } from './bytes.js';
 import { ask, fill, h, link, notify, table } from './dom.js';
 import { serialized } from './live.js';
 import { writeButton } from './writable.js';
 
-/** Returns a view that calls `read` now, every five seconds and on `reload()`. The data has no watch. */
+/** Returns a view that calls `read` now, every five seconds and after `run`. The data has no watch. */
 export function accessView(title, read, ...content) {
   const failure = h('p', { class: 'error' });
   const reload = serialized(() => read().then(() => fill(failure), problem => fill(failure, problem.message)));
@@ -16,7 +16,11 @@ export function accessView(title, read, ...content) {
   reload();
   return {
     title,
-    reload,
+    /** Runs an action of a button, reports its error, and reloads the view. */
+    async run(action, subject) {
+      await action(subject).catch(problem => notify(problem.message));
+      reload();
+    },
     node: [h('h1', { tabindex: '-1' }, title),
       hasRole('root') && h('nav', { class: 'tabs', 'aria-label': 'Access' }, ['Users', 'Roles', 'Tokens'].map(tab)),
       me.user === null && !me.problem && h('p', { class: 'notice' }, 'Authentication is disabled, so every client has all permissions. ', h('code', {}, 'metcd auth enable'), ' enables it.'),
@@ -43,13 +47,12 @@ export function users() {
   const view = accessView('Users', async () => {
     const [{ users: all }, { tokens }] = await Promise.all([get('v1/auth/users'), get('v1/auth/tokens')]);
     list.show(all.map(user => ({ ...user, tokens: tokens.filter(token => token.user === user.name).length })), row, 'No users.');
-  }, list.node, administers() && h('div', { class: 'actions' }, writeButton('Add user…', () => run(editUser))));
+  }, list.node, administers() && h('div', { class: 'actions' }, writeButton('Add user…', () => view.run(editUser))));
 
-  const run = (action, name) => action(name).catch(problem => notify(problem.message)).then(view.reload);
-  const action = (text, does, name, props) => writeButton(text, () => run(does, name), { 'aria-label': `${text} ${name}`, ...props });
+  const action = (text, does, name, props) => writeButton(text, () => view.run(does, name), { 'aria-label': `${text} ${name}`, ...props });
   const row = ({ name, roles, tokens, certificate }) => h('tr', {},
-    h('th', { scope: 'row' }, h('span', { class: 'key' }, name), name === me.user && h('span', { class: 'quiet' }, ' (you)')),
-    h('td', { class: 'key' }, roles.join(', ') || 'none'),
+    h('th', { scope: 'row' }, h('span', { class: 'key' }, visible(name)), name === me.user && h('span', { class: 'quiet' }, ' (you)')),
+    h('td', { class: 'key' }, roles.map(visible).join(', ') || 'none'),
     h('td', {}, link(plural(tokens, 'token'), `#/tokens?user=${encodeURIComponent(name)}`)), h('td', {}, certificate ? 'accepted' : 'no'),
     h('td', {}, administers() && h('div', { class: 'actions' }, action('Edit…', editUser, name), action('Remove…', removeUser, name, { class: 'danger' }))));
   return view;
@@ -64,19 +67,19 @@ async function editUser(name) {
   const certificate = h('input', { type: 'checkbox', checked: user.certificate });
   const boxes = [...new Set([...roles.map(role => role.name), ...user.roles])].map(role => [role, h('input', { type: 'checkbox', checked: user.roles.includes(role) })]);
   const body = h('div', {}, isNew && h('label', {}, 'Name', newName),
-    h('fieldset', {}, h('legend', {}, 'Roles'), boxes.map(([role, box]) => h('label', { class: 'inline key' }, box, role))),
-    h('label', {}, isNew ? 'Password (optional)' : 'New password (optional, ends the logins of this user)', password),
+    h('fieldset', {}, h('legend', {}, 'Roles'), boxes.map(([role, box]) => h('label', { class: 'inline key' }, box, visible(role)))),
+    h('label', {}, isNew ? 'Password (optional)' : 'New password (optional, revokes the logins of this user)', password),
     h('label', { class: 'inline' }, certificate, 'Accept a client certificate with this name'));
   const act = () => {
     const fields = { roles: boxes.filter(([, box]) => box.checked).map(([role]) => role), certificate: certificate.checked, password: password.value || undefined };
     return call(isNew ? 'PUT' : 'PATCH', urlOf(name ?? newName.value), fields, undefined, isNew ? { 'If-None-Match': '*' } : { 'If-Match': tag });
   };
-  if (await askToChange({ title: isNew ? 'Add user' : `Edit the user ${name}`, body, yes: 'Save', act }, isNew)) notify(`Saved the user ${name ?? newName.value}.`);
+  if (await askToChange({ title: isNew ? 'Add user' : `Edit the user ${visible(name)}`, body, yes: 'Save', act }, isNew)) notify(`Saved the user ${name ?? newName.value}.`);
 }
 
 async function removeUser(name) {
   const [, tag] = await getTagged(urlOf(name));
   const body = h('p', {}, 'All tokens of this user are revoked, and its watches end.', name === me.user && ' This includes your session.');
   const act = () => call('DELETE', urlOf(name), undefined, undefined, { 'If-Match': tag });
-  if (await askToChange({ title: `Remove the user ${name}?`, body, yes: 'Remove', typed: name, danger: true, act })) notify(`Removed the user ${name}.`);
+  if (await askToChange({ title: `Remove the user ${visible(name)}?`, body, yes: 'Remove', typed: name, danger: true, act })) notify(`Removed the user ${name}.`);
 }

@@ -17,18 +17,21 @@ const MAX_SHOWN = 1 << 20;
 export function value(path, query) {
   const revision = query.get('revision');
   const body = h('div', {}, h('p', { class: 'quiet' }, '…'));
+  const failure = h('p', { class: 'error' });
   let kv;
   let asStored = false;
 
   const load = serialized(async () => {
     try {
       const found = await readKey(path, revision);
+      fill(failure);
       if (kv && !found) return vanished();
       if (kv && found.mod_revision !== kv.mod_revision) announce(`${readable(path)} has changed: revision ${found.mod_revision}`);
       kv = found;
       show();
     } catch (problem) {
-      if (!kv) fill(body, h('p', { class: 'error' }, problem.message));
+      if (kv) fill(failure, `This value may be outdated: ${problem.message}`);
+      else fill(body, h('p', { class: 'error' }, problem.message));
     }
   });
 
@@ -75,7 +78,7 @@ export function value(path, query) {
     const address = new URL(urlOf(path), document.baseURI).href;
     const sign = loggedIn() ? ' -H "Authorization: Bearer $METCD_TOKEN"' : '';
     return h('div', { class: 'actions' },
-      mayWrite(path) && !revision && link('Edit', `#/edit/${path}`, { class: 'button primary' }),
+      mayWrite(path) && !revision && link('Edit', `#/edit/${path}?shown=${kv.mod_revision}`, { class: 'button primary' }),
       link('History', `#/history/${path}`, { class: 'button' }),
       text !== undefined && button('Copy', () => copy(text, 'the value')),
       button('Download', () => download(bytes, readable(path).split('/').pop() || 'value')),
@@ -91,10 +94,11 @@ export function value(path, query) {
 
   async function remove() {
     const gone = kv;
+    if (!gone) return notify('The key is already deleted.');
     if (!await ask({ title: 'Delete this key?', body: h('p', { class: 'key' }, readable(path)), yes: 'Delete', danger: true })) return;
     try {
       const { revision: at } = await write('DELETE', urlOf(path), { headers: unchanged(gone) });
-      notify(`Deleted at revision ${at}.`, link('Undo', `#/edit/${path}?from=${gone.mod_revision}`, { class: 'button' }));
+      notify(`Deleted ${readable(path)} at revision ${at}.`, link('Undo', `#/edit/${path}?from=${gone.mod_revision}`, { class: 'button' }));
     } catch (problem) {
       if (problem.unknown) notify(`The key may have been deleted: ${problem.message}`);
       else notify(problem.status === 412 ? 'Not deleted: the key was modified concurrently. Review the new value and retry.' : `Not deleted: ${problem.message}`);
@@ -105,7 +109,7 @@ export function value(path, query) {
   load();
   return {
     title: readable(path),
-    node: [crumbs(path), body],
+    node: [crumbs(path), failure, body],
     path,
     changed: keys => !revision && (!keys || keys.has(path)) && load(),
   };

@@ -177,6 +177,7 @@ export const access = {
     await grant([{ access: 'read', prefix: 'web/' }]);
     await auth('PUT', '/users/anonymous', { roles: ['app'] });
     await button(page, 'Log out').click();
+    await shows(page, 'You have logged out.');
     await shows(page, 'search for a prefix that the user anonymous can read');
     await page.getByRole('searchbox').fill('web/');
     await page.keyboard.press('Enter');

@@ -2,25 +2,8 @@
 
 import assert from 'node:assert/strict';
 
-import { area, arrives, button, grant, load, logIn, open, PASSWORD, put, read, send, shows, startWithUsers } from './helpers.mjs';
+import { area, arrives, button, grant, hold, load, logIn, open, PASSWORD, put, read, send, shows, startWithUsers } from './helpers.mjs';
 import { until } from './members.mjs';
-
-/** Delays the matching requests until `release` is called. */
-async function hold(page, pattern) {
-  // The page would abort a delayed request after its timeout.
-  await page.addInitScript(() => {
-    const original = window.fetch;
-    window.fetch = (path, options) => original(path, { ...options, signal: undefined });
-  });
-  let release;
-  let isRequested = false;
-  const released = new Promise(resolve => (release = resolve));
-  await page.route(pattern, route => {
-    isRequested = true;
-    return released.then(() => route.continue());
-  });
-  return { release, requested: () => until(`a request for ${pattern}`, () => isRequested) };
-}
 
 const upload = (page, buffer) => page.getByLabel('File to upload').setInputFiles({ name: 'x', mimeType: '', buffer });
 
@@ -78,7 +61,7 @@ export const editor = {
     await button(page, 'Keep mine').click();
     await page.getByLabel('Key', { exact: true }).fill('imported/1');
     await page.keyboard.press('Control+Enter');
-    await shows(page, 'Conflict: the key was modified');
+    await shows(page, 'Conflict: the key already exists');
     assert.equal((await read(member, 'imported/1')).value, 'theirs');
   },
 
@@ -220,7 +203,7 @@ export const editor = {
       await requested();
     }
     requests[0].release();
-    await shows(page, 'Conflict: the key was modified');
+    await shows(page, 'Conflict: the key already exists');
   },
 
   /** The key of a revoked lease becomes permanent only if the user selects that. */
@@ -249,7 +232,7 @@ export const editor = {
     await shows(page, 'Not saved: The member is unreachable.');
     isFailing = false;
     await page.keyboard.press('Control+Enter');
-    await shows(page, 'Conflict: the key was modified');
+    await shows(page, 'Conflict: the key already exists');
   },
 
   /** Reopening the editor right after a save loads the new version. Before the save, reopening keeps the edit. */

@@ -68,17 +68,36 @@ export const opensWith = (page, name, text) => until(`a dialog with "${text}"`, 
   return false;
 });
 
+/** Delays the matching requests until `release` is called. */
+export async function hold(page, pattern) {
+  // The page would abort a delayed request after its timeout.
+  await page.addInitScript(() => {
+    const original = window.fetch;
+    window.fetch = (path, options) => original(path, { ...options, signal: undefined });
+  });
+  let release;
+  let isRequested = false;
+  const released = new Promise(resolve => (release = resolve));
+  await page.route(pattern, route => {
+    isRequested = true;
+    return released.then(() => route.continue());
+  });
+  return { release, requested: () => until(`a request for ${pattern}`, () => isRequested) };
+}
+
 /** Options of a cluster that keeps its leader while a busy machine pauses a member. */
 export const STABLE_LEADER = { settings: ['raft.election_ticks=100'] };
 
 export const PASSWORD = 'correct horse';
 
-/** Starts a member with one key and authentication. `auth` sends a request to /v1/auth as root. */
-export async function startWithUsers(alone) {
-  const member = await alone();
+/** Starts a member with one key and authentication. */
+export const startWithUsers = async alone => enableUsers(await alone());
+
+/** Writes one key and enables authentication. `auth` sends a request to /v1/auth as root. */
+export async function enableUsers(member) {
   const headers = {};
   const auth = async (method, path, body) => {
-    const response = await fetch(`${member.url}/v1/auth${path}`, { method, headers, body: JSON.stringify(body) });
+    const response = await send(`${member.url}/v1/auth${path}`, { method, headers, body: JSON.stringify(body) });
     assert.ok(response.ok, `${method} ${path}: ${response.status}`);
     return response.status === 204 ? undefined : response.json();
   };
@@ -94,7 +113,7 @@ export async function startWithUsers(alone) {
 }
 
 export async function logIn(page, user = 'alice', secret = PASSWORD) {
-  const dialog = page.getByRole('dialog');
+  const dialog = page.getByRole('dialog', { name: 'Log in' });
   await dialog.getByLabel('User name').fill(user);
   await dialog.getByLabel('Password or token').fill(secret);
   await dialog.getByRole('button', { name: 'Log in' }).click();

@@ -4,8 +4,11 @@ import assert from 'node:assert/strict';
 
 import { access } from './access.mjs';
 import { editor } from './editor.mjs';
+import { feedback } from './feedback.mjs';
 import { folders } from './folders.mjs';
+import { freshness } from './freshness.mjs';
 import { area, arrives, button, knowsMembers, open, opensWith, put, read, send, shows, STABLE_LEADER, tree } from './helpers.mjs';
+import { logins } from './logins.mjs';
 import { looks } from './looks.mjs';
 import { freePairs, pause, until } from './members.mjs';
 import { omissions } from './omissions.mjs';
@@ -355,7 +358,7 @@ export const journeys = {
       await until('the revocation of the login', async () => (await logins()) === 0);
       await dialog.getByLabel('Password or token').fill(root);
       await dialog.getByRole('button', { name: 'Log in' }).click();
-      await shows(page, 'for alice');
+      await page.getByRole('main').getByRole('link', { name: 'users/', exact: true }).waitFor();
     } finally {
       await auth('PUT', '', { enabled: false });
     }
@@ -400,7 +403,10 @@ export const journeys = {
   ...undo,
   ...omissions,
   ...states,
+  ...feedback,
+  ...freshness,
   ...sessions,
+  ...logins,
   ...access,
   ...operations,
   ...origins,

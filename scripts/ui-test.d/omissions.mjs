@@ -14,7 +14,7 @@ export const omissions = {
     await open(page, member, '#/find/inary');
     await shows(page, /0 found. Skipped the binary names or values of 1 key/);
     // A proxy can end an aborted stream like a complete one.
-    await page.route('**/v1/kv?prefix=&keys_only=true', route => route.fulfill({ body: '{"key":"many/0"}\n' }));
+    await page.route('**/v1/kv?prefix=&keys_only=true', route => route.fulfill({ headers: { 'Metcd-Member': '1' }, body: '{"key":"many/0"}\n' }));
     await open(page, member, '#/find/any');
     await shows(page, 'The results are incomplete');
   },

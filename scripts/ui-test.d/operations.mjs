@@ -95,6 +95,7 @@ export const operations = {
     await page.locator('.banner', { hasText: 'Unreachable' }).waitFor();
     assert.match(await page.locator('.banner').textContent(), /^Unreachable: replica\. /);
     await button(page, 'Log out').click();
+    await page.getByRole('dialog').waitFor();
     await until('no banner', async () => !(await page.locator('.banner').textContent()));
     await page.unrouteAll({ behavior: 'ignoreErrors' });
   },
@@ -189,7 +190,7 @@ export const operations = {
       await route.fulfill({ response, body: (await response.text()).replace(`{"id":${id},`, `{"id":${LARGE},`) });
     });
     let sent;
-    await page.route(/\/leader\?/, route => route.fulfill({ body: (sent = route.request().postData()) }));
+    await page.route(/\/leader\?/, route => route.fulfill({ headers: { 'Metcd-Member': '1' }, body: (sent = route.request().postData()) }));
     await open(page, leader, '#/cluster');
     await button(page, `Transfer leadership node${id} (${LARGE})`).click();
     await button(page.getByRole('dialog'), 'Transfer leadership').click();
@@ -250,7 +251,8 @@ export const operations = {
       window.fetch = async (path, options) => {
         if (path !== 'v1/snapshot') return original(path, options);
         window.fetch = original;
-        return new Response(new ReadableStream({ start: body => body.enqueue(new Uint8Array(9)), pull: body => body.error(new TypeError('aborted')) }));
+        return new Response(new ReadableStream({ start: body => body.enqueue(new Uint8Array(9)), pull: body => body.error(new TypeError('aborted')) }),
+          { headers: { 'Metcd-Member': '1' } });
       };
     });
     await button(page, 'Download snapshot').click();
@@ -270,7 +272,7 @@ export const operations = {
     const acquire = async body => (await fetch(`${url}?ttl=5m&wait=2m`, { method: 'POST', body })).json();
     await put(member, 'locks/no-lock/abc', 'a key without a lease');
     await open(page, member, '#/locks/locks/');
-    await shows(page, 'No lock is held');
+    await shows(page, 'No lock matches the prefix locks/');
     const { fencing_token, key } = await acquire('<i>first');
     await page.getByRole('row', { name: new RegExp(`<b>job holder <i>first ${fencing_token}`) }).waitFor();
     const second = acquire('second');
@@ -292,7 +294,7 @@ export const operations = {
     await page.getByRole('link', { name: 'locks/leader' }).click();
     await shows(page, '1 held, 0 waiters.');
     await fetch(`${member.url}/v1/kv?prefix=locks/`, { method: 'DELETE' });
-    await shows(page, 'No lock is held');
+    await shows(page, 'No lock matches the prefix locks/');
   },
 
   /** The lock of the command line shows its process. */
@@ -300,7 +302,7 @@ export const operations = {
     const { members: [member], shell } = await ownCluster();
     shell(`metcd --endpoints ${member.url} lock job`);
     await open(page, member, '#/locks');
-    await page.getByRole('row', { name: /lock\/job holder .*, process \d+, since / }).waitFor({ timeout: LOCKS_TIMEOUT });
+    await page.getByRole('row', { name: /^job holder .*, process \d+, since / }).waitFor({ timeout: LOCKS_TIMEOUT });
   },
 
   // METCD_OLD is the program of the previous release.

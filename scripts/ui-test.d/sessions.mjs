@@ -30,29 +30,28 @@ export const sessions = {
     Storage.prototype.setItem = () => { throw new DOMException('full', 'QuotaExceededError'); };
   }),
 
-  /** One login restores an expired session and keeps the edit, even if a 401 for the old session arrives afterwards. */
+  /** A 401 for a request before the login does not close that login. After a revocation, the same user gets the edit back. */
   async expired({ page, alone }) {
     const { member, auth, tokens } = await startWithUsers(alone);
     await open(page, member, '#/value/greeting');
+    let held;
+    await page.route('**/leader', route => (held = route), { times: 1 });
+    await page.evaluate(() => {
+      window.lateRead = import('/ui/api.js').then(api => api.call('GET', 'leader'));
+    });
+    await until('a request without a login', () => held);
     await logIn(page);
+    await held.continue();
+    assert.equal((await page.evaluate(() => window.lateRead)).id, member.id);
+
     for (const method of ['password', 'token']) {
       await page.getByRole('link', { name: 'Edit' }).click();
       await button(page, 'Save over').waitFor();
       await area(page).fill(`saved with a ${method}`);
       for (const { id } of await tokens()) await auth('DELETE', `/tokens/${id}`);
       await page.getByRole('dialog').waitFor();
-
-      let held;
-      await page.route('**/leader', route => (held = route), { times: 1 });
-      await page.evaluate(() => {
-        window.lateRead = import('/ui/api.js').then(api => api.call('GET', 'leader'));
-      });
-      await until('a request of the old session', () => held);
       if (method === 'token') await logIn(page, '', (await auth('POST', '/tokens', { user: 'alice' })).token);
       else await logIn(page);
-      await held.continue();
-      assert.equal((await page.evaluate(() => window.lateRead)).id, member.id);
-
       await button(page, 'Save over').click();
       await page.locator('pre', { hasText: `saved with a ${method}` }).waitFor();
       assert.equal(await button(page, 'Log in').count(), 0);

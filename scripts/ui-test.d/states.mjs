@@ -72,7 +72,7 @@ export const states = {
     await open(tab, member, '#/value/big');
     await button(tab, 'Delete').click();
     await tab.getByRole('dialog').getByRole('button', { name: 'Delete' }).click();
-    await shows(tab, /Deleted at revision/);
+    await shows(tab, /Deleted big at revision/);
     await open(tab, member, '#/cluster');
     await button(tab, 'Compact history').click();
     await tab.getByRole('dialog').getByRole('button', { name: 'Compact' }).click();
@@ -125,6 +125,7 @@ export const states = {
     assert.equal(run('get', 'other'), 'edited');
 
     await page.getByRole('button', { name: 'Log out' }).click();
+    await shows(dialog, 'The token that you entered stays valid');
     assert.equal(await page.evaluate(() => sessionStorage.length), 0);
     await logIn(alice);
     await tree(page).getByRole('link', { name: 'port' }).click();

@@ -14,7 +14,7 @@ const count = (member, prefix) => Number(metcd(member, 'ls', prefix, '--count'))
 /** Calls `meanwhile` while the confirmation is open. */
 async function deleteFolder(page, member, prefix, meanwhile) {
   await open(page, member, `#/folder/${encodeURIComponent(prefix)}`);
-  await button(page, 'Delete folder').click();
+  await button(page, /^Delete (folder|prefix)/).click();
   const dialog = page.getByRole('dialog');
   await dialog.getByRole('textbox').fill(prefix);
   await meanwhile?.();
@@ -166,6 +166,19 @@ export const undo = {
     assert.equal(count(member, 'app/'), 250);
   },
 
+  /** A full store accepts a deletion. Its Undo writes nothing, and stays available. */
+  async undoOnFullStore({ page, alone }) {
+    const member = await alone('limits.max_store_bytes=100KiB');
+    await load(member, 'app/', 3, 'old');
+    await put(member, 'large', 'x'.repeat(110_000));
+    await until('a full store', async () => (await (await send(`${member.url}/status`)).json()).writes_refused);
+    await deleteFolder(page, member, 'app/');
+    await button(page, 'Undo').click();
+    assert.match(await spaceError(report(page)), /failed after 0 of 3 keys.*limits.max_store_bytes/);
+    await button(page, 'Undo again').waitFor();
+    assert.equal(count(member, 'app/'), 0);
+  },
+
   /** Undo outlasts other notifications. After a compaction, the advised snapshot has the keys at the displayed revision. */
   async undoAfterCompaction({ page, alone }) {
     const member = await alone();
@@ -192,7 +205,7 @@ export const undo = {
     await shows(page, 'Deleted 1 of 1 key.');
     await page.route(/\/v1\/kv\?prefix=greet/, route => {
       const isLocal = route.request().url().includes('serializable');
-      return route.fulfill(isLocal ? { json: stale } : { status: 504, json: { code: 'timeout' } });
+      return route.fulfill(isLocal ? { headers: { 'Metcd-Member': '1' }, json: stale } : { status: 504, json: { code: 'timeout' } });
     });
     await button(page, 'Undo').click();
     await button(report(page), 'Undo again').waitFor();
@@ -206,7 +219,7 @@ export const undo = {
     const prefix = "-it's: $(é)/";
     metcd(member, 'quota', 'set', '--', prefix, '400KiB');
     await load(member, prefix, 250, 'x'.repeat(1000));
-    await page.route('**/v1/quotas*', route => route.fulfill({ json: { quotas: [] } }));
+    await page.route('**/v1/quotas*', route => route.fulfill({ headers: { 'Metcd-Member': '1' }, json: { quotas: [] } }));
     await deleteFolder(page, member, prefix);
     await button(page, 'Undo').click();
     assert.match(await spaceError(report(page)), /failed after 100 of 250 keys.*quota of 400KiB/);

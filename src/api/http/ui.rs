@@ -71,6 +71,7 @@ const FILES: &[File] = files![
     "minutes.js": SCRIPT,
     "quorum.js": SCRIPT,
     "roles.js": SCRIPT,
+    "session.js": SCRIPT,
     "signin.js": SCRIPT,
     "space.js": SCRIPT,
     "syntax.js": SCRIPT,

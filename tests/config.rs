@@ -243,9 +243,9 @@ fn byte_order_marks_and_utf16_are_accepted() {
 
 #[test]
 fn unambiguous_value_variants_are_accepted() {
-    let text = "[wal]\nsync = True\nengine = \"Raft_Engine\"\n[raft]\ntick = 100ms\nmax_inflight = \"8\"\n\
-                [limits]\nmax_value_bytes = \"1.5 MiB\"\nmax_store_bytes = 64M\nmax_stream = \"1h 30m\"\n\
-                [cluster]\njoin = \"http://a:1\"\n[log]\nlevel = warning\naccess_log = \"yes\"\n";
+    let text = "[wal]\nsync = \"True\"\nengine = \"Raft_Engine\"\n[raft]\ntick = \"100ms\"\nmax_inflight = \"8\"\n\
+                [limits]\nmax_value_bytes = \"1.5 MiB\"\nmax_store_bytes = \"64M\"\nmax_stream = \"1h 30m\"\n\
+                [cluster]\njoin = \"http://a:1\"\n[log]\nlevel = \"warning\"\naccess_log = \"yes\"\n";
     let config = load(text, &[], &["log.format=JSON"]).expect("load").config;
     assert_eq!(
         (config.wal.sync, config.wal.engine, config.log.access_log),
@@ -260,8 +260,32 @@ fn unambiguous_value_variants_are_accepted() {
         let env = [("METCD__LOG__ACCESS_LOG", word)];
         assert_eq!(load("", &env, &[]).expect(word).config.log.access_log, meant, "{word}");
     }
-    // Errors still report the correct line.
-    assert!(refusal("[wal]\nsync = Truue\n", &[], &[]).starts_with("node.toml:2: wal.sync: expected true or false"));
+}
+
+#[test]
+fn the_error_for_an_unquoted_string_shows_a_line_that_works() {
+    for (section, line, quoted) in [
+        ("node", "data_dir = /srv/disk#2", r#"data_dir = "/srv/disk#2""#),
+        ("node", r"data_dir=C:\new data", r"data_dir = 'C:\new data'"),
+        ("raft", "  tick = 100ms  # fast", r#"tick = "100ms" # fast"#),
+        ("wal", "sync = True", r#"sync = "True""#),
+        ("limits", "max_store_bytes = 64M", r#"max_store_bytes = "64M""#),
+        ("limits", "max_value_bytes = 1.5 MiB", r#"max_value_bytes = "1.5 MiB""#),
+        ("listen", "client = 127.0.0.1:3379", r#"client = "127.0.0.1:3379""#),
+        ("listen", "client = [::1]:3379", r#"client = "[::1]:3379""#),
+        ("cluster", "join = http://a:1", r#"join = "http://a:1""#),
+    ] {
+        let error = refusal(&format!("[{section}]\r\n{line}\r\n"), &[], &[]);
+        assert_eq!(error, format!("node.toml:2: not valid TOML: a string needs quotes: write {quoted}"));
+        load(&format!("[{section}]\n{quoted}\n"), &[], &[]).expect(quoted);
+    }
+    for line in ["name = \"a", "name =", "name = 1\nname = 2", "join = [a, b]"] {
+        let error = refusal(line, &[], &[]);
+        assert!(error.contains("not valid TOML") && !error.contains("needs quotes"), "{error}");
+    }
+    for line in ["password = hunter2", "url = s3://alice:hunter2@bucket"] {
+        assert!(!refusal(line, &[], &[]).contains("hunter2"), "{line}");
+    }
 }
 
 #[test]

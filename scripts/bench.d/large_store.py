@@ -198,10 +198,10 @@ def run(cluster: LargeStore, _seconds: int, *, gigabytes: int) -> Result:
 
 def import_small_keys(cluster: LargeStore, keys: int, value: str) -> None:
     """Streams the keys, because the peak memory of a child process includes that of this script."""
-    arguments = [cluster.options.bin, "import", "--format=env", "--timeout=60s", "--endpoints", cluster.leader()]
+    arguments = [cluster.options.bin, "import", "--timeout=60s", "--endpoints", cluster.leader()]
     with subprocess.Popen(arguments, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, text=True) as process:
         for number in range(keys):
-            print(f"app/{number:012}={value}{number:029}", file=process.stdin)
+            print(f'{{"key":"app/{number:012}","value":"{value}{number:029}"}}', file=process.stdin)
     if process.returncode:
         raise SystemExit("metcd import failed")
 

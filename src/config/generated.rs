@@ -91,7 +91,7 @@ impl GeneratedDir {
 
     /// Records that the member starts on the data in the working directory.
     pub(crate) fn record_start(&self) -> io::Result<()> {
-        let redirects_start = fs::read_to_string(&self.file)?.contains(FIRST_START_LINE);
+        let redirects_start = crate::text::read_file(&self.file)?.contains(FIRST_START_LINE);
         self.record(&self.name, redirects_start)
     }
 

@@ -14,7 +14,7 @@ use super::error::{ConfigError, Problem};
 use super::keys::{KEYS, Key};
 use super::kind::Kind;
 use super::names::{self, find, split};
-use super::{bare, environment};
+use super::{environment, unquoted};
 
 /// Origin of default values.
 pub(super) const DEFAULT_ORIGIN: &str = "default";
@@ -70,12 +70,14 @@ impl Layer {
 
     /// Parses a TOML document. `name` is the file name used in messages. Problems are reported in file order.
     pub fn from_toml(name: &str, text: &str) -> Result<Self, ConfigError> {
-        let quoted = bare::quote_words(text);
-        let text = quoted.as_deref().unwrap_or(text);
         let file = File { name, text };
         let document = DeTable::parse(text).map_err(|error| {
-            let message = format!("not valid TOML: {}", error.message().replace('\n', "; "));
-            ConfigError::one(file.origin(&error.span().unwrap_or_default()), message)
+            let span = error.span().unwrap_or_default();
+            let cause = match file.line(&span).and_then(unquoted::with_quotes) {
+                Some(line) => format!("a string needs quotes: write {line}"),
+                None => error.message().replace('\n', "; "),
+            };
+            ConfigError::one(file.origin(&span), format!("not valid TOML: {cause}"))
         })?;
         let mut layer = Self::default();
         let mut problems = Vec::new();
@@ -222,8 +224,16 @@ impl File<'_> {
 
     /// `node1.toml:12`.
     fn origin(&self, span: &Range<usize>) -> String {
-        let newlines = self.text.bytes().take(span.start).filter(|byte| *byte == b'\n').count();
-        format!("{}:{}", self.name, newlines + 1)
+        format!("{}:{}", self.name, self.lines_before(span) + 1)
+    }
+
+    /// Returns the line in which a span starts.
+    fn line(&self, span: &Range<usize>) -> Option<&str> {
+        self.text.lines().nth(self.lines_before(span))
+    }
+
+    fn lines_before(&self, span: &Range<usize>) -> usize {
+        self.text.bytes().take(span.start).filter(|byte| *byte == b'\n').count()
     }
 }
 

@@ -12,7 +12,7 @@ use super::keys::KEYS;
 use super::layer::{Flag, Layer};
 use super::settings::Settings;
 use super::{Config, InitialMember, check, environment, find_home, member_of, own_directory};
-use crate::text::to_utf8;
+use crate::text::{self, InvalidText};
 
 /// Configuration sources in increasing order of precedence. All override the built-in defaults.
 #[derive(Debug, Clone, Default)]
@@ -135,17 +135,11 @@ fn read_file(path: &Path) -> Result<Layer, ConfigError> {
     let name = path.display().to_string();
     let unreadable = |why: String| ConfigError::one(&name, format!("cannot be read: {why}: check the path"));
     let path = find_home(path).map_err(unreadable)?;
-    let bytes = std::fs::read(path).map_err(|error| unreadable(error.to_string()))?;
-    let text = to_utf8(&bytes).map_err(|error| ConfigError::one(&name, error.to_string()))?;
-    let text = String::from_utf8(text.into_owned()).map_err(|error| {
-        let line = 1 + error.as_bytes()[..error.utf8_error().valid_up_to()]
-            .iter()
-            .filter(|&&byte| byte == b'\n')
-            .count();
-        ConfigError::one(
-            format!("{name}:{line}"),
-            "this line is not UTF-8, which TOML requires: save the file as UTF-8",
-        )
+    let text = text::read_file(&path).map_err(|error| match InvalidText::of(&error) {
+        Some(InvalidText { line, fault, .. }) => {
+            ConfigError::one(format!("{name}:{line}"), format!("this line is {fault}: save the file as UTF-8"))
+        }
+        None => unreadable(error.to_string()),
     })?;
     Layer::from_toml(&name, &text)
 }

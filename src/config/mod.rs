@@ -11,7 +11,6 @@
 
 mod as_etcd;
 mod backup_url;
-mod bare;
 mod check;
 mod environment;
 mod error;
@@ -35,6 +34,7 @@ mod texts;
 mod types;
 mod typos;
 pub mod units;
+mod unquoted;
 mod witness;
 
 pub use as_etcd::{AsEtcd, GeneratedCertificate, PeersWithoutCa, TokenLifetime, peer_url as parse_etcd_peer_url};

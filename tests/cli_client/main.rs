@@ -7,6 +7,7 @@ mod cluster;
 mod conventions;
 mod coordination;
 mod drop_in;
+mod encodings;
 mod etcd_mode;
 mod etcd_snapshots;
 mod every_command;

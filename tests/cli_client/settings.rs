@@ -1,12 +1,12 @@
 //! Files of settings: repeated keys, the detection of their format, and the advice for other files.
 
-use std::fmt::Write as _;
 use std::fs;
 use std::io::Write as _;
 use std::process::Stdio;
+use std::time::Duration;
 
 use crate::import::clear;
-use crate::support::{Done, Running, Server, advised_commands, as_printed, run, succeeds, until};
+use crate::support::{Done, Running, Server, advised_commands, as_printed, run, succeeds};
 
 fn import(server: &Server, name: &str, content: &str, flags: &[&str]) -> Done {
     let dir = tempfile::tempdir().unwrap();
@@ -47,27 +47,27 @@ fn only_the_last_value_of_a_repeated_key_is_written() {
 }
 
 #[test]
-fn a_large_pipe_is_copied_and_is_still_imported_without_a_temporary_directory() {
+fn settings_are_imported_up_to_their_limit_without_a_temporary_directory() {
     let server = Server::start();
-    let mut content = "DEBUG=true\n".to_owned();
-    for number in 0..90 {
-        writeln!(content, "K{number}={number}\n#{}", "-".repeat(100_000)).unwrap();
+    let (first, last) = ("DEBUG=true\n#", "\nDEBUG=false\n");
+    let full = [first, &"-".repeat((64 << 20) - first.len() - last.len()), last].concat();
+    let piped = |content: &str| {
+        let mut command = server.command();
+        run(
+            command.args(["import", "--format=env"]).env("TMPDIR", "/absent"),
+            content.as_bytes(),
+        )
+    };
+    let excess = format!("{full}\n");
+    for done in [piped(&excess), import(&server, "large.env", &excess, &[])] {
+        assert!(done.code == 1 && done.stderr.contains("exceeds 64 MiB"), "{}", done.stderr);
+        assert_eq!(server.ok(&["ls"]), "");
     }
-    content += "DEBUG=false\n";
-    assert_written_once(&server, &server.metcd_with(&["import", "--format=env"], content.as_bytes()));
-    let expected = server.ok(&["ls", "--values"]);
-    clear(&server);
-    let mut command = server.command();
-    let done = run(
-        command.args(["import", "--format=env"]).env("TMPDIR", "/absent"),
-        content.as_bytes(),
-    );
-    assert!(done.code == 0 && done.stderr.contains("import a file"), "{}", done.stderr);
-    assert!(server.ok(&["ls", "--values"]) == expected);
+    assert_written_once(&server, &piped(&full));
 }
 
 #[test]
-fn a_pipe_that_stays_open_is_written_and_its_repeated_keys_are_named() {
+fn a_pipe_of_settings_is_read_to_its_end_before_the_first_write() {
     let (server, log) = (Server::start(), tempfile::NamedTempFile::new().unwrap());
     let mut command = server.command();
     command.args(["import", "--format=env"]).stdin(Stdio::piped()).stdout(Stdio::null());
@@ -75,19 +75,34 @@ fn a_pipe_that_stays_open_is_written_and_its_repeated_keys_are_named() {
     let mut pipe = import.0.stdin.take().unwrap();
     writeln!(pipe, "DEBUG=true").unwrap();
     (0..2000).for_each(|number| writeln!(pipe, "K{number}=v").unwrap());
-    // The pauses of a steady producer are short, but they add up.
-    let mut more = 2000..;
-    until("the first keys are written", || {
-        writeln!(pipe, "K{}=v", more.next().unwrap()).unwrap();
-        server.metcd(&["get", "K0"]).code == 0
-    });
+    // The pause is the input of this test. Its result is the same for each length.
+    std::thread::sleep(Duration::from_secs(4));
+    assert_eq!(server.ok(&["ls"]), "");
     writeln!(pipe, "DEBUG=false").unwrap();
     drop(pipe);
-    assert!(import.end().success());
-    let stderr = fs::read_to_string(log.path()).unwrap();
-    assert!(stderr.contains("DEBUG is repeated") && stderr.lines().count() == 1, "{stderr}");
+    assert!(import.end().success(), "{:?}", fs::read_to_string(log.path()));
+    assert_eq!(server.json(&["get", "DEBUG"])["version"], 1);
     assert_eq!(server.ok(&["get", "DEBUG"]), "false");
-    assert_eq!(server.ok(&["ls"]).lines().count(), more.start + 1);
+}
+
+#[test]
+fn an_empty_file_of_settings_is_valid() {
+    let server = Server::start();
+    for name in [".env", "prod.env", ".env.local", "app.properties"] {
+        for content in ["", "\r\n", "\u{feff}", "# note\n"] {
+            let done = import(&server, name, content, &[]);
+            assert_eq!((done.code, done.text().as_str()), (0, "imported 0 keys\n"), "{}", done.stderr);
+        }
+    }
+}
+
+#[test]
+fn a_reference_in_an_env_file_stays_text_and_causes_a_warning() {
+    let server = Server::start();
+    let done = import(&server, ".env", "HOST=db\nA='${HOST}'\nURL=\"first\n${HOST}\"\nB=$HOST\n", &[]);
+    let warning = "is stored as text: replace it with its value, or put the value in single quotes (affected lines: 2, first in line 4)";
+    assert!(done.code == 0 && done.stderr.contains(warning), "{}", done.stderr);
+    assert_eq!(server.ok(&["get", "URL"]), "first\n${HOST}");
 }
 
 #[test]
@@ -121,6 +136,7 @@ fn a_nested_file_is_stored_as_one_value_by_its_advice() {
         ("quoted", "host = \"db-1\"\n"),
         ("blocks", "port = 1\ndb {\n  port = 2\n}\n"),
         ("markup", "<db host=\"db-1\"/>\n"),
+        ("plain", "a.b = 1\n"),
     ] {
         let done = import(&server, name, content, &[]);
         assert!(done.code == 1 && !done.stderr.contains("--format properties"), "{}", done.stderr);
@@ -129,7 +145,6 @@ fn a_nested_file_is_stored_as_one_value_by_its_advice() {
         succeeds(as_printed(put, dir.path()).env("METCD_ENDPOINTS", &server.url));
         assert_eq!(server.ok(&["get", "KEY"]), content);
     }
-    assert!(import(&server, "plain", "a.b = 1\n", &[]).stderr.contains("--format properties"));
     let forced = import(&server, "settings", yaml, &["--format=properties"]);
     assert!(forced.code == 0 && forced.stderr.contains("looks like YAML"), "{}", forced.stderr);
     let flat = import(&server, "settings", "a.b=1\nempty:\nc: 2\n", &["--format=properties"]);

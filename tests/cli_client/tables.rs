@@ -18,10 +18,6 @@ fn spreadsheet_dialects_yield_the_same_keys() {
         ("Value|Key\n1,5|a\nä €|b\n".as_bytes(), ""),
         (&utf16, ""),
         (
-            b"a;1,5\r\nb;\xe4 \x80\r\n",
-            "line 2 is not UTF-8, so the file is read as Windows-1252",
-        ),
-        (
             "a;1,5;\nb;ä €;note\n".as_bytes(),
             "other cells are ignored (affected rows: 1, first in line 2)",
         ),
@@ -67,7 +63,7 @@ fn invalid_table_reports_its_line_and_writes_nothing() {
         (b"a,1\nb\n", "line 2: expected a key and a value"),
         (b"a,1\n,2\n", "line 2: the key is empty"),
         (b"a,1\nkey,value\nb,2\n", "--header-line 2"),
-        (b"a,\xc3\xa4\nb,\xe4\n", "line 2: neither UTF-8"),
+        (b"a,\xc3\xa4\nb,\xe4\n", "line 2: not UTF-8"),
         (b"key,value,ttl\na,1,soon\n", "line 2: `ttl`"),
         (b"", "the input is empty"),
     ] {

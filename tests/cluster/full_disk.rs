@@ -647,30 +647,3 @@ async fn small_disk_accepts_writes_unless_min_free_disk_is_too_high() {
     cluster.node(1).kill();
     drop(disk);
 }
-
-/// A member can use the same disk.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn import_of_a_pipe_leaves_most_of_the_temporary_directory_free() {
-    let cluster = Cluster::start(Setup::of(1)).await;
-    let Some(_disk) = SmallDisk::mount_at(cluster.dir().join("tmp"), 20) else {
-        return;
-    };
-    let lines = (0..100).map(|n| format!("K{n}={}\n", "v".repeat(100_000)));
-    std::fs::write(cluster.dir().join("settings"), String::from_iter(lines)).unwrap();
-    let output = crate::program::program("/bin/sh")
-        .args([
-            "-c",
-            r#"cat settings | TMPDIR=tmp "$0" import - --format env --timeout 60s --endpoints "$1""#,
-        ])
-        .arg(crate::harness::binary())
-        .arg(cluster.url(1))
-        .current_dir(cluster.dir())
-        .output()
-        .unwrap();
-    let warning = String::from_utf8_lossy(&output.stderr);
-    assert!(
-        output.status.success() && warning.contains("a quarter of the free space"),
-        "{warning}"
-    );
-    assert_eq!(cluster.all(1, "K").await.len(), 100);
-}

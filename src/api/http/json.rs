@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer};
 
 use super::error::{ApiError, Problem};
 use crate::api::KeyValue;
-use crate::text::to_utf8;
+use crate::text::decode;
 
 /// The most values in a body whose lists are parsed before they are checked. A value takes up to a hundred times its size in the body.
 const MAX_VALUES: usize = 50_000;
@@ -85,21 +85,21 @@ pub(super) fn write_kvs(out: &mut Vec<u8>, before: &str, kvs: &[KeyValue], with_
     write_list(out, before, kvs, |out, kv| write_kv(out, kv, with_values));
 }
 
-/// Parses a body. Rejects unknown and repeated fields, trailing data and wrong types, and reports the path of the field. Accepts a
-/// byte-order mark and UTF-16.
+/// Parses a body. Rejects unknown and repeated fields, trailing data and wrong types, and reports the path of the field. A byte-order
+/// mark selects the encoding.
 pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
     let body = utf8(body)?;
-    if body.len() > MAX_VALUES && count_values(&body) > MAX_VALUES {
+    if body.len() > MAX_VALUES && count_values(body.as_bytes()) > MAX_VALUES {
         return Err(invalid(format!(
             "the body has more than {MAX_VALUES} elements and fields: shorten its lists"
         )));
     }
-    parse_utf8(&body, PhantomData).map(|Object(parsed)| parsed)
+    parse_utf8(body.as_bytes(), PhantomData).map(|Object(parsed)| parsed)
 }
 
 /// Like [`parse`], for a body with long lists. `seed` must check each element when it is parsed, as [`Each`] does.
 pub(super) fn parse_with<T>(body: &[u8], seed: impl for<'de> DeserializeSeed<'de, Value = T>) -> Result<T, ApiError> {
-    parse_utf8(&utf8(body)?, seed)
+    parse_utf8(utf8(body)?.as_bytes(), seed)
 }
 
 fn parse_utf8<T>(body: &[u8], seed: impl for<'de> DeserializeSeed<'de, Value = T>) -> Result<T, ApiError> {
@@ -121,8 +121,8 @@ fn parse_utf8<T>(body: &[u8], seed: impl for<'de> DeserializeSeed<'de, Value = T
     Ok(parsed)
 }
 
-fn utf8(body: &[u8]) -> Result<Cow<'_, [u8]>, Problem> {
-    to_utf8(body).map_err(|error| Problem::InvalidJson(format!("invalid JSON body: {error}")))
+fn utf8(body: &[u8]) -> Result<Cow<'_, str>, Problem> {
+    decode(body).map_err(|error| Problem::InvalidJson(format!("invalid JSON body: {error}")))
 }
 
 /// Counts the elements of all arrays and the fields of all objects. An empty array or object counts as one.

@@ -11,10 +11,12 @@ use crate::cli::CliError;
 use crate::cli::client::Session;
 use crate::cli::io::output::visible;
 use crate::client::{ClientError, User};
-use crate::text::{BOM, Utf8Reader};
+use crate::text::{BOM, TextReader};
 
-/// Shared between reads, because the encoding is detected once and a password change reads two lines.
-static INPUT: LazyLock<Mutex<BufReader<Utf8Reader<Stdin>>>> = LazyLock::new(|| Mutex::new(BufReader::new(Utf8Reader::new(io::stdin()))));
+type Lines = BufReader<TextReader<BufReader<Stdin>>>;
+
+/// Shared between reads, because only the first line has a byte-order mark, and a password change reads two lines.
+static INPUT: LazyLock<Mutex<Lines>> = LazyLock::new(|| Mutex::new(BufReader::new(TextReader::new(BufReader::new(io::stdin())))));
 
 pub(crate) async fn login(session: &Session, user: &str) -> Result<(), CliError> {
     let password = read(&format!("Password of {user}: "))?;

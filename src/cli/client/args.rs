@@ -471,7 +471,7 @@ fn token_file() -> Option<PathBuf> {
 }
 
 fn read_token(file: &Path) -> Result<String, String> {
-    match std::fs::read_to_string(file) {
+    match crate::text::read_file(file) {
         Ok(token) => Ok(crate::text::trim(&token).to_owned()),
         Err(error) => Err(format!("cannot read {} ({TOKEN_FILE_VARIABLE}): {error}", file.display())),
     }

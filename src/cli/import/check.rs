@@ -1,4 +1,4 @@
-//! The first pass over a regular file, which finds errors before the first write.
+//! The first pass over settings or a regular file, which finds errors before the first write.
 //!
 //! *Invariants*
 //! - It needs no permission that the import lacks. A limit or a permission that cannot be read is left to the server.
@@ -6,17 +6,43 @@
 //! - Its memory is bounded, and its requests grow with the permissions of the user, not with the file. Only if the file cannot fit beside all
 //!   existing keys, a further pass reads the values that it overwrites.
 
+use std::collections::HashSet;
+
+use bytes::Bytes;
 use futures_util::future::try_join_all;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::batch::{Batch, Change, KeyResult, Write};
 use super::permissions::Permissions;
 use super::preview::CONCURRENT_READS;
-use super::repeats::SeenKeys;
 use super::space::{Shortfall, Space};
 use crate::cli::CliError;
 use crate::cli::client::Session;
 use crate::cli::io::output::argument;
 use crate::client::{ClientError, Op, OpResponse, Txn};
+
+/// Needs 9 MiB.
+const MAX_SEEN_KEYS: usize = 900_000;
+
+/// The keys of the input so far.
+#[derive(Default)]
+struct SeenKeys {
+    hashes: HashSet<u64>,
+    /// An export is sorted, so each of its keys is known to be new, also beyond [`MAX_SEEN_KEYS`].
+    greatest: Bytes,
+}
+
+impl SeenKeys {
+    /// Adds a key. Returns true only if it is certainly new.
+    fn insert(&mut self, key: &Bytes) -> bool {
+        let is_recorded = self.hashes.len() < MAX_SEEN_KEYS && self.hashes.insert(xxh3_64(key));
+        let is_greatest = *key > self.greatest;
+        if is_greatest {
+            self.greatest = key.clone();
+        }
+        is_recorded || is_greatest
+    }
+}
 
 /// Takes the place of the writer.
 pub(super) struct Check {
@@ -38,12 +64,12 @@ enum Stage {
 }
 
 impl Check {
-    pub(super) fn new(session: &Session, input_bytes: u64) -> Check {
+    pub(super) fn new(session: &Session) -> Check {
         Check {
             session: session.clone(),
             space: None,
             permissions: Permissions::default(),
-            seen: SeenKeys::for_input(input_bytes),
+            seen: SeenKeys::default(),
             stage: Stage::First,
         }
     }

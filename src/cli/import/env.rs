@@ -5,11 +5,13 @@
 
 use std::io::BufRead;
 
-use super::flat::{Flat, MAX_ENTRY};
+use super::flat::Flat;
 use super::json::InputError;
 use crate::cli::io::output::is_unseen;
 
 const COMMENT: &str = "the text from `#` on is read as a comment: put the value in quotes if it includes that text";
+const REFERENCE: &str =
+    "a reference such as ${NAME} or $NAME is stored as text: replace it with its value, or put the value in single quotes";
 const PATH: &str = "\\n, \\r and \\t in double quotes are read as control characters: put a Windows path in single quotes";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,6 +64,9 @@ impl<R: BufRead> Flat<R> {
         if has_more || value.contains("; export ") {
             return Err(self.wrong("shell code follows the value: write one NAME=VALUE per line, or put the value in quotes"));
         }
+        if has_reference(value.as_bytes()) {
+            self.warn(REFERENCE);
+        }
         Ok(value)
     }
 
@@ -71,10 +76,12 @@ impl<R: BufRead> Flat<R> {
         let (mut line, mut value) = (text.to_owned(), Vec::new());
         let mut rest = line.as_bytes();
         loop {
-            let Some(after) = take_quoted(rest, quote, &mut value) else {
-                if value.len() > MAX_ENTRY {
-                    return Err(self.too_long());
-                }
+            let after = take_quoted(rest, quote, &mut value);
+            let (taken, _) = rest.split_at(rest.len() - after.map_or(0, <[u8]>::len));
+            if quote == Quote::Double && has_reference(taken) {
+                self.warn(REFERENCE);
+            }
+            let Some(after) = after else {
                 let next = self.read_line()?;
                 line = next.ok_or_else(|| InputError::new(began, "the closing quote is missing"))?;
                 rest = line.as_bytes();
@@ -124,6 +131,17 @@ fn without_keyword(line: &str) -> Result<Option<&str>, &'static str> {
     }
     // In `export = 1`, the keyword is the name.
     Ok(Some(rest.trim_start()).filter(|rest| !rest.starts_with('=')))
+}
+
+/// Returns whether a shell would expand a variable or a command in the text.
+fn has_reference(mut text: &[u8]) -> bool {
+    loop {
+        text = match text {
+            [] => return false,
+            [b'$', b'{' | b'(' | b'_' | b'a'..=b'z' | b'A'..=b'Z', ..] => return true,
+            [b'\\', _, rest @ ..] | [_, rest @ ..] => rest,
+        };
+    }
 }
 
 fn is_identifier(word: &str) -> bool {
@@ -211,6 +229,8 @@ mod tests {
             ("C='a # $b \\n'", "C=a # $b \\n"),
             ("D=\"x\\ty \\\"z\\\" \\$1 \\d\" # d", "D=x\ty \"z\" $1 \\d"),
             ("E=", "E="),
+            ("E=\"\\${A} 5$ $1\" # ${B}", "E=${A} 5$ $1"),
+            ("E=^a$ # ${B}", "E=^a$"),
             ("F=\"first\nsecond \\\nthird\"", "F=first\nsecond third"),
             ("G=a=b#c", "G=a=b#c"),
             ("H= # nothing", "H="),
@@ -239,6 +259,10 @@ mod tests {
             ("A=# unset\n", "A=", COMMENT),
             ("A=\"a\"#b\"\n", "A=a", COMMENT),
             ("A=\"C:\\temp\"\n", "A=C:\temp", PATH),
+            ("A=${HOST}:${PORT}\n", "A=${HOST}:${PORT}", REFERENCE),
+            ("A=\"http://$HOST\"\n", "A=http://$HOST", REFERENCE),
+            ("A=\"\\\\${HOST:-a}/\"\n", "A=\\${HOST:-a}/", REFERENCE),
+            ("export A=$(hostname)\n", "A=$(hostname)", REFERENCE),
         ] {
             let warning = format!("{warning} (affected lines: 2, first in line 1)");
             assert_eq!(read(&text.repeat(2)), Ok((vec![wanted.to_owned(); 2], vec![warning])));
@@ -264,7 +288,6 @@ mod tests {
             ("A=secret; export A;", "shell code"),
             ("declare -ax A=([0]=\"secret\")", "array"),
             ("A=$'secret\\377'", "UTF-8"),
-            ("A=1\0B=secret\0", "NUL"),
             ("[secret]", "section"),
             ("{\"a\":\"secret=\"}", "JSON"),
         ] {

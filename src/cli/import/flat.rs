@@ -1,12 +1,9 @@
 //! Reads files with one name and value per line: Java properties, and `.env` files with the syntax in [`super::env`].
 
 use std::collections::{BTreeMap, VecDeque};
-use std::io::{self, BufRead};
+use std::io::BufRead;
 
 use super::json::InputError;
-
-/// Maximum size of an entry. Prevents an unclosed quote from buffering the entire file.
-pub(super) const MAX_ENTRY: usize = 64 << 20;
 
 const YAML: &str = "the input looks like YAML, and properties have no nesting or lists: check the keys with --dry-run";
 
@@ -23,7 +20,7 @@ pub(super) struct Flat<R> {
     /// Lines read so far.
     line: u64,
     /// Buffered lines of a file that uses only CR as its line ending.
-    ahead: VecDeque<Vec<u8>>,
+    ahead: VecDeque<String>,
     /// The first line and the number of lines of each warning.
     warnings: BTreeMap<&'static str, (u64, u64)>,
     /// The indentation of the previous property, if it was only `name:`.
@@ -63,9 +60,6 @@ impl<R: BufRead> Flat<R> {
             if text.starts_with("<?xml") {
                 return Err(self.wrong("XML is not supported: convert the file to NAME=VALUE lines"));
             }
-            if text.contains('\0') {
-                return Err(self.wrong("the line contains a NUL byte: separate the entries with line breaks"));
-            }
             let pair = match self.syntax {
                 Syntax::Env => self.env(text)?,
                 Syntax::Properties => Some(self.properties(text, indent)?),
@@ -95,31 +89,21 @@ impl<R: BufRead> Flat<R> {
     /// Reads a line and strips the line ending.
     pub(super) fn read_line(&mut self) -> Result<Option<String>, InputError> {
         if self.ahead.is_empty() {
-            let mut read = Vec::new();
-            let result = io::Read::take(&mut self.input, MAX_ENTRY as u64).read_until(b'\n', &mut read);
-            result.map_err(|error| self.wrong(format!("cannot be read: {error}")))?;
-            if read.len() >= MAX_ENTRY {
-                return Err(self.too_long());
-            }
-            if read.is_empty() {
+            let mut read = String::new();
+            let result = self.input.read_line(&mut read);
+            if result.map_err(|error| InputError::of_read(self.line + 1, &error))? == 0 {
                 return Ok(None);
             }
-            let line = read.strip_suffix(b"\n").unwrap_or(&read);
-            let line = line.strip_suffix(b"\r").unwrap_or(line);
-            self.ahead.extend(line.split(|byte| *byte == b'\r').map(<[u8]>::to_vec));
+            let line = read.strip_suffix('\n').unwrap_or(&read);
+            let line = line.strip_suffix('\r').unwrap_or(line);
+            self.ahead.extend(line.split('\r').map(str::to_owned));
         }
         self.line += 1;
-        let text = String::from_utf8(self.ahead.pop_front().unwrap_or_default());
-        let text = text.map_err(|_| self.wrong("not UTF-8: save the file as UTF-8, or convert it with iconv -f WINDOWS-1252 -t UTF-8"))?;
-        Ok(Some(text))
+        Ok(self.ahead.pop_front())
     }
 
     pub(super) fn wrong(&self, why: impl Into<String>) -> InputError {
         InputError::new(self.line, why)
-    }
-
-    pub(super) fn too_long(&self) -> InputError {
-        self.wrong(format!("longer than {} MiB: is a quote missing?", MAX_ENTRY >> 20))
     }
 
     /// Parses `name=value`, `name: value` or `name value`, with Java escapes.
@@ -135,9 +119,6 @@ impl<R: BufRead> Flat<R> {
             logical.pop();
             let Some(next) = self.read_line()? else { break };
             logical.push_str(next.trim_start());
-            if logical.len() > MAX_ENTRY {
-                return Err(self.too_long());
-            }
         }
         let mut is_escaped = false;
         let name_end = logical.find(|c: char| {
@@ -237,8 +218,5 @@ mod tests {
             let wrong = read(text, syntax).unwrap_err();
             assert!(wrong.line == line && wrong.why.contains(why), "{text:?}: {wrong:?}");
         }
-        let mut latin = Flat::new(&b"a=1\nb=caf\xe9\n"[..], Syntax::Env);
-        latin.next().unwrap();
-        assert!(latin.next().unwrap_err().why.contains("not UTF-8"));
     }
 }

@@ -2,8 +2,13 @@
 
 use std::io::{self, BufRead};
 
+use crate::text::InvalidText;
+
 /// Maximum size of a JSON value. Exceeds the largest value that a server accepts, even if every byte is escaped.
 const MAX_VALUE_BYTES: usize = 256 << 20;
+
+const OTHER_ENCODING: &str =
+    "save the file as UTF-8, or name its encoding with --encoding LABEL, such as windows-1252, windows-1251, shift_jis or utf-16le";
 
 /// An input error with its line number.
 #[derive(Debug, PartialEq, Eq)]
@@ -15,6 +20,14 @@ pub(super) struct InputError {
 impl InputError {
     pub(super) fn new(line: u64, why: impl Into<String>) -> InputError {
         InputError { line, why: why.into() }
+    }
+
+    /// Describes a read that has failed in `line`.
+    pub(super) fn of_read(line: u64, error: &io::Error) -> InputError {
+        match InvalidText::of(error) {
+            Some(InvalidText { line, fault, .. }) => InputError::new(line, format!("{fault}: {OTHER_ENCODING}")),
+            None => InputError::new(line, format!("cannot be read: {error}")),
+        }
     }
 }
 
@@ -34,10 +47,6 @@ impl<R: BufRead> Json<R> {
     /// The line of the next byte.
     pub(super) fn line(&self) -> u64 {
         self.line
-    }
-
-    fn unreadable(&self, error: &io::Error) -> InputError {
-        InputError::new(self.line, format!("cannot be read: {error}"))
     }
 
     fn not_json(&self, why: &str) -> InputError {
@@ -67,7 +76,7 @@ impl<R: BufRead> Json<R> {
             match self.input.fill_buf() {
                 Ok(buffer) => return Ok(buffer.first().copied()),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(self.unreadable(&error)),
+                Err(error) => return Err(InputError::of_read(self.line, &error)),
             }
         }
     }
@@ -142,9 +151,6 @@ impl<R: BufRead> Json<R> {
         if text.is_empty() {
             return Err(self.not_json("a value is missing"));
         }
-        if std::str::from_utf8(text).is_err() {
-            return Err(self.not_json("the input is not UTF-8: save the file as UTF-8"));
-        }
         serde_json::from_slice(text).map_err(|error| {
             let message = error.to_string();
             // Remove the position, which is relative to this value.
@@ -161,7 +167,7 @@ impl<R: BufRead> Json<R> {
             let buffer = match self.input.fill_buf() {
                 Ok(buffer) => buffer,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(error) => return Err(InputError::new(self.line, format!("cannot be read: {error}"))),
+                Err(error) => return Err(InputError::of_read(self.line, &error)),
             };
             if buffer.is_empty() {
                 // The end of the input terminates a number.

@@ -5,10 +5,8 @@
 //! ```
 //!
 //! *Invariants*
-//! - All formats except CSV are streamed, with one key and one transaction in memory.
-//! - A regular file is checked in a pass that finds its errors, and writes nothing.
-//! - In a file of settings, a further pass finds the repeated keys before that. A pipe with settings is copied for these passes,
-//!   unless it is too slow or too large.
+//! - Settings are read to their end, and a first pass finds their repeated keys. JSON lists are streamed, with one transaction in memory.
+//! - Settings and regular files are checked in a pass that finds their errors, and writes nothing.
 //! - An import that fails after a write prints the command that undoes it.
 //! - No data is dropped silently. Unknown fields and truncated exports are errors, and unsupported attributes cause a warning.
 
@@ -33,18 +31,19 @@ use std::io::{self, BufReader, IsTerminal as _, Read};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
+use encoding_rs::{Encoding, UTF_8};
 use serde_json::{Map, Value, json};
 
 use self::batch::{Batch, BatchError, BatchWriter, Change, KeyResult, Write};
 use self::check::Check;
 use self::entry::{Dialect, Entry};
 use self::flat::{Flat, Syntax};
-use self::input::{Input, unreadable};
+use self::input::Input;
 use self::json::InputError;
 use self::lists::{Item, JsonMap, Lists};
 use self::live::LiveArgs;
 use self::preview::{Counts, Preview};
-use self::repeats::{Overridden, Repeats, StreamedKeys};
+use self::repeats::{Overridden, Repeats};
 use self::space::Shortfall;
 use self::table::TableArgs;
 use self::undo::Undo;
@@ -56,7 +55,7 @@ use super::io::foreign::{self, Foreign};
 use super::io::output::{hint, warn};
 use super::keys::kv::shortened;
 use crate::config::units::format_duration;
-use crate::text::Utf8Reader;
+use crate::text::TextReader;
 
 /// The flag of `consul kv import` adds its prefix.
 const ONLY_SELECTS: &str = "In this format, --prefix selects keys. Only the formats env and properties put it before each name";
@@ -76,6 +75,7 @@ const READ_BYTES: usize = 1 << 20;
   metcd import settings.env --prefix app/ --dry-run
   metcd import app.properties --prefix app/ --skip-unchanged
   metcd import --format json-map settings.json
+  metcd import table.csv --encoding windows-1251
   metcd import --from-etcd http://10.0.0.1:2379
 
 JSON input is the output of metcd export, metcd ls, etcdctl or consul, or a sequence or array of objects like \
@@ -86,16 +86,14 @@ input never expire, so use metcd restore --prefix to undo a mistake. If the outp
 The formats env, properties, json-map and csv hold settings. If they repeat a key, only its last value is written, and a warning names \
 the key. YAML, TOML and other nested files are not converted to keys. Store such a file as one value: metcd put KEY - <FILE
 
-Settings and regular files are checked before the first write. A pipe with more than 4 MiB of settings is copied to $TMPDIR for that, if it fits. \
-Other input from a pipe is written while it is read, and so are settings after pauses of 3 s in total. Watches then receive each value of \
-a repeated key. An import that fails after a write prints the command that undoes it.
+Settings and regular files are read to their end and checked before the first write. Settings are limited to 64 MiB. JSON lists have no \
+limit, and from a pipe, they are written while they are read. An import that fails after a write prints the command that undoes it.
 
 An import is not atomic, and can write a key twice after a lost response. It skips the keys of locks and elections, and values that \
-are too large. A dry run needs read permission, and checks the space. Input can be UTF-8 or UTF-16. CSV can also be Windows-1252, and \
-is limited to 64 MiB.
+are too large. A dry run needs read permission, and checks the space.
 
 In an env file, $ is not expanded, and # starts a comment only after whitespace. Double quotes resolve \\n, \\r and \\t, and single \
-quotes resolve nothing. An ambiguous line causes a warning, and other shell code is an error.")]
+quotes resolve nothing. An ambiguous line, such as one with ${HOST}, causes a warning. Other shell code is an error.")]
 pub struct ImportArgs {
     /// Input file [default: standard input].
     #[arg(default_value = "-", hide_default_value = true)]
@@ -103,6 +101,9 @@ pub struct ImportArgs {
     /// Input format [default: csv for *.csv and *.tsv, env for *.env and .env.*, properties for *.properties, otherwise json].
     #[arg(long, value_enum, value_name = "FORMAT")]
     format: Option<FileFormat>,
+    /// Encoding of input without a byte-order mark, such as windows-1252, shift_jis or utf-16le [default: utf-8].
+    #[arg(long, value_name = "LABEL", value_parser = encoding, conflicts_with = "from_etcd")]
+    encoding: Option<&'static Encoding>,
     /// Print the keys that would be created or overwritten, and write nothing.
     #[arg(long, conflicts_with = "from_etcd")]
     dry_run: bool,
@@ -115,9 +116,15 @@ pub struct ImportArgs {
     live: LiveArgs,
 }
 
+fn encoding(label: &str) -> Result<&'static Encoding, &'static str> {
+    Encoding::for_label_no_replacement(label.as_bytes()).ok_or(
+        "expected a label of the WHATWG Encoding Standard, such as windows-1252, shift_jis or utf-16le. Convert other encodings with iconv",
+    )
+}
+
 impl ImportArgs {
     /// Selects the format of a file that starts with `head`.
-    fn format(&self, head: &[u8]) -> Result<FileFormat, CliError> {
+    fn format(&self, head: &str) -> Result<FileFormat, CliError> {
         let format = self.format.unwrap_or_else(|| detect::format(&self.file, head));
         if self.table.is_set() && format != FileFormat::Csv {
             return Err(CliError::usage("--delimiter and --header-line require --format csv"));
@@ -125,55 +132,50 @@ impl ImportArgs {
         Ok(format)
     }
 
-    /// Starts a pass over the input.
-    fn parse<'a>(
-        &self,
-        name: &str,
-        mut reader: impl Read + 'a,
-        warnings: &mut Vec<String>,
-    ) -> Result<(FileFormat, Source<impl io::BufRead + 'a>), CliError> {
-        let mut head = Vec::new();
-        let begun = (&mut reader).take(foreign::HEAD_BYTES as u64).read_to_end(&mut head);
-        begun.map_err(|error| unreadable(name, &error))?;
-        if let Some(Foreign { what, way }) = foreign::recognise(&head) {
-            return Err(CliError::Failed(format!("{name} is {what}: {way}")));
-        }
-        let format = self.format(&head)?;
-        let is_misread = !format.has_settings() && !detect::can_be_json(&head);
-        let reader = io::Cursor::new(head).chain(reader);
-        let source = match is_misread {
-            true => Err(detect::not_json(&self.file, reader)),
-            false => {
-                let text = BufReader::with_capacity(READ_BYTES, Utf8Reader::new(reader));
-                Source::new(format, &self.table, text, warnings)
-            }
-        };
-        let source = source.map_err(|InputError { line, why }| CliError::Failed(format!("line {line}: {why}; {NOTHING_IMPORTED}")))?;
-        Ok((format, source))
+    fn text<R: io::BufRead>(&self, bytes: R) -> TextReader<R> {
+        TextReader::with_encoding(bytes, self.encoding.unwrap_or(UTF_8))
     }
 
-    /// Finds the repeated keys of a file of settings. Returns `None` for other input.
-    fn find_repeats(&self, input: &mut Input) -> Result<Option<Repeats>, CliError> {
-        // The first bytes of a pipe are unknown yet, so this assumes that its name does not mislead.
-        let expected = self.format.unwrap_or_else(|| detect::format(&self.file, b"A=1"));
-        if expected.has_settings() {
-            input.make_repeatable(expected != FileFormat::Csv)?;
+    /// Selects the format of the input, and rejects input that has none.
+    fn format_of(&self, input: &Input) -> Result<FileFormat, CliError> {
+        if let Some(Foreign { what, way }) = foreign::recognise(input.head()) {
+            return Err(CliError::Failed(format!("{} is {what}: {way}", input.name)));
         }
-        if !input.is_repeatable() {
-            return Ok(None);
-        }
-        let reader = input.reader().map_err(|error| unreadable(&input.name, &error))?;
-        let (format, mut source) = self.parse(&input.name, reader, &mut Vec::new())?;
+        let mut head = Vec::new();
+        // The head can end within a character. The first pass reports invalid bytes.
+        let _ = self.text(input.head()).read_to_end(&mut head);
+        let head = String::from_utf8_lossy(&head);
+        let format = self.format(&head)?;
         if !format.has_settings() {
-            return Ok(None);
+            detect::expect_json(&self.file, &head).map_err(before_any_write)?;
         }
+        Ok(format)
+    }
+
+    /// Starts a pass over the input.
+    fn parse<R: Read>(
+        &self,
+        format: FileFormat,
+        bytes: R,
+        warnings: &mut Vec<String>,
+    ) -> Result<Source<impl io::BufRead + use<R>>, CliError> {
+        let text = BufReader::new(self.text(BufReader::with_capacity(READ_BYTES, bytes)));
+        Source::new(format, &self.table, text, warnings).map_err(before_any_write)
+    }
+
+    /// Finds the repeated keys of settings.
+    fn find_repeats(&self, format: FileFormat, input: &Input) -> Result<Repeats, CliError> {
+        let mut source = self.parse(format, input.reader()?, &mut Vec::new())?;
         // The next pass reports an error.
-        let entries = std::iter::from_fn(|| match source.next() {
+        Ok(Repeats::find(std::iter::from_fn(|| match source.next() {
             Ok(Some((line, Item::Entry(entry)))) => Some((line, entry.key)),
             Ok(_) | Err(_) => None,
-        });
-        Ok(Some(Repeats::find(entries, input.size)))
+        })))
     }
+}
+
+fn before_any_write(InputError { line, why }: InputError) -> CliError {
+    CliError::Failed(format!("line {line}: {why}; {NOTHING_IMPORTED}"))
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -242,29 +244,34 @@ pub(crate) async fn run(session: &Session, args: &ImportArgs) -> Result<(), CliE
         return live::run(session, &args.live, urls).await;
     }
     // Report a usage error before the input is read.
-    args.format(b"")?;
+    args.format("")?;
     if args.file == Path::new("-") && io::stdin().is_terminal() {
         hint("reading keys from the terminal: finish with Ctrl-D");
     }
     let mut input = Input::open(&args.file)?;
-    let repeats = args.find_repeats(&mut input)?;
+    let format = args.format_of(&input)?;
+    let mut repeats = None;
+    if format.has_settings() {
+        input.read_settings()?;
+        repeats = Some(args.find_repeats(format, &input)?);
+    }
     let repeats = repeats.as_ref();
     if args.dry_run {
-        let preview = Preview::new(session, args.skip_unchanged, repeats.is_some_and(Repeats::is_complete)).await;
-        let mut import = Import::new(session, args, repeats, Sink::Preview(preview));
+        let preview = Preview::new(session, args.skip_unchanged, format.has_settings()).await;
+        let mut import = Import::new(session, args, format, repeats, Sink::Preview(preview));
         import.pass(&input, true).await?;
         return import.show();
     }
     if input.is_repeatable() {
-        let mut first = Import::new(session, args, repeats, Sink::Check(Check::new(session, input.size)));
+        let mut first = Import::new(session, args, format, repeats, Sink::Check(Check::new(session)));
         first.pass(&input, true).await?;
         if matches!(&first.sink, Sink::Check(check) if check.needs_another_pass()) {
-            Import::new(session, args, repeats, first.sink).pass(&input, false).await?;
+            Import::new(session, args, format, repeats, first.sink).pass(&input, false).await?;
         }
     }
     // A repeated put has the same effect, and a full idempotency table would stop the writes of other clients.
     let writer = BatchWriter::new(session.client.clone().without_idempotency_keys());
-    let mut import = Import::new(session, args, repeats, Sink::Cluster { writer, undo: None });
+    let mut import = Import::new(session, args, format, repeats, Sink::Cluster { writer, undo: None });
     let result = import.pass(&input, !input.is_repeatable()).await;
     if result.is_err()
         && let Sink::Cluster { undo: Some(undo), .. } = &import.sink
@@ -384,10 +391,9 @@ enum Sink {
 struct Import<'a> {
     session: &'a Session,
     args: &'a ImportArgs,
+    format: FileFormat,
     repeats: Option<&'a Repeats>,
     overridden: Overridden,
-    /// Set for settings whose repeated keys are not known in advance.
-    streamed: Option<StreamedKeys>,
     sink: Sink,
     prefix: Vec<u8>,
     /// The input has names instead of keys, so `prefix` precedes each of them.
@@ -411,16 +417,16 @@ struct Import<'a> {
 }
 
 impl<'a> Import<'a> {
-    fn new(session: &'a Session, args: &'a ImportArgs, repeats: Option<&'a Repeats>, sink: Sink) -> Import<'a> {
+    fn new(session: &'a Session, args: &'a ImportArgs, format: FileFormat, repeats: Option<&'a Repeats>, sink: Sink) -> Import<'a> {
         Import {
             session,
             args,
+            format,
             repeats,
             overridden: Overridden::default(),
-            streamed: None,
             sink,
             prefix: args.live.prefix.as_ref().map(bytes).unwrap_or_default().to_vec(),
-            adds_prefix: false,
+            adds_prefix: matches!(format, FileFormat::Env | FileFormat::Properties),
             outside: 0,
             batch: Batch::default(),
             oversized: 0,
@@ -443,13 +449,8 @@ impl<'a> Import<'a> {
             // The bar would overwrite the lines.
             bar.set_draw_target(indicatif::ProgressDrawTarget::hidden());
         }
-        let reader = bar.wrap_read(input.reader().map_err(|error| unreadable(name, &error))?);
         let mut warnings = Vec::new();
-        let (format, mut source) = self.args.parse(name, reader, &mut warnings)?;
-        self.adds_prefix = matches!(format, FileFormat::Env | FileFormat::Properties);
-        if format.has_settings() && self.repeats.is_none() {
-            self.streamed = Some(StreamedKeys::default());
-        }
+        let mut source = self.args.parse(self.format, bar.wrap_read(input.reader()?), &mut warnings)?;
         let result = self.read(&mut source).await;
         bar.finish_and_clear();
         if let Source::Flat(flat) = &source {
@@ -463,7 +464,7 @@ impl<'a> Import<'a> {
             warnings.iter().for_each(|warning| warn(&format!("warning: {warning}")));
         }
         match (result, &self.sink) {
-            (Ok(()), _) => self.conclude(name, format, source.needs_an_end(self.read)).await,
+            (Ok(()), _) => self.conclude(name, source.needs_an_end(self.read)).await,
             (Err(CliError::ReaderGone), _) => Err(CliError::ReaderGone),
             (Err(error), Sink::Check(_)) => Err(error.reworded(format!("{error}; {NOTHING_IMPORTED}"))),
             (Err(error), _) => Err(error.reworded(format!("{error}; {} before", self.so_far()))),
@@ -471,7 +472,7 @@ impl<'a> Import<'a> {
     }
 
     /// Reports the warnings and the errors that depend on the whole input.
-    async fn conclude(&mut self, name: &str, format: FileFormat, needs_an_end: bool) -> Result<(), CliError> {
+    async fn conclude(&mut self, name: &str, needs_an_end: bool) -> Result<(), CliError> {
         if self.outside > 0 && self.outside == self.read {
             return Err(CliError::Failed(format!(
                 "no key of {name} starts with the prefix: check --prefix. {ONLY_SELECTS}"
@@ -479,7 +480,7 @@ impl<'a> Import<'a> {
         }
         let is_check = matches!(self.sink, Sink::Check(_));
         if !is_check {
-            self.warn_of_omissions(format == FileFormat::Json && !needs_an_end);
+            self.warn_of_omissions(self.format == FileFormat::Json && !needs_an_end);
         }
         // Fail, so that a script does not mistake a partial restore for a complete one.
         let truncated = self.end.missing(needs_an_end, self).map(|why| format!("{name} {why}"));
@@ -604,9 +605,6 @@ impl<'a> Import<'a> {
         if let Some(overriding_line) = overriding_line {
             self.overridden.add(&entry.key, number, overriding_line);
             return Ok(());
-        }
-        if let Some(streamed) = &mut self.streamed {
-            streamed.add(&entry.key, number);
         }
         // Without its lease, an entry would block the clients of etcd permanently.
         if entry.had_lease && crate::v1::lock_of_entry(&entry.key, entry.lease, 1).is_some() {

@@ -1,18 +1,17 @@
 //! Reads keys and values from CSV as spreadsheet programs save it.
 //!
-//! Encoding, delimiter and columns depend on all rows, so the file is read and validated before the first key is written. Cells are imported
+//! Delimiter and columns depend on all rows, so the file is read and validated before the first key is written. Cells are imported
 //! verbatim. Every skipped non-empty cell, except in the header, causes a warning.
 
-use std::io::Read;
+use std::io::{self, Read};
 
 use clap::Args;
 use serde_json::Value;
 
 use super::entry::{self, Entry};
 use super::json::InputError;
-use crate::text::{BOM, from_windows_1252};
+use crate::text::BOM;
 
-const MAX_BYTES: u64 = 64 << 20;
 const DELIMITERS: [u8; 4] = *b",;\t|";
 /// Headings of the key column, in order of preference.
 const KEY_HEADINGS: [&str; 6] = ["key", "name", "setting", "parameter", "property", "variable"];
@@ -74,7 +73,7 @@ impl Row {
 
 /// Returns the entries with their line numbers, and appends to `warnings`.
 pub(super) fn read(input: impl Read, args: &TableArgs, warnings: &mut Vec<String>) -> Result<Vec<(u64, Entry)>, InputError> {
-    let text = decode(input, warnings)?;
+    let text = io::read_to_string(input).map_err(|error| InputError::of_read(1, &error))?;
     // Excel accepts a first line such as `sep=;`. Its line ending is kept for the line numbers.
     let (declared, text) = match text.as_bytes() {
         [b's', b'e', b'p', b'=', delimiter, b'\r' | b'\n', ..] => (Some(*delimiter), text.get(5..).unwrap_or_default()),
@@ -99,35 +98,6 @@ pub(super) fn read(input: impl Read, args: &TableArgs, warnings: &mut Vec<String
         ));
     }
     entries(above.last(), data, warnings)
-}
-
-fn decode(input: impl Read, warnings: &mut Vec<String>) -> Result<String, InputError> {
-    let mut bytes = Vec::new();
-    let read = input.take(MAX_BYTES + 1).read_to_end(&mut bytes);
-    if read.map_err(|error| InputError::new(1, format!("cannot be read: {error}")))? as u64 > MAX_BYTES {
-        return Err(InputError::new(
-            1,
-            format!("the CSV input exceeds {} MiB: split it, or use JSON lines", MAX_BYTES >> 20),
-        ));
-    }
-    let bytes = match String::from_utf8(bytes) {
-        Ok(text) => return Ok(text),
-        Err(error) => error.into_bytes(),
-    };
-    let line = 1 + bytes.utf8_chunks().next().map_or(0, |chunk| line_breaks(chunk.valid()));
-    // Windows-1252 rarely forms a valid multi-byte sequence by chance. Decoding a mostly valid UTF-8 file with it would garble the text.
-    let valid = bytes
-        .utf8_chunks()
-        .flat_map(|chunk| chunk.valid().chars())
-        .filter(|c| !c.is_ascii())
-        .count();
-    let invalid = bytes.utf8_chunks().filter(|chunk| !chunk.invalid().is_empty()).count();
-    let text = from_windows_1252(&bytes).filter(|_| valid < invalid);
-    let text = text.ok_or_else(|| InputError::new(line, "neither UTF-8 nor Windows-1252: save the file as \"CSV UTF-8\""))?;
-    warnings.push(format!(
-        "line {line} is not UTF-8, so the file is read as Windows-1252. If it has another encoding, save it as \"CSV UTF-8\""
-    ));
-    Ok(text)
 }
 
 fn line_breaks(text: &str) -> u64 {

@@ -13,7 +13,7 @@ use crate::cli::io::output::{self, Format, Table};
 use crate::cli::{CliError, print};
 use crate::client::Range;
 use crate::config::MAX_REQUEST_BYTES;
-use crate::text::to_utf8;
+use crate::text::decode;
 
 /// `metcd txn`
 #[derive(Debug, Args)]
@@ -46,10 +46,10 @@ pub(crate) async fn run(session: &Session, args: &TxnArgs) -> Result<(), CliErro
 /// Returns the text as UTF-8, and its value.
 fn parse(text: &[u8]) -> Result<(Vec<u8>, Value), CliError> {
     let wrong = |error: &dyn std::fmt::Display| CliError::Usage(format!("the transaction is not JSON: {error}"));
-    let text = to_utf8(text).map_err(|error| wrong(&error))?;
-    let txn: Value = serde_json::from_slice(&text).map_err(|error| wrong(&error))?;
+    let text = decode(text).map_err(|error| wrong(&error))?;
+    let txn: Value = serde_json::from_str(&text).map_err(|error| wrong(&error))?;
     match txn.is_object() {
-        true => Ok((text.into_owned(), txn)),
+        true => Ok((text.into_owned().into_bytes(), txn)),
         false => Err(CliError::usage(
             "a transaction must be an object: {\"compare\": […], \"then\": […], \"else\": […]}",
         )),

@@ -28,7 +28,7 @@ use super::io::output::Format;
 use super::io::process::{ctrl_c, interrupted};
 use super::keys::{kv, lease, list, txn, watch};
 use super::{CliError, print, usage};
-use crate::text::Utf8Reader;
+use crate::text::{InvalidText, TextReader};
 
 const PROMPT: &str = "metcd> ";
 const HISTORY_LINES: usize = 1000;
@@ -225,7 +225,7 @@ fn run_script(session: &Session, runtime: &Runtime) -> Result<(), CliError> {
     let mut first = None;
     let mut lines = read_ahead();
     let mut stop = pin!(interrupted());
-    for number in 1u64.. {
+    loop {
         let next = runtime.block_on(async {
             tokio::select! {
                 line = lines.recv() => Ok(line),
@@ -233,13 +233,14 @@ fn run_script(session: &Session, runtime: &Runtime) -> Result<(), CliError> {
             }
         });
         let Some(line) = next? else { break };
-        let line = line.map_err(|error| CliError::Failed(format!("cannot read standard input: {error}")))?;
-        let done = match String::from_utf8(line) {
-            Ok(line) => execute(session, runtime, &line, stop.as_mut()),
-            // The line is not shown, because it may contain a secret.
-            Err(_) => Err(CliError::Usage(format!(
-                "line {number} is not UTF-8 and was skipped: write raw bytes like \\xff in double quotes"
-            ))),
+        let done = match line {
+            Ok(line) => execute(session, runtime, line.strip_suffix('\n').unwrap_or(&line), stop.as_mut()),
+            Err(error) => match InvalidText::of(&error) {
+                Some(InvalidText { line, fault, .. }) => Err(CliError::Usage(format!(
+                    "line {line} is {fault} and was skipped: save the script as UTF-8, and write raw bytes like \\xff in double quotes"
+                ))),
+                None => return Err(CliError::Failed(format!("cannot read standard input: {error}"))),
+            },
         };
         match done {
             Ok(Next::Line) => {}
@@ -256,10 +257,11 @@ fn run_script(session: &Session, runtime: &Runtime) -> Result<(), CliError> {
 }
 
 /// Reads lines of standard input in a thread, which blocks while one line is queued.
-fn read_ahead() -> mpsc::Receiver<io::Result<Vec<u8>>> {
+fn read_ahead() -> mpsc::Receiver<io::Result<String>> {
     let (line_tx, line_rx) = mpsc::channel(1);
     std::thread::spawn(move || {
-        for line in BufReader::new(Utf8Reader::new(io::stdin().lock())).split(b'\n') {
+        let mut input = BufReader::new(TextReader::new(io::stdin().lock()));
+        while let Some(line) = read_line(&mut input).transpose() {
             // The receiver is dropped after `exit`.
             if line_tx.blocking_send(line).is_err() {
                 break;
@@ -267,6 +269,17 @@ fn read_ahead() -> mpsc::Receiver<io::Result<Vec<u8>>> {
         }
     });
     line_rx
+}
+
+/// Returns `None` at the end of the input.
+fn read_line(input: &mut impl io::BufRead) -> io::Result<Option<String>> {
+    let mut line = String::new();
+    let read = input.read_line(&mut line);
+    // The text after an invalid byte must not run as a command.
+    if read.is_err() {
+        while input.skip_until(b'\n').is_err_and(|error| InvalidText::of(&error).is_some()) {}
+    }
+    Ok((read? > 0).then_some(line))
 }
 
 /// Executes a line. `stop` interrupts the command.

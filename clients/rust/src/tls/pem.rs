@@ -3,7 +3,7 @@
 use tokio_rustls::rustls::pki_types::pem::{Error, PemObject as _};
 use tokio_rustls::rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 
-use crate::text::{BOM, to_utf8};
+use crate::text::BOM;
 
 /// Markers of an encrypted key in the PKCS #8 format and in the traditional OpenSSL format.
 const ENCRYPTED: [&str; 2] = ["-----BEGIN ENCRYPTED PRIVATE KEY-----", "Proc-Type: 4,ENCRYPTED"];
@@ -36,6 +36,8 @@ pub fn other_encoding(file: &[u8]) -> Option<&'static str> {
         Some("is a certificate in the format DER: convert it to PEM with `openssl x509 -inform der -in FILE -out NEW_FILE`")
     } else if is_der {
         Some("is in the format DER: convert a key to PEM with `openssl pkey -inform der -in FILE -out NEW_FILE`")
+    } else if file.windows(4).any(|window| window == b"-\0B\0") {
+        Some("is UTF-16 without a byte-order mark: save it as UTF-8")
     } else {
         None
     }
@@ -43,7 +45,8 @@ pub fn other_encoding(file: &[u8]) -> Option<&'static str> {
 
 /// Removes every byte-order mark, because a chain is often concatenated from several files. Also removes the indentation of pasted text.
 fn normalize(pem: &[u8]) -> String {
-    let text = String::from_utf8_lossy(&to_utf8(pem).unwrap_or_default()).replace(BOM, "");
+    // The sections are ASCII, and the comments between them can have any encoding.
+    let text = encoding_rs::UTF_8.decode(pem).0.replace(BOM, "");
     text.lines().flat_map(|line| [line.trim(), "\n"]).collect()
 }
 

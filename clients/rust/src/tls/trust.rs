@@ -173,10 +173,11 @@ impl Trust {
 }
 
 fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TrustError> {
-    pem::certificates(pem)
-        .ok()
-        .filter(|found| !found.is_empty())
-        .ok_or(TrustError::NoCertificate)
+    let found = pem::certificates(pem).ok().filter(|found| !found.is_empty());
+    found.ok_or_else(|| match pem::other_encoding(pem) {
+        Some(problem) => TrustError::Unusable(format!("its file {problem}")),
+        None => TrustError::NoCertificate,
+    })
 }
 
 fn client_config(anchors: &Anchors, identity: Option<Arc<CertifiedKey>>) -> Result<Arc<ClientConfig>, TrustError> {

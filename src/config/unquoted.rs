@@ -1,0 +1,30 @@
+//! The error message for a TOML string without quotes, such as `tick = 100ms`.
+
+use toml::Value;
+use toml::de::DeTable;
+
+use super::names::{paths, split};
+use crate::member_url::without_password;
+
+/// Returns the line with quotes around its value, if they are missing.
+pub(super) fn with_quotes(line: &str) -> Option<String> {
+    let (key, rest) = line.split_once('=')?;
+    // The value of another key can be a secret.
+    if !paths().any(|path| split(path).1 == split(key.trim()).1) {
+        return None;
+    }
+    // A `#` without whitespace before it is more probably a part of the value, as in `/srv/disk#2`.
+    let comment_start = rest.find(" #").into_iter().chain(rest.find("\t#")).min();
+    let (value, comment) = rest.split_at(comment_start.unwrap_or(rest.len()));
+    let value = value.trim();
+    if value.is_empty() || value.starts_with(['"', '\'', '“', '„', '‘', '{']) || value.ends_with(['"', '\'']) {
+        return None;
+    }
+    // An IPv6 address also starts with a bracket.
+    let is_list = value.starts_with('[') && !value.contains("]:");
+    if is_list || DeTable::parse(line).is_ok() {
+        return None;
+    }
+    let quoted = Value::from(without_password(value));
+    Some(format!("{} = {quoted} {}", key.trim(), comment.trim()).trim_end().to_owned())
+}

@@ -29,5 +29,6 @@ pub(crate) fn is_unseen(c: char) -> bool {
 pub(crate) fn quota_arguments(prefix: &[u8], is_per_child: bool, max_bytes: u64) -> String {
     let scope = if is_per_child { "--per-child " } else { "" };
     let separator = if prefix.starts_with(b"-") { "-- " } else { "" };
-    format!("{scope}{separator}{} {}", argument(prefix), format_size(max_bytes))
+    let consent = if prefix.is_empty() { " --yes" } else { "" };
+    format!("{scope}{separator}{} {}{consent}", argument(prefix), format_size(max_bytes))
 }

@@ -50,7 +50,7 @@ fn content(server: &Server) -> Vec<(String, String)> {
 
 pub fn clear(server: &Server) {
     // `ok` would fail on the undo hint.
-    assert_eq!(server.metcd(&["del", "--prefix", ""]).code, 0);
+    assert_eq!(server.metcd(&["del", "--prefix", "", "--yes"]).code, 0);
 }
 
 #[test]

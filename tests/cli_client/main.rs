@@ -4,6 +4,7 @@ mod backup;
 mod certificates;
 mod client_certificates;
 mod cluster;
+mod consent;
 mod conventions;
 mod coordination;
 mod drop_in;

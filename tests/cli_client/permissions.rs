@@ -67,7 +67,7 @@ fn grant_and_revocation_replace_all_permissions_on_the_same_keys() {
         };
         let by_metcd = |is_grant: bool| {
             let command: &[&str] = if is_grant {
-                &["role", "grant", "app", "read"]
+                &["role", "grant", "app", "read", "--yes"]
             } else {
                 &["role", "revoke", "app"]
             };

@@ -273,9 +273,9 @@ fn deleting_all_keys_prints_an_undo_command() {
     for key in ["a", "b/1", "b/2"] {
         server.ok(&["put", key, "1"]);
     }
-    let done = server.metcd(&["del", "--prefix", ""]);
+    let done = server.metcd(&["del", "--prefix", "", "--yes"]);
     assert_eq!((done.code, done.text().as_str()), (0, "deleted 3, revision 5\n"));
-    let undo = "metcd restore --revision 4 --prefix ''";
+    let undo = "metcd restore --revision 4 --prefix '' --yes";
     assert!(done.stderr.lines().count() == 1 && done.stderr.contains(undo), "{}", done.stderr);
     // The suggested command works.
     let path = std::path::Path::new(env!("CARGO_BIN_EXE_metcd")).parent().unwrap();
@@ -286,11 +286,16 @@ fn deleting_all_keys_prints_an_undo_command() {
     assert_eq!((undone.code, undone.text().as_str()), (0, summary), "{}", undone.stderr);
     assert_eq!(server.ok(&["ls"]), "a\nb/1\nb/2\n");
     // The hint repeats `--endpoints`.
-    let done = run(metcd().args(TIMEOUT).args(["--endpoints", &server.url, "del", "", "--prefix"]), b"");
-    let flag = format!("metcd restore --revision 6 --prefix '' --endpoints {}", server.url);
+    let done = run(
+        metcd()
+            .args(TIMEOUT)
+            .args(["--endpoints", &server.url, "del", "", "--prefix", "-y"]),
+        b"",
+    );
+    let flag = format!("metcd restore --revision 6 --prefix '' --yes --endpoints {}", server.url);
     assert!(done.stderr.contains(&flag), "{}", done.stderr);
     // No hint if nothing was deleted.
-    assert_eq!(server.ok(&["del", "--prefix", ""]), "deleted 0, revision 7\n");
+    assert_eq!(server.ok(&["del", "--prefix", "", "--yes"]), "deleted 0, revision 7\n");
 }
 
 #[test]

@@ -179,5 +179,8 @@ async fn a_filling_store_is_reported_with_its_largest_prefix_and_the_remedy_free
     assert_eq!(cluster.put(1, "k", "").await.unwrap(), 201);
     assert_eq!(command(&cluster, 1, &["health"]).await.1, "");
     logs(&mut cluster, 1, "writes resume").await;
-    assert_eq!(json_of(&cluster, 1, &["del", "--prefix", "", "--batches"]).await["deleted"], 4);
+    assert_eq!(
+        json_of(&cluster, 1, &["del", "--prefix", "", "--yes", "--batches"]).await["deleted"],
+        4
+    );
 }

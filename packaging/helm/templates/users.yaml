@@ -9,7 +9,7 @@ password() { METCD_TOKEN= metcd --timeout 30s login "$1" <<<"$2" >/dev/null 2>&1
 {{- range $role := $auth.roles }}
 add role {{ include "metcd.word" $role.name }}
 {{- range $role.permissions }}
-metcd role grant {{ include "metcd.word" $role.name }} {{ .access }} --prefix={{ include "metcd.word" .prefix }}
+metcd role grant {{ include "metcd.word" $role.name }} {{ .access }} --prefix={{ include "metcd.word" .prefix }}{{ if not .prefix }} --yes{{ end }}
 {{- end }}
 {{- end }}
 {{- range $index, $user := $auth.users }}

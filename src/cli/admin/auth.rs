@@ -13,6 +13,7 @@ use super::password;
 use crate::cli::client::Session;
 use crate::cli::client::args::{Keys, PrefixFlag, bytes, duration, prefix_flag, warn_of_wildcard};
 use crate::cli::io::output::{self, Format, argument, hint, warn};
+use crate::cli::keys::consent;
 use crate::cli::{CliError, print};
 use crate::client::{Client, ClientError, NewToken, Role, Token, User};
 use crate::state::command::KeySpan;
@@ -133,6 +134,9 @@ pub enum RoleCommand {
         access: Access,
         #[command(flatten)]
         keys: KeysArgs,
+        /// Confirm a grant for all keys. Without a terminal, --prefix '' needs this flag.
+        #[arg(long, short)]
+        yes: bool,
     },
     /// Revoke a permission. Specify the same key or prefix as in the grant.
     #[command(after_help = "Example:\n  metcd role revoke app --prefix app/")]
@@ -355,7 +359,9 @@ pub(crate) async fn role(session: &Session, command: &RoleCommand) -> Result<(),
             let added = client.add_role(name, &[]).await?;
             added.ok_or_else(|| CliError::NotMet(format!("role {name} already exists")))?
         }
-        RoleCommand::Grant { name, access, keys } => {
+        RoleCommand::Grant { name, access, keys, yes } => {
+            let (_, typed) = keys.selection()?;
+            consent::confirm_prefix(typed, *yes, "grants access to all keys")?;
             keys.warn_of_intended_prefix();
             let keys = keys.describe()?;
             let granted = permission(*access, keys.clone());

@@ -9,6 +9,7 @@ use crate::cli::CliError;
 use crate::cli::client::Session;
 use crate::cli::client::args::{bytes, warn_of_wildcard};
 use crate::cli::io::output::{self, Format, Table, size, visible};
+use crate::cli::keys::consent;
 use crate::config::units::parse_size;
 use crate::v1::set_bytes;
 use crate::v1::usage::Name;
@@ -29,6 +30,9 @@ pub enum QuotaCommand {
         /// The limit, such as 500MiB.
         #[arg(value_parser = limit)]
         size: u64,
+        /// Confirm a quota for all keys. Without a terminal, the prefix '' needs this flag.
+        #[arg(long, short)]
+        yes: bool,
     },
     /// List the quotas with their usage.
     #[command(after_help = "Example:\n  metcd quota list")]
@@ -61,7 +65,8 @@ fn scope(per_child: bool) -> &'static str {
 
 pub(crate) async fn run(session: &Session, command: &QuotaCommand) -> Result<(), CliError> {
     match command {
-        QuotaCommand::Set { name, size } => {
+        QuotaCommand::Set { name, size, yes } => {
+            consent::confirm_prefix(bytes(&name.prefix), *yes, "applies the quota to all keys")?;
             session.client.set_quota(bytes(&name.prefix), name.per_child, *size).await?;
             warn_of_wildcard(bytes(&name.prefix));
             show(session, name, Some(*size))

@@ -53,6 +53,7 @@ use super::client::args::bytes;
 use super::export::{Unit, progress};
 use super::io::foreign::{self, Foreign};
 use super::io::output::{hint, warn};
+use super::keys::consent;
 use super::keys::kv::shortened;
 use crate::config::units::format_duration;
 use crate::text::TextReader;
@@ -110,6 +111,9 @@ pub struct ImportArgs {
     /// Write only the keys that differ, so that the others cause no watch event. Needs read permission.
     #[arg(long, conflicts_with = "from_etcd")]
     skip_unchanged: bool,
+    /// Confirm an empty --prefix, which does not restrict the import. Required without a terminal.
+    #[arg(long, short)]
+    yes: bool,
     #[command(flatten)]
     table: TableArgs,
     #[command(flatten)]
@@ -240,6 +244,11 @@ impl<R: io::BufRead> Source<R> {
 }
 
 pub(crate) async fn run(session: &Session, args: &ImportArgs) -> Result<(), CliError> {
+    if let Some(prefix) = &args.live.prefix
+        && !args.dry_run
+    {
+        consent::confirm_prefix(bytes(prefix), args.yes, "lets the import change each key of the cluster")?;
+    }
     if let Some(urls) = &args.live.from_etcd {
         return live::run(session, &args.live, urls).await;
     }

@@ -9,10 +9,10 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::batch::{Batch, BatchError, BatchWriter, Change, KeyResult, Write};
-use crate::cli::client::args::prefix_flag;
 use crate::cli::client::{Session, runtime};
 use crate::cli::io::output::warn;
 use crate::cli::io::signals::is_ignored;
+use crate::cli::keys::consent::confirmed_prefix_flag;
 use crate::client::{ClientError, Outcome};
 use crate::state::usage::child_len;
 
@@ -164,7 +164,7 @@ pub(super) fn print_commands(flags: &str, revision: u64, prefixes: &[&[u8]], has
     for prefix in prefixes {
         warn(&format!(
             "to undo the partial import before the next compaction: metcd restore --revision {revision} --delete-new{leases} {}{flags}",
-            prefix_flag(prefix)
+            confirmed_prefix_flag(prefix)
         ));
     }
 }

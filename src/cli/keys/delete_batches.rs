@@ -1,8 +1,8 @@
 //! `metcd del --prefix --batches`: deletes any number of keys with several requests.
 
+use super::consent::confirmed_prefix_flag;
 use crate::cli::CliError;
 use crate::cli::client::Session;
-use crate::cli::client::args::prefix_flag;
 use crate::client::{ClientError, Deleted, ListOptions, Range};
 use crate::state::command::KeySpan;
 
@@ -32,7 +32,7 @@ pub(crate) fn with_remedy(error: ClientError, prefix: &[u8]) -> CliError {
 
 /// The server does not repeat the prefix in the command that it advises.
 fn with_prefix(error: ClientError, prefix: &[u8]) -> CliError {
-    CliError::from(error).map_message(|message| message.replace("--prefix P ", &format!("{} ", prefix_flag(prefix))))
+    CliError::from(error).map_message(|message| message.replace("--prefix P ", &format!("{} ", confirmed_prefix_flag(prefix))))
 }
 
 /// Deletes the keys of a prefix in key order. Returns their number with the last revision, and the first revision that deleted keys.

@@ -58,7 +58,7 @@ pub struct DiffArgs {
     after_help = "Examples:
   metcd log --prefix app/
   metcd restore --prefix app/ --revision 41 --dry-run
-  metcd restore --prefix '' --at 2027-01-31T14:05:00Z --delete-new
+  metcd restore --prefix '' --yes --at 2027-01-31T14:05:00Z --delete-new
   metcd restore config --revision 41
   metcd restore config --at 10m --dry-run
 

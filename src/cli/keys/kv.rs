@@ -10,7 +10,7 @@ use rustix::fs::FileType;
 
 use super::list::{list, print_all};
 use super::missing::{self, Lookup};
-use super::{delete_batches, undo};
+use super::{consent, delete_batches, undo};
 use crate::cli::client::Session;
 use crate::cli::client::args::{
     Keys, PrefixFlag, bytes, duration, key, lease_id, prefix, read_input, warn_of_unmatched_wildcard, wildcard_hint,
@@ -98,7 +98,7 @@ pub struct DelArgs {
     /// Delete a prefix with several requests, so that the number of keys is unlimited. Not atomic.
     #[arg(long)]
     batches: bool,
-    /// Skip the confirmation that a terminal shows before all keys are deleted.
+    /// Confirm the deletion of all keys. Without a terminal, --prefix '' needs this flag.
     #[arg(long, short)]
     yes: bool,
 }
@@ -319,8 +319,9 @@ pub(crate) async fn del(session: &Session, args: &DelArgs) -> Result<(), CliErro
     let deleted = match keys {
         Keys::Prefix(typed) => {
             let range = prefix(Some(typed));
+            consent::require_yes(bytes(typed), args.yes, "deletes all keys")?;
             if !args.yes {
-                undo::confirm(session, &range).await?;
+                consent::confirm_deletion(session, &range).await?;
             }
             let deleted = if args.batches {
                 let (deleted, first) = delete_batches::delete(session, bytes(typed)).await?;

@@ -1,5 +1,6 @@
 //! The commands of an application: keys, history, transactions, watches, leases and locks.
 
+pub(super) mod consent;
 pub(super) mod delete_batches;
 pub(super) mod history;
 pub(super) mod holder;

@@ -6,7 +6,7 @@ use std::path::Path;
 use clap::Args;
 use serde_json::Value;
 
-use super::undo;
+use super::{consent, undo};
 use crate::cli::client::Session;
 use crate::cli::client::args::{bytes, read_input};
 use crate::cli::io::output::{self, Format, Table};
@@ -61,7 +61,7 @@ pub(crate) async fn commit(session: &Session, text: &[u8]) -> Result<(), CliErro
     let (text, txn) = parse(text)?;
     let everything = Range::Prefix(Vec::new());
     if deletes(&txn, "then") || deletes(&txn, "else") {
-        undo::confirm(session, &everything).await?;
+        consent::confirm_deletion(session, &everything).await?;
     }
     // The parsed value lacks repeated fields and line numbers, so the server gets the text.
     let response = session.client.txn_text(text).await?;

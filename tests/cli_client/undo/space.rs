@@ -71,7 +71,7 @@ fn the_advice_of_a_restore_without_space_returns_all_keys() {
 fn the_advised_quotas_suffice_for_the_restore_and_for_other_writers() {
     let server = Server::start();
     let good = accident(&server, 150);
-    server.ok(&["quota", "set", "", "300KiB"]);
+    server.ok(&["quota", "set", "", "300KiB", "--yes"]);
     prepare(&server, &["quota set app/ 100KiB --per-child", "quota set app/a/0 150KiB"]);
     let error = rejected(&server, &["restore", &good.flag]);
     assert!(!error.contains("Alternatively"), "a compaction would not suffice: {error}");

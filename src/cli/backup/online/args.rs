@@ -32,7 +32,7 @@ pub(in crate::cli) struct OnlineArgs {
     /// Print the keys that would be created, overwritten, deleted or skipped, and write nothing.
     #[arg(long)]
     pub(in crate::cli) dry_run: bool,
-    /// Skip the confirmation that a terminal shows before all keys are replaced, or keys are replaced from another cluster.
+    /// Confirm that all keys are replaced, or keys are replaced from another cluster. Without a terminal, --prefix '' needs this flag.
     #[arg(long, short)]
     pub(super) yes: bool,
 }

@@ -10,6 +10,7 @@ use crate::cli::CliError;
 use crate::cli::backup::interrupt::Interrupt;
 use crate::cli::client::{ClientArgs, Session, runtime};
 use crate::cli::io::output::warn;
+use crate::cli::keys::consent;
 use crate::client::{self, ClientError, ListOptions, Page, Range};
 use crate::state::command::KeySpan;
 use crate::state::outcome::KeyValue;
@@ -40,6 +41,9 @@ impl<'a> Cluster<'a> {
             .as_ref()
             .ok_or_else(|| CliError::usage("specify --prefix"))?
             .as_encoded_bytes();
+        if !args.dry_run {
+            consent::require_yes(prefix, args.yes, "restores all keys")?;
+        }
         let mut session = args.redirected(client).session()?;
         // A stale read would skip a changed key.
         session.client = session.client.with_serializable_reads(false);

@@ -10,6 +10,7 @@ use crate::cli::client::Session;
 use crate::cli::client::args::prefix_flag;
 use crate::cli::import::space::Shortfall;
 use crate::cli::io::output::argument;
+use crate::cli::keys::consent::confirmed_prefix_flag;
 
 pub(super) const NOTHING_WRITTEN: &str = "Nothing was written";
 
@@ -66,7 +67,10 @@ fn through_snapshot(cluster: &Cluster<'_>, revision: u64) -> String {
     let current = cluster.start_revision;
     let file = format!("history-{current}.snap");
     let keys = format!("--revision {revision} {}", prefix_flag(cluster.prefix));
-    let mut restore = format!("snapshot restore {file} {keys}");
+    let mut restore = format!(
+        "snapshot restore {file} --revision {revision} {}",
+        confirmed_prefix_flag(cluster.prefix)
+    );
     if !cluster.is_local {
         let urls = Vec::from_iter(cluster.session.client.endpoints()).join(",");
         restore += &format!(" --into {}", argument(urls.as_bytes()));

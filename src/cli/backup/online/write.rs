@@ -12,7 +12,7 @@ use crate::cli::client::args::{prefix_flag, warn_of_wildcard};
 use crate::cli::import::batch::{BatchWriter, KeyResult};
 use crate::cli::import::space::{Shortfall, Space};
 use crate::cli::io::output::{argument, warn};
-use crate::cli::keys::undo;
+use crate::cli::keys::{consent, undo};
 use crate::client::Range;
 
 const NOT_ATOMIC: &str = "note: this restore is not atomic: clients see each of its transactions";
@@ -34,7 +34,7 @@ pub(in crate::cli::backup) fn run(cluster: &Cluster<'_>, mut old: OldKeys, mut c
     }
     if needs_confirmation(cluster, &old, &current, &expected)? {
         let Summary { overwritten, deleted, .. } = expected;
-        if !undo::yes(&format!(
+        if !consent::ask(&format!(
             "This overwrites {overwritten} and deletes {deleted} keys. Continue? [y/N] "
         ))? {
             return Err(CliError::failed("nothing was written"));
@@ -109,7 +109,7 @@ fn needs_confirmation(cluster: &Cluster<'_>, old: &OldKeys, current: &KeyCopy, e
     let range = Range::prefix(cluster.prefix);
     cluster
         .runtime
-        .block_on(undo::has_all_keys(&cluster.session, &range, current.count))
+        .block_on(consent::has_all_keys(&cluster.session, &range, current.count))
 }
 
 fn write(cluster: &Cluster<'_>, plan: &mut Plan<'_>) -> Result<(), CliError> {

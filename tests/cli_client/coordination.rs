@@ -421,7 +421,7 @@ fn data_below_the_name_is_no_holder() {
     server.ok(&["elect", "e", "me", "--wait", "0s", "--", "true"]);
     assert_eq!(
         server.metcd_with(&["import"], server.ok(&["export"]).as_bytes()).text(),
-        "imported 2 keys\n"
+        "imported 1 keys, 1 skipped\n"
     );
 }
 
@@ -561,11 +561,7 @@ fn locks_with_a_slash_in_their_names_are_locks_of_their_own() {
     drop(holder);
     server.ok(&["del", "a/", "--prefix", "--yes"]);
     let imported = server.metcd_with(&["import"], before.as_bytes());
-    assert!(
-        imported.stderr.contains("keys of locks and elections are not imported"),
-        "{}",
-        imported.stderr
-    );
+    assert!(imported.stderr.contains("keys had a lease"), "{}", imported.stderr);
     assert_eq!(server.ok(&["lock", "a/b", "--wait", "60s", "--", "echo", "got"]), "got\n");
 }
 
@@ -598,7 +594,7 @@ fn the_command_line_shares_locks_and_elections_with_the_other_apis() {
     assert_eq!(lines.next().unwrap().unwrap(), "node-7");
     let exported = server.ok(&["export", "--prefix", "app/"]);
     let imported = server.metcd_with(&["import"], exported.as_bytes());
-    assert!(imported.stderr.contains("are not imported"), "{}", imported.stderr);
+    assert!(imported.stderr.contains("keys had a lease"), "{}", imported.stderr);
 }
 
 #[test]

@@ -56,15 +56,17 @@ pub fn clear(server: &Server) {
 #[test]
 fn etcdctl_output_is_decoded() {
     let server = Server::start();
-    let stderr = imports(&server, &[], ETCD, 3);
-    assert!(stderr.contains("leases are not imported, affected keys: 1"), "{stderr}");
-    assert!(stderr.contains("written without a lease and never expire"), "{stderr}");
+    let done = import(&server, &[], ETCD);
+    assert_eq!((done.code, done.text().as_str()), (0, "imported 2 keys, 1 skipped\n"));
+    server.fails(3, &["get", "/a"]);
+    let permanent = ETCD.replace(",\"lease\":7587891234567890123", "");
+    imports(&server, &[], &permanent, 3);
     assert_eq!(server.ok(&["get", "/a"]), "one");
     assert_eq!(server.metcd(&["get", "bin"]).stdout, b"\xff\0");
     assert_eq!(server.ok(&["get", "empty"]), "");
     clear(&server);
     // The JSON gateway quotes numbers. `jq -c .kvs[]` prints the keys without the list.
-    let gateway = ETCD
+    let gateway = permanent
         .replace("\"count\":3", "\"count\":\"3\"")
         .replace("_revision\":2", "_revision\":\"2\"");
     imports(&server, &["-o", "plain"], gateway, 3);
@@ -78,8 +80,8 @@ fn etcdctl_output_is_decoded() {
     assert_eq!(server.ok(&["get", "/a"]), "two");
     imports(&server, &["--format", "etcd"], names, 1);
     assert_eq!(server.ok(&["get", "/a"]), "");
-    let part = ETCD.replace("\"count\":3", "\"more\":true,\"count\":9");
-    rejects(&server, &[], part.replace(",\"lease\":7587891234567890123", ""), "3 of 9 keys");
+    let part = permanent.replace("\"count\":3", "\"more\":true,\"count\":9");
+    rejects(&server, &[], part, "3 of 9 keys");
 }
 
 #[test]

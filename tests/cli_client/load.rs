@@ -181,9 +181,8 @@ fn export_and_import_round_trip() {
         std::fs::remove_file(old).unwrap();
     }
     let import = two.metcd(&["import", file]);
-    assert_eq!((import.code, import.text().as_str()), (0, "imported 2 keys\n"));
-    assert!(import.stderr.contains("affected keys: 1"), "{}", import.stderr);
-    assert_eq!(two.ok(&["get", "a"]), "new");
+    assert_eq!((import.code, import.text().as_str()), (0, "imported 1 keys, 1 skipped\n"));
+    two.fails(3, &["get", "a"]);
     assert_eq!(two.metcd(&["get", "bytes"]).stdout, every_byte);
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "no partial file is left");
     assert_eq!(one.ok(&["export", "b"]).lines().count(), 2);

@@ -2,6 +2,7 @@
 
 mod hints;
 mod import;
+mod leases;
 mod messages;
 mod space;
 
@@ -353,7 +354,7 @@ fn each_source_restores_the_same_keys_and_skips_leased_keys() {
     }
 
     let single = server.metcd(&["restore", "app/ended", "--revision", &revision]);
-    assert!(single.code == 0 && single.stderr.contains("had a lease"), "{}", single.stderr);
+    assert!(single.code == 1 && single.stderr.contains("had a lease"), "{}", single.stderr);
     assert!(server.fails(2, &["restore", "--revision", &revision]).contains("--prefix ''"));
 }
 

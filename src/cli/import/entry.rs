@@ -18,10 +18,10 @@ pub(super) struct Entry {
     /// `None` if etcd omitted the value because it is empty or was not requested.
     pub(super) value: Option<Vec<u8>>,
     pub(super) ttl: Option<Duration>,
-    /// The key was attached to a lease or a Consul session in the source.
+    /// The key was attached to a lease in the source, and has no `ttl` in its place.
     pub(super) had_lease: bool,
-    /// The ID of that lease, or 0 if it is unknown.
-    pub(super) lease: u64,
+    /// The key was locked by a Consul session, which it outlives.
+    pub(super) had_session: bool,
     /// The key had Consul flags.
     pub(super) had_flags: bool,
     /// The key was in a Consul namespace or partition.
@@ -29,12 +29,6 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    fn note_lease(&mut self, id: &Value) {
-        self.had_lease = is_set(id);
-        let id = id.as_str().map_or_else(|| id.to_string(), str::to_owned);
-        self.lease = id.parse().or_else(|_| id.parse().map(i64::cast_unsigned)).unwrap_or(0);
-    }
-
     /// Whether the value is Base64 of text, or `None` without a value.
     pub(super) fn looks_encoded(&self) -> Option<bool> {
         let value = self.value.as_ref().filter(|value| !value.is_empty())?;
@@ -129,7 +123,7 @@ fn metcd(fields: Fields) -> Result<Entry, String> {
                 continue;
             }
             "lease" => {
-                entry.note_lease(&value);
+                entry.had_lease = is_set(&value);
                 continue;
             }
             // The server assigns new revisions and versions.
@@ -167,7 +161,7 @@ fn etcd(fields: Fields) -> Result<Entry, String> {
         match name.as_str() {
             "key" => entry.key = base64(&name, value)?,
             "value" => entry.value = Some(base64(&name, value)?),
-            "lease" => entry.note_lease(&value),
+            "lease" => entry.had_lease = is_set(&value),
             "create_revision" | "mod_revision" | "version" => {}
             _ => return Err(unknown(&name)),
         }
@@ -185,7 +179,7 @@ fn consul(fields: Fields) -> Result<Entry, String> {
             "value" if value.is_null() => {}
             "value" => entry.value = Some(base64(&name, value)?),
             "flags" => entry.had_flags = is_set(&value),
-            "session" => entry.had_lease = is_set(&value),
+            "session" => entry.had_session = is_set(&value),
             "namespace" | "partition" => entry.had_namespace |= is_set(&value) && value != "default",
             "lockindex" | "createindex" | "modifyindex" => {}
             _ => return Err(unknown(&name)),
@@ -287,14 +281,12 @@ mod tests {
         let own = json!({"key": "Zm9v", "value": "YmFy", "create_revision": 2, "mod_revision": 2, "version": 1, "lease": "7"});
         let leased = Entry {
             had_lease: true,
-            lease: 7,
             ..entry("Zm9v", "YmFy")
         };
         assert_eq!(read(own), (Dialect::Metcd, Ok(leased)));
         let etcd = json!({"key": "Zm9v", "create_revision": 2, "mod_revision": 2, "version": 1, "value": "YmFy", "lease": 7587i64});
         let leased = Entry {
             had_lease: true,
-            lease: 7587,
             ..entry("foo", "bar")
         };
         assert_eq!(read(etcd), (Dialect::Etcd, Ok(leased)));

@@ -42,7 +42,7 @@ use self::input::Input;
 use self::json::InputError;
 use self::lists::{Item, JsonMap, Lists};
 use self::live::LiveArgs;
-use self::preview::{Counts, Preview};
+use self::preview::{Counts, Effect, Preview};
 use self::repeats::{Overridden, Repeats};
 use self::space::Shortfall;
 use self::table::TableArgs;
@@ -80,8 +80,8 @@ const READ_BYTES: usize = 1 << 20;
   metcd import --from-etcd http://10.0.0.1:2379
 
 JSON input is the output of metcd export, metcd ls, etcdctl or consul, or a sequence or array of objects like \
-{\"key\":\"a\",\"value\":\"b\",\"ttl\":\"30s\"}. Existing keys are overwritten and lose their lease. Keys that had a lease in the \
-input never expire, so use metcd restore --prefix to undo a mistake. If the output of metcd export lacks its last line, \
+{\"key\":\"a\",\"value\":\"b\",\"ttl\":\"30s\"}. An import overwrites existing keys as metcd put does. It skips an entry with a \
+lease, unless the entry also has a ttl. If the output of metcd export lacks its last line, \
 {\"end\":true}, it counts as truncated and the exit code is 1.
 
 The formats env, properties, json-map and csv hold settings. If they repeat a key, only its last value is written, and a warning names \
@@ -90,8 +90,8 @@ the key. YAML, TOML and other nested files are not converted to keys. Store such
 Settings and regular files are read to their end and checked before the first write. Settings are limited to 64 MiB. JSON lists have no \
 limit, and from a pipe, they are written while they are read. An import that fails after a write prints the command that undoes it.
 
-An import is not atomic, and can write a key twice after a lost response. It skips the keys of locks and elections, and values that \
-are too large. A dry run needs read permission, and checks the space.
+An import is not atomic, and can write a key twice after a lost response. It skips values that are too large. \
+A dry run needs read permission, and checks the space.
 
 In an env file, $ is not expanded, and # starts a comment only after whitespace. Double quotes resolve \\n, \\r and \\t, and single \
 quotes resolve nothing. An ambiguous line, such as one with ${HOST}, causes a warning. Other shell code is an error.")]
@@ -328,12 +328,11 @@ impl End {
     }
 }
 
-/// Counts the keys with attributes that cannot be imported.
+/// Counts the keys that are skipped for their lease, and the imported keys that lose an attribute.
 #[derive(Debug, Default)]
 struct Lost {
     leases: u64,
-    /// Skipped entries of lock and election queues.
-    locks: u64,
+    sessions: u64,
     flags: u64,
     namespaces: u64,
     /// All values so far are Base64 of text. `None` before the first value.
@@ -342,7 +341,7 @@ struct Lost {
 
 impl Lost {
     fn add(&mut self, entry: &Entry) {
-        self.leases += u64::from(entry.had_lease);
+        self.sessions += u64::from(entry.had_session);
         self.flags += u64::from(entry.had_flags);
         self.namespaces += u64::from(entry.had_namespace);
         if self.looks_encoded != Some(false) {
@@ -353,7 +352,7 @@ impl Lost {
     fn parts(&self) -> impl Iterator<Item = (&'static str, u64)> {
         let parts = [
             ("leases", self.leases),
-            ("locks", self.locks),
+            ("sessions", self.sessions),
             ("flags", self.flags),
             ("namespaces", self.namespaces),
         ];
@@ -364,15 +363,22 @@ impl Lost {
         let parts: Vec<String> = self
             .parts()
             .map(|(what, count)| match what {
-                "locks" => format!("keys of locks and elections are not imported, because they would have no holder: {count}"),
                 "leases" => format!(
-                    "leases are not imported, affected keys: {count}. These keys are written without a lease and never expire, even after \
-                     their owner has stopped. `metcd restore --prefix` undoes a mistake and skips such keys"
+                    "not imported: {count} keys had a lease, and would never expire without it. To keep such a key, add a field such as \
+                     \"ttl\":\"1h\" to its line in an export of metcd, or write it with `metcd put`"
                 ),
                 _ => format!("{what} are not imported, affected keys: {count}"),
             })
             .collect();
         (!parts.is_empty()).then(|| parts.join("; "))
+    }
+
+    /// Returns the end of the summary line.
+    fn skipped(&self) -> String {
+        match self.leases {
+            0 => String::new(),
+            count => format!(", {count} skipped"),
+        }
     }
 
     /// Adds the non-zero counts to the JSON summary.
@@ -536,12 +542,13 @@ impl<'a> Import<'a> {
         }
         let Import { imported, unchanged, .. } = self;
         let mut json = self.lost.with(json!({"imported": imported}));
-        let line = format!("imported {imported} keys");
+        let skipped = self.lost.skipped();
         if !self.args.skip_unchanged {
+            let line = format!("imported {imported} keys{skipped}");
             return self.session.show(&json, &line, [("IMPORTED", imported)]);
         }
         json["unchanged"] = json!(unchanged);
-        let line = format!("{line}, {unchanged} unchanged");
+        let line = format!("imported {imported} keys, {unchanged} unchanged{skipped}");
         self.session.show(&json, &line, [("IMPORTED", imported), ("UNCHANGED", unchanged)])
     }
 
@@ -560,7 +567,8 @@ impl<'a> Import<'a> {
         }
         let mut json = self.lost.with(json!(counts));
         json["dry_run"] = true.into();
-        let line = format!("dry run: {created} created, {overwritten} overwritten, {unchanged} unchanged");
+        let skipped = self.lost.skipped();
+        let line = format!("dry run: {created} created, {overwritten} overwritten, {unchanged} unchanged{skipped}");
         self.session.show(
             &json,
             &line,
@@ -615,13 +623,17 @@ impl<'a> Import<'a> {
             self.overridden.add(&entry.key, number, overriding_line);
             return Ok(());
         }
-        // Without its lease, an entry would block the clients of etcd permanently.
-        if entry.had_lease && crate::v1::lock_of_entry(&entry.key, entry.lease, 1).is_some() {
-            self.lost.locks += 1;
-            return Ok(());
+        let has_value = entry.value.is_some();
+        // The owner of a lock or a registration can have exited, and nothing would delete the copy.
+        if entry.had_lease {
+            self.lost.leases += 1;
+            self.needs_values &= !has_value;
+            return match self.sink {
+                Sink::Preview(_) => Effect::Skip.print(self.session, &entry.key),
+                Sink::Check(_) | Sink::Cluster { .. } => Ok(()),
+            };
         }
         self.lost.add(&entry);
-        let has_value = entry.value.is_some();
         let value = entry.value.unwrap_or_default().into();
         let write = Write {
             key: entry.key.into(),

@@ -62,14 +62,13 @@ pub struct DiffArgs {
   metcd restore config --revision 41
   metcd restore config --at 10m --dry-run
 
-A restore never overwrites a concurrent write. With --prefix, it skips keys with a lease, is not atomic, can be repeated after an \
-interruption, and uses $TMPDIR. A single key is always written without a lease.
+A restore skips keys with a lease, and never overwrites a concurrent write. With --prefix, it is not atomic, can be repeated after an \
+interruption, and uses $TMPDIR.
 
 If the revision is compacted, `metcd snapshot restore` and `metcd backup restore` accept the same flags.",
     group(ArgGroup::new("moment").args(["revision", "at"]).required(true)),
     mut_arg("into", |flag| flag.help("The cluster whose history is read and whose keys are written [default: --endpoints]")),
-    mut_arg("delete_new", requires_prefix),
-    mut_arg("include_leased", requires_prefix)
+    mut_arg("delete_new", requires_prefix)
 )]
 pub struct RestoreArgs {
     /// A single key, instead of --prefix.
@@ -274,6 +273,19 @@ pub(crate) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
         return Err(CliError::NotMet(format!("{typed} did not exist at revision {revision}{hint}")));
     };
     let now = at(session, key, None).await?;
+    let mut summary = Summary::new(revision, args.online.dry_run);
+    // The owner of a lock or a registration can have exited, and nothing would delete the restored key.
+    if old.lease.is_some() {
+        summary.lose_leased(key);
+        show_skipped(session, args, key, &summary)?;
+        return Err(had_a_lease(session, key, revision));
+    }
+    // The write would detach the key from its lease.
+    if now.as_ref().is_some_and(|now| now.lease.is_some()) && !args.online.include_leased {
+        summary.keep_leased(key);
+        summary.print_notes(session, true);
+        return show_skipped(session, args, key, &summary);
+    }
     let typed = session.key_as_typed(key);
     let is_unchanged = now.as_ref().is_some_and(|now| now.value == old.value && now.lease.is_none());
     if is_unchanged {
@@ -287,12 +299,7 @@ pub(crate) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
     if let Some(shortage) = space.shortage(session).await {
         return Err(no_space::for_key(session, &args.online, revision, &shortage));
     }
-    let had_lease = old.lease.is_some() || now.as_ref().is_some_and(|now| now.lease.is_some());
     if args.online.dry_run {
-        if had_lease {
-            output::warn(&format!("warning: {typed} had a lease, and would not expire after the restore"));
-        }
-        let mut summary = Summary::new(revision, true);
         if is_unchanged {
             summary.unchanged += 1;
         } else {
@@ -311,10 +318,22 @@ pub(crate) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
         Some(shortage) => no_space::for_key(session, &args.online, revision, &shortage),
         None => error.into(),
     })?;
-    if had_lease {
-        output::warn(&format!(
-            "warning: {typed} had a lease, and now does not expire: if it is a lock or a registration, delete it"
-        ));
-    }
     session.show(&put, &format!("revision {}", put.revision), [("REVISION", &put.revision)])
+}
+
+fn show_skipped(session: &Session, args: &RestoreArgs, key: &[u8], summary: &Summary) -> Result<(), CliError> {
+    if args.online.dry_run {
+        Effect::Skip.print(session, key)?;
+    }
+    summary.show(session)
+}
+
+fn had_a_lease(session: &Session, key: &[u8], revision: u64) -> CliError {
+    let typed = session.key_as_typed(key);
+    let separator = if key.starts_with(b"-") { "-- " } else { "" };
+    CliError::Failed(format!(
+        "{typed} is not restored, because it had a lease and would never expire without it. To keep the key, save its value: \
+         `metcd get --revision {revision} {separator}{typed} >FILE`. Then write it with a new TTL: \
+         `metcd put --ttl 1h {separator}{typed} - <FILE`"
+    ))
 }

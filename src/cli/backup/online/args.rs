@@ -26,9 +26,9 @@ pub(in crate::cli) struct OnlineArgs {
     /// With --prefix, also delete the keys that did not exist at the restored moment.
     #[arg(long)]
     pub(super) delete_new: bool,
-    /// With --prefix, also overwrite and delete keys that are attached to a live lease, such as held locks.
+    /// In a running cluster, also overwrite and delete keys that are attached to a live lease, such as held locks.
     #[arg(long)]
-    pub(super) include_leased: bool,
+    pub(in crate::cli) include_leased: bool,
     /// Print the keys that would be created, overwritten, deleted or skipped, and write nothing.
     #[arg(long)]
     pub(in crate::cli) dry_run: bool,

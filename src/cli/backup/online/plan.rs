@@ -132,16 +132,12 @@ impl<'a> Plan<'a> {
         let has_old_value = old.as_ref().zip(live).is_some_and(|(old, live)| digest(&old.value) == live.value);
         let summary = &mut self.summary;
         match old {
-            Some(old) if old.lease != 0 => {
-                summary.skipped_leased += 1;
-                if !has_old_value || !has_lease {
-                    summary.lost_leased.add(&key);
-                }
-            }
+            Some(old) if old.lease != 0 && has_old_value && has_lease => summary.skipped_leased += 1,
+            Some(old) if old.lease != 0 => summary.lose_leased(&key),
             Some(_) if has_old_value && !has_lease => summary.unchanged += 1,
             None if !self.cluster.args.delete_new => summary.new += 1,
             None if is_protected => summary.new_leased.add(&key),
-            Some(_) if is_protected => summary.kept_leased.add(&key),
+            Some(_) if is_protected => summary.keep_leased(&key),
             _ if is_concurrent => summary.kept_busy.add(&key),
             _ if is_newer && !self.old.coverage.is_moment_chosen => summary.kept_newer.add(&key),
             _ => {

@@ -102,6 +102,17 @@ impl Summary {
         self.written = self.created + self.overwritten;
     }
 
+    /// Counts a key that had a lease, and is not restored.
+    pub(in crate::cli) fn lose_leased(&mut self, key: &[u8]) {
+        self.skipped_leased += 1;
+        self.lost_leased.add(key);
+    }
+
+    /// Counts a key that has a lease now, and is not restored.
+    pub(in crate::cli) fn keep_leased(&mut self, key: &[u8]) {
+        self.kept_leased.add(key);
+    }
+
     pub(super) fn has_changes(&self) -> bool {
         self.written + self.deleted > 0
     }
@@ -121,7 +132,7 @@ impl Summary {
         format!("{} keys written and {} deleted", self.written, self.deleted)
     }
 
-    pub(super) fn print_notes(&self, session: &Session, is_from_history: bool) {
+    pub(in crate::cli) fn print_notes(&self, session: &Session, is_from_history: bool) {
         let Summary {
             restored_revision: revision,
             new,

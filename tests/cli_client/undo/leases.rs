@@ -1,0 +1,72 @@
+//! Neither an import nor the restore of a key makes a copy of an expiring key permanent.
+
+use super::{prepare, revision_of};
+use crate::import::imports;
+use crate::support::{Server, advised_commands, as_printed, succeeds};
+
+#[test]
+fn an_import_skips_and_counts_keys_with_a_lease_unless_they_get_a_ttl() {
+    let server = Server::start();
+    prepare(&server, &["put config 1", "put live 1 --ttl=1h", "put ended 1 --ttl=1h"]);
+    let (export, list) = (server.ok(&["export"]), server.ok(&["ls", "--values", "-ojson"]));
+    prepare(&server, &["del ended"]);
+    let live = server.json(&["get", "live"]);
+    for (flag, output) in [
+        ("-oplain", "imported 1 keys, 2 skipped\n"),
+        ("-ojson", "{\"imported\":1,\"not_imported\":{\"leases\":2}}\n"),
+        ("--skip-unchanged", "imported 0 keys, 1 unchanged, 2 skipped\n"),
+        (
+            "--dry-run",
+            "skip ended\nskip live\ndry run: 0 created, 0 overwritten, 1 unchanged, 2 skipped\n",
+        ),
+    ] {
+        for input in [&export, &list] {
+            let done = server.metcd_with(&["import", flag], input.as_bytes());
+            assert_eq!((done.code, done.text().as_str()), (0, output), "{}", done.stderr);
+            assert!(done.stderr.contains(r#""ttl":"1h""#), "{}", done.stderr);
+            assert_eq!(server.json(&["get", "live"]), live);
+            server.fails(3, &["get", "ended"]);
+        }
+    }
+    imports(&server, &[], export.replace(r#""lease""#, r#""ttl":"1h","lease""#), 3);
+    assert!(server.json(&["get", "ended"])["lease"].is_string());
+}
+
+#[test]
+fn a_key_of_consul_outlives_its_session() {
+    let server = Server::start();
+    let stderr = imports(&server, &[], r#"[{"Key":"a","Flags":0,"Value":"MQ==","Session":"adf4238a"}]"#, 1);
+    assert!(stderr.contains("sessions are not imported"), "{stderr}");
+}
+
+#[test]
+fn a_key_that_had_a_lease_is_restored_only_by_the_advised_commands() {
+    let (server, dir) = (Server::start(), tempfile::tempdir().unwrap());
+    for key in ["host", "-host 1"] {
+        server.ok(&["put", "--ttl=1h", "--", key, "10.0.0.1"]);
+        let revision = format!("--revision={}", revision_of(&server));
+        server.ok(&["del", "--", key]);
+        let preview = server.metcd(&["restore", &revision, "--dry-run", "--", key]);
+        assert!(preview.code == 1 && preview.text().starts_with("skip "), "{}", preview.text());
+        let done = server.metcd(&["restore", &revision, "--include-leased", "--", key]);
+        assert!(done.code == 1 && done.text().ends_with(", 1 skipped\n"), "{}", done.text());
+        server.fails(3, &["get", "--", key]);
+        for command in advised_commands(&done.stderr) {
+            succeeds(as_printed(command, dir.path()).env("METCD_ENDPOINTS", &server.url));
+        }
+        let restored = server.ok(&["get", "-ojson", "--", key]);
+        assert!(restored.contains("10.0.0.1") && restored.contains("\"lease\""), "{restored}");
+    }
+}
+
+#[test]
+fn a_key_with_a_live_lease_is_restored_only_on_request() {
+    let server = Server::start();
+    prepare(&server, &["put a old", "put a new --ttl=1h"]);
+    let live = server.json(&["get", "a"]);
+    let done = server.metcd(&["restore", "a", "--revision=2"]);
+    assert!(done.code == 1 && done.stderr.contains("--include-leased"), "{}", done.stderr);
+    assert_eq!(server.json(&["get", "a"]), live);
+    server.ok(&["restore", "a", "--revision=2", "--include-leased"]);
+    assert_eq!(server.ok(&["get", "a"]), "old");
+}

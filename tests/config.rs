@@ -283,6 +283,7 @@ fn the_error_for_an_unquoted_string_shows_a_line_that_works() {
         let error = refusal(line, &[], &[]);
         assert!(error.contains("not valid TOML") && !error.contains("needs quotes"), "{error}");
     }
+    assert!(refusal("name =\u{a0}\"a\"", &[], &[]).contains("invisible character U+00A0"));
     for line in ["password = hunter2", "url = s3://alice:hunter2@bucket"] {
         assert!(!refusal(line, &[], &[]).contains("hunter2"), "{line}");
     }

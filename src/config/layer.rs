@@ -14,6 +14,7 @@ use super::error::{ConfigError, Problem};
 use super::keys::{KEYS, Key};
 use super::kind::Kind;
 use super::names::{self, find, split};
+use super::quoting::is_unseen;
 use super::{environment, unquoted};
 
 /// Origin of default values.
@@ -73,10 +74,14 @@ impl Layer {
         let file = File { name, text };
         let document = DeTable::parse(text).map_err(|error| {
             let span = error.span().unwrap_or_default();
-            let cause = match file.line(&span).and_then(unquoted::with_quotes) {
-                Some(line) => format!("a string needs quotes: write {line}"),
+            let line = file.line(&span).unwrap_or_default();
+            let mut cause = match unquoted::with_quotes(line) {
+                Some(quoted) => format!("a string needs quotes: write {quoted}"),
                 None => error.message().replace('\n', "; "),
             };
+            if let Some(unseen) = line.chars().find(|c| is_unseen(*c)) {
+                cause += &format!(" (the line contains the invisible character U+{:04X})", u32::from(unseen));
+            }
             ConfigError::one(file.origin(&span), format!("not valid TOML: {cause}"))
         })?;
         let mut layer = Self::default();

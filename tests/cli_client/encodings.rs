@@ -125,7 +125,7 @@ fn the_other_readers_name_the_line_and_the_cause() {
     ] {
         fs::write(&file, &bytes).unwrap();
         for done in [
-            server.metcd(&["config", "check", "--config", &file]),
+            server.metcd(&["config", "check", &file]),
             server.metcd(&["etcd", "--config-file", &file]),
             server.metcd(&["txn", &file]),
             server.metcd_with(&["shell"], &bytes),

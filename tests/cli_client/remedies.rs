@@ -353,17 +353,12 @@ fn a_quota_per_child_replaces_one_of_too_many_quotas() {
 }
 
 #[test]
-fn a_restored_lock_key_is_deleted() {
+fn the_key_of_a_released_lock_is_not_restored() {
     let [mut only] = Machine::cluster(&[]);
     let revision = only.ok("lock job -- printenv METCD_FENCING_TOKEN");
     let flag = format!("--revision={}", revision.trim());
     let key = only.ok(&format!("ls job/ {flag}"));
-    assert!(
-        only.metcd(&format!("restore {} {flag}", key.trim()))
-            .stderr
-            .contains("registration, delete it")
-    );
-    only.ok(&format!("del {}", key.trim()));
+    assert!(only.metcd(&format!("restore {} {flag}", key.trim())).stderr.contains("had a lease"));
     only.ok("lock job --wait=60s -- true");
     only.serves();
 }

@@ -18,6 +18,7 @@ mod env;
 mod flat;
 mod input;
 mod json;
+mod leased;
 mod lists;
 mod live;
 mod permissions;
@@ -40,6 +41,7 @@ use self::entry::{Dialect, Entry};
 use self::flat::{Flat, Syntax};
 use self::input::Input;
 use self::json::InputError;
+use self::leased::LiveLeases;
 use self::lists::{Item, JsonMap, Lists};
 use self::live::LiveArgs;
 use self::preview::{Counts, Effect, Preview};
@@ -61,7 +63,7 @@ use crate::text::TextReader;
 /// The flag of `consul kv import` adds its prefix.
 const ONLY_SELECTS: &str = "In this format, --prefix selects keys. Only the formats env and properties put it before each name";
 const NOTHING_IMPORTED: &str = "no keys were imported";
-/// Number of oversized keys that are named.
+/// Number of skipped keys that are named for each cause.
 const NAMED: u64 = 10;
 /// Size of the read buffer.
 const READ_BYTES: usize = 1 << 20;
@@ -80,9 +82,11 @@ const READ_BYTES: usize = 1 << 20;
   metcd import --from-etcd http://10.0.0.1:2379
 
 JSON input is the output of metcd export, metcd ls, etcdctl or consul, or a sequence or array of objects like \
-{\"key\":\"a\",\"value\":\"b\",\"ttl\":\"30s\"}. An import overwrites existing keys as metcd put does. It skips an entry with a \
-lease, unless the entry also has a ttl. If the output of metcd export lacks its last line, \
-{\"end\":true}, it counts as truncated and the exit code is 1.
+{\"key\":\"a\",\"value\":\"b\",\"ttl\":\"30s\"}. If the output of metcd export lacks its last line, {\"end\":true}, it counts as \
+truncated and the exit code is 1.
+
+Existing keys are overwritten. An entry without a ttl is skipped if it had a lease. It is also skipped, with exit code 1, if its key has \
+a lease in the cluster and you can read that key.
 
 The formats env, properties, json-map and csv hold settings. If they repeat a key, only its last value is written, and a warning names \
 the key. YAML, TOML and other nested files are not converted to keys. Store such a file as one value: metcd put KEY - <FILE
@@ -269,7 +273,7 @@ pub(crate) async fn run(session: &Session, args: &ImportArgs) -> Result<(), CliE
         let preview = Preview::new(session, args.skip_unchanged, format.has_settings()).await;
         let mut import = Import::new(session, args, format, repeats, Sink::Preview(preview));
         import.pass(&input, true).await?;
-        return import.show();
+        return import.finish();
     }
     if input.is_repeatable() {
         let mut first = Import::new(session, args, format, repeats, Sink::Check(Check::new(session)));
@@ -288,7 +292,7 @@ pub(crate) async fn run(session: &Session, args: &ImportArgs) -> Result<(), CliE
         undo.print();
     }
     result?;
-    import.show()
+    import.finish()
 }
 
 /// The last item read, which determines whether the input is complete.
@@ -332,6 +336,8 @@ impl End {
 #[derive(Debug, Default)]
 struct Lost {
     leases: u64,
+    /// Keys that have a lease in the cluster.
+    live_leases: u64,
     sessions: u64,
     flags: u64,
     namespaces: u64,
@@ -352,6 +358,7 @@ impl Lost {
     fn parts(&self) -> impl Iterator<Item = (&'static str, u64)> {
         let parts = [
             ("leases", self.leases),
+            ("live_leases", self.live_leases),
             ("sessions", self.sessions),
             ("flags", self.flags),
             ("namespaces", self.namespaces),
@@ -362,6 +369,7 @@ impl Lost {
     fn warning(&self) -> Option<String> {
         let parts: Vec<String> = self
             .parts()
+            .filter(|(what, _)| *what != "live_leases")
             .map(|(what, count)| match what {
                 "leases" => format!(
                     "not imported: {count} keys had a lease, and would never expire without it. To keep such a key, add a field such as \
@@ -375,7 +383,7 @@ impl Lost {
 
     /// Returns the end of the summary line.
     fn skipped(&self) -> String {
-        match self.leases {
+        match self.leases + self.live_leases {
             0 => String::new(),
             count => format!(", {count} skipped"),
         }
@@ -424,6 +432,7 @@ struct Import<'a> {
     /// Number of keys that `--skip-unchanged` has skipped.
     unchanged: u64,
     lost: Lost,
+    live_leases: LiveLeases,
     end: End,
     /// Reject input in which no key has a value. Cleared by the first value.
     needs_values: bool,
@@ -449,6 +458,7 @@ impl<'a> Import<'a> {
             imported: 0,
             unchanged: 0,
             lost: Lost::default(),
+            live_leases: LiveLeases::default(),
             end: End::Open,
             needs_values: args.format != Some(FileFormat::Etcd),
             without_value: 0,
@@ -535,7 +545,18 @@ impl<'a> Import<'a> {
         }
     }
 
-    /// Prints the summary.
+    /// Prints the summary. Fails if a permanent value of the input is skipped.
+    fn finish(&self) -> Result<(), CliError> {
+        self.show()?;
+        match self.lost.live_leases {
+            0 => Ok(()),
+            count => Err(CliError::Failed(format!(
+                "{count} keys are attached to a live lease and are skipped, because they would never expire. To replace such a key, \
+                 delete it and repeat the import, or give its entry a ttl"
+            ))),
+        }
+    }
+
     fn show(&self) -> Result<(), CliError> {
         if let Sink::Preview(preview) = &self.sink {
             return self.show_dry_run(&preview.counts);
@@ -661,6 +682,9 @@ impl<'a> Import<'a> {
         if self.args.skip_unchanged && !self.args.dry_run {
             self.unchanged += preview::skip_unchanged(self.session, &mut batch).await?;
         }
+        if !matches!(self.sink, Sink::Check(_)) {
+            self.skip_leased(&mut batch).await?;
+        }
         if batch.writes().is_empty() {
             return Ok(());
         }
@@ -695,6 +719,20 @@ impl<'a> Import<'a> {
                 false => format!("lines {} to {}: {error}", first.origin, last.origin),
             })
         })
+    }
+
+    /// Removes the writes that would detach an existing key from its lease.
+    async fn skip_leased(&mut self, batch: &mut Batch<u64>) -> Result<(), CliError> {
+        for key in self.live_leases.find(self.session, batch).await? {
+            batch.retain(|write| write.key != key);
+            self.lost.live_leases += 1;
+            if self.args.dry_run {
+                Effect::Skip.print(self.session, &key)?;
+            } else if self.lost.live_leases <= NAMED {
+                warn(&format!("not imported: the key {} is attached to a live lease", shortened(&key)));
+            }
+        }
+        Ok(())
     }
 
     fn so_far(&self) -> String {

@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::batch::{Batch, Change, KeyResult, Write};
 use super::space::Space;
 use crate::cli::client::Session;
-use crate::cli::io::output::{Format, argument, warn};
+use crate::cli::io::output::{Format, argument};
 use crate::cli::{CliError, print};
 use crate::client::ClientError;
 
@@ -94,8 +94,6 @@ pub(super) struct Counts {
     pub(super) created: u64,
     pub(super) overwritten: u64,
     pub(super) unchanged: u64,
-    /// The overwritten keys that lose their lease.
-    detached: u64,
 }
 
 /// Takes the place of the writer in a dry run of an import.
@@ -144,17 +142,13 @@ impl Preview {
         if !(is_unchanged && self.skips_unchanged) {
             self.space.add(&write.key, write.change.value().map(|value| &value[..]));
         }
-        let Some(old) = old else {
+        if old.is_none() {
             self.counts.created += 1;
             return Effect::Create.print(&self.session, &write.key);
-        };
+        }
         if is_unchanged {
             self.counts.unchanged += 1;
             return Ok(());
-        }
-        if old.has_lease && !new.has_lease {
-            self.counts.detached += 1;
-            warn(&format!("warning: {} would lose its lease, and never expire", argument(&write.key)));
         }
         self.counts.overwritten += 1;
         Effect::Overwrite.print(&self.session, &write.key)

@@ -5,7 +5,7 @@ mod words;
 
 use std::ffi::OsString;
 use std::future::pending;
-use std::io::{self, BufRead as _, BufReader, IsTerminal as _};
+use std::io::{self, BufReader, IsTerminal as _};
 use std::path::PathBuf;
 use std::pin::pin;
 use std::rc::Rc;

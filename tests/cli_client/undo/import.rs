@@ -363,7 +363,7 @@ fn unchanged_keys_are_written_as_announced_unless_they_are_skipped() {
     assert_eq!(server.json(&["get", "app/K000"])["version"], 2);
 
     // Only the three keys that differ fit.
-    prepare(&server, &["put app/K001 other", "put app/K150 v --ttl=1h", "del app/K249"]);
+    prepare(&server, &["put app/K001 other", "put app/K150 w", "del app/K249"]);
     prepare(&server, &["compact --all", "quota set app/ 20KiB"]);
     let preview = import(&["--skip-unchanged", "--dry-run"]);
     assert!(
@@ -374,7 +374,7 @@ fn unchanged_keys_are_written_as_announced_unless_they_are_skipped() {
     assert!(!preview.stderr.contains("again"), "{}", preview.stderr);
     assert_eq!(import(&["--skip-unchanged"]).text(), "imported 3 keys, 247 unchanged\n");
     assert_eq!(server.json(&["get", "app/K000"])["version"], 2);
-    assert!(server.json(&["get", "app/K150"])["lease"].is_null());
+    assert_eq!(server.ok(&["get", "app/K150"]), "v");
     let revision = revision_of(&server);
     assert_eq!(
         import(&["--skip-unchanged", "-ojson"]).text(),

@@ -33,6 +33,33 @@ fn an_import_skips_and_counts_keys_with_a_lease_unless_they_get_a_ttl() {
 }
 
 #[test]
+fn an_import_detaches_no_existing_key_from_its_lease() {
+    for limit in ["max_txn_ops=128", "max_txn_ops=1"] {
+        let server = Server::start_with(&[&format!("--set=limits.{limit}")]);
+        prepare(&server, &["put live 1 --ttl=1h"]);
+        let live = server.json(&["get", "live"]);
+        let import = |flag| server.metcd_with(&["import", "--format=env", flag], b"a=1\nlive=1\n");
+        for (flag, output) in [
+            (
+                "--dry-run",
+                "skip live\ncreate a\ndry run: 1 created, 0 overwritten, 0 unchanged, 1 skipped\n",
+            ),
+            ("-oplain", "imported 1 keys, 1 skipped\n"),
+            ("-ojson", "{\"imported\":1,\"not_imported\":{\"live_leases\":1}}\n"),
+            ("--skip-unchanged", "imported 0 keys, 1 unchanged, 1 skipped\n"),
+        ] {
+            let done = import(flag);
+            assert_eq!((done.code, done.text().as_str()), (1, output), "{}", done.stderr);
+            assert!(done.stderr.contains("delete it and repeat the import"), "{}", done.stderr);
+            assert_eq!(server.json(&["get", "live"]), live);
+        }
+        imports(&server, &[], r#"{"key":"live","value":"2","ttl":"1h"}"#, 1);
+        prepare(&server, &["del live"]);
+        assert_eq!(import("-oplain").text(), "imported 2 keys\n");
+    }
+}
+
+#[test]
 fn a_key_of_consul_outlives_its_session() {
     let server = Server::start();
     let stderr = imports(&server, &[], r#"[{"Key":"a","Flags":0,"Value":"MQ==","Session":"adf4238a"}]"#, 1);

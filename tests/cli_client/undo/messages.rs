@@ -27,7 +27,7 @@ fn dry_runs_distinguish_create_overwrite_and_delete() {
     let server = Server::start();
     let file = "app/a=1\napp/b=1\napp/c=1\n";
     imports(&server, &["--format=env"], file, 3);
-    prepare(&server, &["del app/a", "put app/b 2", "put app/d 2", "put ttl 1 --ttl=1h"]);
+    prepare(&server, &["del app/a", "put app/b 2", "put app/d 2"]);
     let before = revision_of(&server);
     let done = server.metcd(&["restore", "--prefix=app/", "--revision=2", "--delete-new", "--dry-run"]);
     let summary = "dry run for revision 2: 2 written, 1 deleted, 1 unchanged";
@@ -38,14 +38,14 @@ fn dry_runs_distinguish_create_overwrite_and_delete() {
         assert!(server.ok(&["restore", key, "--revision=2", "--dry-run"]).starts_with(line));
     }
 
-    // The loss of a lease is a change. A repeated key counts once.
-    let input = format!("{file}ttl=1\napp/a=2\n");
+    // A repeated key counts once.
+    let input = format!("{file}app/a=2\n");
     let done = server.metcd_with(&["import", "--format=env", "--dry-run"], input.as_bytes());
-    let lines = "overwrite app/b\noverwrite ttl\ncreate app/a\n";
+    let lines = "overwrite app/b\ncreate app/a\n";
     assert_output(
         &done,
-        &format!("{lines}dry run: 1 created, 2 overwritten, 1 unchanged\n"),
-        "ttl would lose its lease",
+        &format!("{lines}dry run: 1 created, 1 overwritten, 1 unchanged\n"),
+        "app/a is repeated",
     );
     let export = server.ok(&["export", "app/"]);
     let truncated = server.metcd_with(&["import", "--dry-run"], export.lines().next().unwrap().as_bytes());

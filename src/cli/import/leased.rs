@@ -1,0 +1,68 @@
+//! Finds the existing keys that an import would detach from their lease, after which they would never expire.
+//!
+//! A batch without such a key costs one read. A key that gets its lease between that read and the write is overwritten, and so are the
+//! keys of a user who cannot read them.
+
+use std::collections::HashSet;
+
+use futures_util::future::try_join_all;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::batch::{Batch, Change};
+use super::preview::CONCURRENT_READS;
+use crate::cli::client::Session;
+use crate::client::{Client, ClientError, Compare, CompareOp, Txn};
+
+/// The state of one pass.
+#[derive(Default)]
+pub(super) struct LiveLeases {
+    /// The hashes of the keys that the input itself has given a TTL. A later entry can remove it.
+    own: HashSet<u64>,
+    /// The user can only write, so each further read would fail too.
+    is_denied: bool,
+}
+
+impl LiveLeases {
+    /// Returns the keys of the batch that have a lease, and would lose it.
+    pub(super) async fn find(&mut self, session: &Session, batch: &Batch<u64>) -> Result<Vec<Vec<u8>>, ClientError> {
+        let mut keys = Vec::new();
+        for write in batch.writes() {
+            let hash = xxh3_64(&write.key);
+            if matches!(write.change, Change::Expiring { .. }) {
+                self.own.insert(hash);
+            } else if !self.own.contains(&hash) && write.check_key().is_ok() {
+                keys.push(&write.key[..]);
+            }
+        }
+        if keys.is_empty() || self.is_denied {
+            return Ok(Vec::new());
+        }
+        // A stale read would miss a new lease.
+        let client = session.client.clone().without_idempotency_keys().with_serializable_reads(false);
+        match with_a_lease(&client, &keys).await {
+            Err(error) if error.code() == Some("permission_denied") => {
+                self.is_denied = true;
+                Ok(Vec::new())
+            }
+            found => found,
+        }
+    }
+}
+
+async fn with_a_lease(client: &Client, keys: &[&[u8]]) -> Result<Vec<Vec<u8>>, ClientError> {
+    let comparisons = keys.iter().map(|key| Compare::lease(key, CompareOp::Equal, 0));
+    match client.transact(&comparisons.fold(Txn::new(), Txn::when)).await {
+        Ok(response) if response.succeeded => return Ok(Vec::new()),
+        Ok(_) => {}
+        Err(error) if error.code() == Some("permission_denied") => return Err(error),
+        // The transaction can exceed a limit of the member or of a proxy.
+        Err(ClientError::Refused(problem)) if problem.status < 500 => {}
+        Err(error) => return Err(error),
+    }
+    let mut leased = Vec::new();
+    for part in keys.chunks(CONCURRENT_READS) {
+        let found = try_join_all(part.iter().map(|key| client.get(key))).await?;
+        leased.extend(found.into_iter().flatten().filter(|kv| kv.lease.is_some()).map(|kv| kv.key));
+    }
+    Ok(leased)
+}

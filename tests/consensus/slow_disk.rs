@@ -108,7 +108,7 @@ fn writes_resume_one_election_timeout_after_a_request_that_the_successor_ignores
     cluster.tick(ELECTION_TICKS - 3);
     assert!(cluster.member(1).callers.contains_key(&write), "the write still waits");
     cluster.tick(1);
-    assert_eq!(cluster.sent_by(1, MessageType::MsgTimeoutNow).len(), 1);
+    assert!(cluster.sent_by(1, MessageType::MsgTimeoutNow).len() > 1, "the request is repeated");
     assert!(cluster.member(1).core.is_leader());
     assert!(!cluster.member(1).callers.contains_key(&write), "the waiting write is applied");
 }

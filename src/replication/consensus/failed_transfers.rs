@@ -1,4 +1,4 @@
-//! The leadership transfers that Raft has aborted in this term.
+//! The leadership transfers that a target ignores, and those that Raft has aborted in this term.
 //!
 //! A leader appends nothing during a transfer, which Raft aborts after an election timeout. Each repetition would delay all writes again.
 //! The first transfer to a member always starts. A further one needs evidence that the member has recovered.
@@ -31,6 +31,30 @@ impl Consensus {
         self.node.raft.lead_transferee
     }
 
+    /// Repeats the request for an election with each heartbeat of a transfer. Raft sends it once, but it can be lost, and the target
+    /// ignores it until it has applied each membership change. Called on every tick.
+    pub(super) fn repeat_election_request(&mut self) {
+        let Some(to) = self.transfer_target() else { return };
+        let raft = &self.node.raft;
+        // A target that lacks entries would depose this leader without winning.
+        if raft.heartbeat_elapsed() == 0 && self.match_index(to) == raft.raft_log.last_index() {
+            // A request among the messages of Raft would restart the timer of the transfer.
+            self.effects.messages.push(self.election_request(to));
+        }
+    }
+
+    /// Returns the message that makes a follower start an election without a pre-vote.
+    pub(super) fn election_request(&self, to: u64) -> Message {
+        let mut request = Message {
+            from: self.options.id,
+            to,
+            term: self.node.raft.term,
+            ..Message::default()
+        };
+        request.set_msg_type(MessageType::MsgTimeoutNow);
+        request
+    }
+
     /// Records that the tick has aborted the transfer to `to`.
     pub(super) fn note_failed_transfer(&mut self, to: u64) {
         let raft = &self.node.raft;
@@ -58,7 +82,7 @@ impl Consensus {
     }
 
     /// Whether a transfer to this member has failed so recently that only a request may repeat it.
-    pub(crate) fn has_just_failed_transfer(&self, id: u64) -> bool {
+    pub(super) fn has_just_failed_transfer(&self, id: u64) -> bool {
         let ticks = ATTEMPT_TIMEOUTS as usize * self.options.election_ticks;
         self.is_within(self.failure_of(id).map(|failure| failure.tick), ticks)
     }
@@ -73,9 +97,18 @@ impl Consensus {
         let Some(failure) = self.failure_of(id) else { return false };
         let has_responded = self.contacts.last_response(id).is_some_and(|tick| tick >= failure.tick);
         let due = failure.last_index.max(self.last_index_before(self.options.election_ticks));
-        // A member starts no election before it has applied each membership change. An impairment hides a backlog.
-        let may_ignore_request = self.health.reports_backlog(id) || !self.health.reports_no_fault(id);
-        !has_responded || self.match_index(id) < due || (may_ignore_request && self.has_just_failed_transfer(id))
+        !has_responded || self.match_index(id) < due || (self.may_ignore_transfer(id) && self.has_just_failed_transfer(id))
+    }
+
+    /// Whether a transfer to this member may start without a request. After a failure, only a healthy member gets another one.
+    pub(crate) fn may_transfer_unasked(&self, id: u64) -> bool {
+        let has_recovered = !self.has_just_failed_transfer(id) && !self.would_repeat_failed_transfer(id) && !self.may_ignore_transfer(id);
+        self.failure_of(id).is_none() || has_recovered
+    }
+
+    /// A member starts no election before it has applied each membership change. An impairment hides a backlog.
+    fn may_ignore_transfer(&self, id: u64) -> bool {
+        self.reports_backlog(id) || !self.health.reports_no_fault(id)
     }
 
     /// Whether the target of a failed transfer starts its election late, and has missed entries since then. Its term deposes this
@@ -106,14 +139,7 @@ impl Consensus {
         if self.options.witness || self.abstains() {
             return;
         }
-        let mut request = Message {
-            from: self.options.id,
-            to: self.options.id,
-            term: self.node.raft.term,
-            ..Message::default()
-        };
-        request.set_msg_type(MessageType::MsgTimeoutNow);
-        if let Err(error) = self.node.step(request) {
+        if let Err(error) = self.node.step(self.election_request(self.options.id)) {
             tracing::debug!(%error, "failed to start an election");
         }
     }

@@ -54,9 +54,8 @@ impl Consensus {
         // A peer with 0.7.0 reports no backlog, and is eligible. It rarely has one too, and its limit in a catch-up is usually lower.
         let can_renew = |id: u64| health.reports_no_fault(id) && !health.reports_unapplied_log(id) && self.log_keeps_up(id);
         let is_eligible = |id: u64| can_renew(id) && !self.has_just_failed_transfer(id) && may_lead(id);
-        let is_predecessor = |id: u64| self.commits.requested == Some((raft.term, id));
         let (voters, peers) = (self.view().voters, self.progress());
-        let mut successor = select_successor(raft.id, &voters, &peers, |id| is_eligible(id) && !is_predecessor(id));
+        let mut successor = select_successor(raft.id, &voters, &peers, |id| is_eligible(id) && !self.is_predecessor(id));
         // The leader that has asked for this election can be about to stop. It is the last choice, and first gets the time to exit.
         if successor.is_none() && self.has_led_for_a_timeout() {
             successor = select_successor(raft.id, &voters, &peers, is_eligible);
@@ -65,6 +64,26 @@ impl Consensus {
             tracing::info!(to, "this leader still applies missed entries, transferring leadership");
             self.node.transfer_leader(to);
         }
+    }
+
+    /// Whether this peer has asked for the election of the current term.
+    fn is_predecessor(&self, id: u64) -> bool {
+        self.commits.requested == Some((self.node.raft.term, id))
+    }
+
+    pub(crate) fn reports_backlog(&self, id: u64) -> bool {
+        self.health.reports_backlog(id)
+    }
+
+    /// Whether this peer would return the leadership to this member, because it has not reported in this term that it has applied its log.
+    pub(crate) fn would_return_leadership(&self, id: u64) -> bool {
+        // A member with a backlog of its own does not get the leadership back.
+        if self.has_backlog() {
+            return false;
+        }
+        let has_applied = self.health.commit_index_of(id) > 0 && !self.health.reports_unapplied_log(id);
+        // An impairment hides a backlog, so an impaired peer gets one attempt.
+        !has_applied || (self.is_predecessor(id) && !self.health.reports_no_fault(id))
     }
 
     /// Records the end of the leader's log. Called on every tick.

@@ -420,6 +420,7 @@ impl Consensus {
         {
             self.note_failed_transfer(to);
         }
+        self.repeat_election_request();
         self.replicate_to_departing();
         self.note_growth();
         self.note_commits();

@@ -13,7 +13,6 @@
 //! - A narrow or long link makes progress, which looks like overload.
 //! - Only a minority of the voters cannot forward writes.
 
-use raft::eraftpb::{Message, MessageType};
 use raft::{Progress, ProgressState};
 
 use super::health::{HealthVerdict, Impairment, PeerFacts, RaftFacts, Resource, Vitals};
@@ -161,14 +160,7 @@ impl Consensus {
         tracing::warn!(%reason, "the leadership transfer failed, stepping down");
         self.node.raft.become_follower(term, raft::INVALID_ID);
         // The successor lacks entries of this member, but the other voters can elect it. This saves an election timeout.
-        let mut campaign = Message {
-            from: self.options.id,
-            to,
-            term,
-            ..Message::default()
-        };
-        campaign.set_msg_type(MessageType::MsgTimeoutNow);
-        self.effects.messages.push(campaign);
+        self.effects.messages.push(self.election_request(to));
         self.draw_election_timeout();
     }
 
@@ -227,6 +219,8 @@ impl Consensus {
 
 #[cfg(all(test, debug_assertions))]
 mod tests {
+    use raft::eraftpb::{Message, MessageType};
+
     use super::super::Input;
     use super::super::fuzzing::{PEERS, member_in, message};
     use super::*;

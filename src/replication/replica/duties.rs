@@ -108,6 +108,7 @@ impl<F> Replica<F> {
         match self.duties.reconciler.next_step(self.options.id, view, &progress, &members) {
             None => {}
             Some(Step::LeaveJoint) => self.leave_joint(),
+            Some(Step::TransferLeader(to)) if self.core.would_return_leadership(to) => {}
             Some(Step::TransferLeader(to)) => self.transfer_as_duty(to),
             Some(Step::Change(change)) => self.change_members(change),
         }

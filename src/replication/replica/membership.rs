@@ -10,9 +10,9 @@ use std::task::{Poll, ready};
 
 use super::change::PendingConfChange;
 use super::copies::Objection;
-use super::reconcile::{Unfit, check_learner, sound_successor};
+use super::reconcile::{Unfit, check_learner};
 use super::request::conflict;
-use super::transfer::{TARGET_RESPONSE_MS, Transfer};
+use super::transfer::{RESPONSE_MARGIN_MS, TARGET_RESPONSE_MS, Transfer};
 use super::{LeaderError, LeaderReply, LeaderRequest, NewMember, Replica};
 use crate::config::MAX_MEMBER_ID;
 use crate::state::StateReader;
@@ -23,8 +23,6 @@ use crate::state::outcome::ConflictCode;
 const UNREACHABLE_AFTER_MS: u64 = 1_000;
 /// Time to wait for a request from a learner, which checks its membership with the leader every second.
 const HEARD_WITHIN_MS: u64 = 2_500;
-/// Time before the deadline at which an unfinished replacement is reported as in progress.
-const UNDERWAY_MARGIN_MS: u64 = 200;
 
 /// Result of polling a task.
 type Step = Poll<Result<LeaderReply, LeaderError>>;
@@ -413,8 +411,8 @@ impl<F> Replica<F> {
     fn advance_removal(&mut self, removal: &mut Removal, deadline_ms: u64) -> Step {
         let id = removal.id;
         if removal.how.is_none() {
-            let rest = ready!(self.check_remaining_quorum(removal, deadline_ms))?;
-            removal.how = Some(self.begin_step(id, &rest, removal.force)?);
+            ready!(self.check_remaining_quorum(removal, deadline_ms))?;
+            removal.how = Some(ready!(self.begin_step(removal, deadline_ms))?);
         }
         // The removal can wait for another change, after which the remaining voters are different.
         if let Some(RemovalStep::Removed(change)) = &removal.how
@@ -426,7 +424,7 @@ impl<F> Replica<F> {
         match &mut removal.how {
             None => Poll::Pending,
             Some(RemovalStep::Transferring(transfer)) => {
-                ready!(self.advance_transfer(transfer, deadline_ms))?;
+                ready!(self.advance_transfer_to_successor(transfer, deadline_ms))?;
                 Poll::Ready(Err(LeaderError::NoLeader))
             }
             Some(RemovalStep::Removed(change)) => {
@@ -442,29 +440,22 @@ impl<F> Replica<F> {
         }
     }
 
-    fn begin_step(&self, id: u64, rest: &[u64], force: bool) -> Result<RemovalStep, LeaderError> {
-        if id != self.options.id {
-            let change = MembershipChange {
-                remove: vec![id],
-                ..Default::default()
-            };
-            let mut change = self.begin_change(change)?;
-            change.force = force;
-            return Ok(RemovalStep::Removed(change));
+    fn begin_step(&self, removal: &Removal, deadline_ms: u64) -> Poll<Result<RemovalStep, LeaderError>> {
+        if removal.id == self.options.id {
+            return self.begin_transfer_to_successor(deadline_ms).map_ok(RemovalStep::Transferring);
         }
-        let successor = sound_successor(id, &self.core.view(), &self.core.progress(), |peer| rest.contains(&peer));
-        let Some(successor) = successor else {
-            return Err(conflict(
-                ConflictCode::UnsafeChange,
-                "no other voter that stores data is reachable to take over leadership".into(),
-            ));
+        let change = MembershipChange {
+            remove: vec![removal.id],
+            ..Default::default()
         };
-        Ok(RemovalStep::Transferring(self.begin_transfer(successor)?))
+        let mut change = self.begin_change(change)?;
+        change.force = removal.force;
+        Poll::Ready(Ok(RemovalStep::Removed(change)))
     }
 
-    /// Returns the remaining voters if a majority of them is reachable (rule 24). Only responses received after the request count: a member
+    /// Checks that a majority of the remaining voters is reachable (rule 24). Only responses received after the request count: a member
     /// that has just crashed still appears active, and a member that only sends can have an unreachable address.
-    fn check_remaining_quorum(&self, removal: &Removal, deadline_ms: u64) -> Poll<Result<Vec<u64>, LeaderError>> {
+    fn check_remaining_quorum(&self, removal: &Removal, deadline_ms: u64) -> Poll<Result<(), LeaderError>> {
         if !self.leads() {
             return Poll::Ready(Err(LeaderError::NoLeader));
         }
@@ -478,7 +469,7 @@ impl<F> Replica<F> {
             )));
         }
         if removal.force || !voters.contains(&id) {
-            return Poll::Ready(Ok(rest));
+            return Poll::Ready(Ok(()));
         }
         let has_responded =
             |voter: &&u64| **voter == self.options.id || self.last_response_ms.get(voter).is_some_and(|&at_ms| at_ms > since_ms);
@@ -487,7 +478,7 @@ impl<F> Replica<F> {
         let alive = rest.iter().filter(has_responded).filter(works).count();
         let needed = rest.len() / 2 + 1;
         if alive >= needed {
-            return Poll::Ready(Ok(rest));
+            return Poll::Ready(Ok(()));
         }
         if self.now_ms < deadline_ms.min(since_ms + UNREACHABLE_AFTER_MS) {
             return Poll::Pending;
@@ -635,7 +626,7 @@ impl<F> Replica<F> {
         if self.is_witness(id) && self.reader.member(remove).is_some() {
             self.check_new_witness(id, remove)?;
         }
-        if self.now_ms + UNDERWAY_MARGIN_MS >= deadline_ms {
+        if self.now_ms + RESPONSE_MARGIN_MS >= deadline_ms {
             return Poll::Ready(Ok(LeaderReply::Underway { id }));
         }
         if !self.leads() {

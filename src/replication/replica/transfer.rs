@@ -1,10 +1,11 @@
 //! Leadership transfer on request, or as a step of a duty.
 //!
-//! Writes wait during each attempt. A request therefore makes one attempt. It makes a second one only if the target has lacked entries,
-//! and has caught up while the writes continued.
+//! Writes wait during each attempt. A request therefore makes one attempt. It makes a second one only if the target has lacked entries
+//! or had a backlog, and has caught up while the writes continued.
 
 use std::task::Poll;
 
+use super::reconcile::sound_successor;
 use super::request::conflict;
 use super::{LeaderError, LeaderReply, Replica};
 use crate::replication::consensus::{Input, LogIndex};
@@ -12,6 +13,8 @@ use crate::state::outcome::ConflictCode;
 
 /// Time to wait for a response from the target. It covers the first heartbeats of a new leader.
 pub(super) const TARGET_RESPONSE_MS: u64 = 500;
+/// Time before the deadline at which a request that still waits gets its response. The response of a leader can be relayed.
+pub(super) const RESPONSE_MARGIN_MS: u64 = 200;
 
 /// A transfer in progress. It completes when the target is the leader.
 #[derive(Debug)]
@@ -21,6 +24,8 @@ pub(super) struct Transfer {
     /// The time of the request, of the end of an attempt, or of the last progress of a target that catches up.
     waits_since_ms: u64,
     match_index: LogIndex,
+    /// After the first attempt, the target has lacked entries or reported a backlog.
+    has_lagged: bool,
 }
 
 impl<F> Replica<F> {
@@ -42,6 +47,7 @@ impl<F> Replica<F> {
             attempts: 0,
             waits_since_ms: self.now_ms,
             match_index: self.core.match_index(to),
+            has_lagged: false,
         })
     }
 
@@ -67,32 +73,69 @@ impl<F> Replica<F> {
             transfer.waits_since_ms = now_ms;
             return Poll::Pending;
         }
-        if transfer.attempts == 0 || (transfer.attempts == 1 && self.core.lacked_entries_in_transfer(to)) {
-            if !self.core.would_repeat_failed_transfer(to) {
+        let awaits_backlog = transfer.attempts == 1 && self.core.reports_backlog(to);
+        transfer.has_lagged |= transfer.attempts == 1 && (awaits_backlog || self.core.lacked_entries_in_transfer(to));
+        if transfer.attempts == 0 || (transfer.attempts == 1 && transfer.has_lagged) {
+            if !awaits_backlog && !self.core.would_repeat_failed_transfer(to) {
                 transfer.attempts += 1;
                 transfer.waits_since_ms = now_ms;
                 self.transfer_to(to);
                 return Poll::Pending;
             }
             let match_index = self.core.match_index(to);
-            if std::mem::replace(&mut transfer.match_index, match_index) < match_index {
+            if std::mem::replace(&mut transfer.match_index, match_index) < match_index || awaits_backlog {
                 transfer.waits_since_ms = now_ms;
             }
         }
         // A target with a slow disk can still win its election.
-        if now_ms < transfer.waits_since_ms + self.election_timeout_ms() {
+        if now_ms < transfer.waits_since_ms + self.election_timeout_ms() && now_ms + RESPONSE_MARGIN_MS < deadline_ms {
             return Poll::Pending;
         }
         let own_id = self.options.id;
         let detail = format!(
-            "member {to} has not taken the leadership, so member {own_id} keeps it: check the health of member {to}, or choose another member"
+            "member {to} has not taken the leadership from member {own_id} in time, but can still take it: check the health of member \
+             {to} and the current leader, then repeat the request"
         );
         Poll::Ready(Err(conflict(ConflictCode::UnsafeChange, detail)))
     }
 
+    /// Selects the successor of a leader that is being removed. Waits while the successor would return the leadership.
+    pub(super) fn begin_transfer_to_successor(&self, deadline_ms: u64) -> Poll<Result<Transfer, LeaderError>> {
+        let Some(to) = sound_successor(self.options.id, &self.core.view(), &self.core.progress(), |_| true) else {
+            let detail = "no other voter that stores data is reachable to take over leadership".to_owned();
+            return Poll::Ready(Err(conflict(ConflictCode::UnsafeChange, detail)));
+        };
+        if !self.core.would_return_leadership(to) {
+            return Poll::Ready(self.begin_transfer(to));
+        }
+        if self.now_ms + RESPONSE_MARGIN_MS < deadline_ms {
+            return Poll::Pending;
+        }
+        let detail = format!(
+            "member {to} must take the leadership first, but still applies its log or is impaired: repeat the request when it is healthy"
+        );
+        Poll::Ready(Err(conflict(ConflictCode::UnsafeChange, detail)))
+    }
+
+    /// Like [`advance_transfer`](Self::advance_transfer), but continues with another successor after a failure.
+    pub(super) fn advance_transfer_to_successor(
+        &mut self,
+        transfer: &mut Transfer,
+        deadline_ms: u64,
+    ) -> Poll<Result<LeaderReply, LeaderError>> {
+        let core = &self.core;
+        if self.leads() && core.transfer_target().is_none() && !core.may_transfer_unasked(transfer.to) {
+            let is_fit = |id| core.may_transfer_unasked(id) && !core.would_return_leadership(id);
+            if let Some(to) = sound_successor(self.options.id, &core.view(), &core.progress(), is_fit) {
+                *transfer = self.begin_transfer(to)?;
+            }
+        }
+        self.advance_transfer(transfer, deadline_ms)
+    }
+
     /// Starts a transfer that a duty asks for again and again, unless that would keep the writes waiting.
     pub(super) fn transfer_as_duty(&mut self, to: u64) {
-        if !self.core.has_just_failed_transfer(to) && !self.core.would_repeat_failed_transfer(to) {
+        if self.core.may_transfer_unasked(to) {
             self.transfer_to(to);
         }
     }

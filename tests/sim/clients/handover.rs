@@ -13,7 +13,7 @@ use crate::machine::Rates;
 use crate::node::peer_url;
 use crate::plan::{ELECTION_TICKS, MS, Micros, Plan, SECOND, Settings, TICK};
 use crate::rng::Rng;
-use crate::world::World;
+use crate::world::{Event, World};
 
 const QUICK_SEEDS: Range<u64> = 0..2;
 const FURTHER_SEEDS: Range<u64> = 2..20;
@@ -49,6 +49,31 @@ impl World {
 
     fn term_of(&self, slot: usize) -> u64 {
         self.machines[slot].process.as_ref().unwrap().replica.view().term
+    }
+
+    /// Starts another machine, and returns the record for its addition.
+    fn start_new_member(&mut self, voter: bool) -> (usize, NewMember) {
+        let slot = self.add_machine();
+        self.schedule(self.now + 500 * MS, Event::Start { slot });
+        let member = NewMember {
+            id: Some(slot as u64 + 1),
+            peer_url: peer_url(slot as u64 + 1),
+            voter,
+            ..NewMember::default()
+        };
+        (slot, member)
+    }
+
+    fn is_removed(&self, slot: usize) -> bool {
+        let mut processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
+        processes.any(|process| process.reader.is_removed(slot as u64 + 1))
+    }
+
+    fn grant_through(&mut self, slot: usize) -> u64 {
+        let grant = write(Body::LeaseGrant(LeaseGrant { ttl_ms: 30_000, id: 0 }));
+        let holder = self.ask_once(slot, Intent::Grant, grant);
+        self.pass(SECOND);
+        self.clients[holder].leases[0]
     }
 
     /// Returns the longest time without a successful renewal.
@@ -104,10 +129,7 @@ fn hand_over_to_backlog(seed: u64, handover: Handover) -> (Micros, u64) {
     let absence = Absence::beside(seed, handover == Handover::BesideWitness);
     let (leader, returning) = (absence.leader, absence.returning);
     let mut world = after_return(absence, Some(400 << 10)).world;
-    let grant = write(Body::LeaseGrant(LeaseGrant { ttl_ms: 30_000, id: 0 }));
-    let holder = world.ask_once(leader, Intent::Grant, grant);
-    world.pass(SECOND);
-    let lease = world.clients[holder].leases[0];
+    let lease = world.grant_through(leader);
     let healthy = if handover == Handover::BesideWitness {
         leader
     } else {
@@ -149,6 +171,97 @@ fn assert_renewals_continue(seeds: Range<u64>) {
         failures.is_empty(),
         "(seed, handover, ms without a renewal, elections): {failures:?}"
     );
+}
+
+/// Removes or replaces a leader whose only successor has a backlog. Returns the longest pause of the renewals, the delay of the writes
+/// and the number of elections during the backlog.
+fn remove_leader_beside_backlog(seed: u64, is_replacement: bool) -> (Micros, Micros, u64) {
+    let absence = Absence::beside(seed, true);
+    let (leader, returning) = (absence.leader, absence.returning);
+    let mut world = after_return(absence, Some(300 << 10)).world;
+    let (id, lease, term) = (leader as u64 + 1, world.grant_through(leader), world.term_of(leader));
+    world.oracle.removals.insert(id);
+    let request = if is_replacement {
+        let (_, add) = world.start_new_member(true);
+        LeaderRequest::Replace { remove: id, add }
+    } else {
+        LeaderRequest::Remove { id, force: false }
+    };
+    world.administer_through(leader, request);
+    let delay = world.write_for(5 * SECOND, &[leader]);
+    let pause = world.renew_for(4 * SECOND, leader, lease);
+    let elections = world.term_of(leader) - term;
+    world.machines[returning].rates.store = None;
+    world.wait_for("the removal", |world| world.is_removed(leader));
+    assert_eq!(world.violation, None, "seed {seed}");
+    (pause, delay, elections)
+}
+
+fn assert_removals_await_the_backlog(seeds: Range<u64>) {
+    let mut failures = Vec::new();
+    for seed in seeds {
+        for is_replacement in [false, true] {
+            let (pause, delay, elections) = remove_leader_beside_backlog(seed, is_replacement);
+            if pause > SLACK || delay > 0 || elections > 0 {
+                failures.push((seed, is_replacement, pause / MS, delay / MS, elections));
+            }
+        }
+    }
+    assert!(
+        failures.is_empty(),
+        "(seed, replacement, ms without a renewal, ms of delay, elections): {failures:?}"
+    );
+}
+
+/// Why a healthy target does not act on the first request for an election.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Obstacle {
+    LostRequest,
+    /// The target applies its promotion during the first attempt.
+    Promotion,
+    /// The target applies its promotion after the first attempt.
+    LatePromotion,
+}
+
+/// Returns whether the target has become the leader, and the time for which writes were delayed.
+fn transfer_despite(seed: u64, obstacle: Obstacle) -> (bool, Micros) {
+    let mut world = healthy_cluster(seed);
+    let leader = world.leader().unwrap();
+    let (target, learner) = world.start_new_member(false);
+    world.administer_through(leader, LeaderRequest::AddMember(learner));
+    world.pass(5 * SECOND);
+    // A hung store tries again after each second.
+    world.machines[target].impaired.is_store_hung = obstacle != Obstacle::LostRequest;
+    world.machines[leader].impaired.loses_handover = obstacle == Obstacle::LostRequest;
+    world.administer_through(leader, LeaderRequest::Promote { id: target as u64 + 1 });
+    world.pass(800 * MS);
+    world.transfer_through(leader, target);
+    world.pass(2 * TICK);
+    let mut delay = 0;
+    if obstacle == Obstacle::LatePromotion {
+        delay += world.write_for(500 * MS, &[leader]);
+    }
+    world.machines[target].impaired = Default::default();
+    world.machines[leader].impaired = Default::default();
+    delay += world.write_for(6 * SECOND, &[leader]);
+    (world.leader() == Some(target), delay)
+}
+
+fn assert_transfers_to_healthy_members_complete(seeds: Range<u64>) {
+    let mut failures = Vec::new();
+    for seed in seeds {
+        for (obstacle, max_delay) in [
+            (Obstacle::LostRequest, 0),
+            (Obstacle::Promotion, 0),
+            (Obstacle::LatePromotion, ELECTION_TIMEOUT + SLACK),
+        ] {
+            let (has_completed, delay) = transfer_despite(seed, obstacle);
+            if !has_completed || delay > max_delay {
+                failures.push((seed, obstacle, has_completed, delay / MS));
+            }
+        }
+    }
+    assert!(failures.is_empty(), "(seed, obstacle, completed, ms of delay): {failures:?}");
 }
 
 /// The part of the target that hangs.
@@ -222,13 +335,15 @@ fn transfer_to_hung_member(seed: u64, hang: Hang, cause: Cause) -> (Micros, Micr
         }
     }
     let mut healthy = vec![follower, leader];
+    // Among three voters, a forced removal leaves a quorum that needs the hung member.
+    let can_remove = world.plan.initial_members == 5;
     match cause {
         Cause::ThroughLeader | Cause::Retries => world.transfer_through(leader, target),
         Cause::ThroughFollower => world.transfer_through(follower, target),
         Cause::RemovalOfLeader => {
             let id = leader as u64 + 1;
             world.oracle.removals.insert(id);
-            world.administer_through(leader, LeaderRequest::Remove { id, force: true });
+            world.administer_through(leader, LeaderRequest::Remove { id, force: can_remove });
             healthy.pop();
         }
     }
@@ -238,6 +353,9 @@ fn transfer_to_hung_member(seed: u64, hang: Hang, cause: Cause) -> (Micros, Micr
             world.transfer_through(leader, target);
         }
         while_hung += world.write_for(2 * SECOND, &healthy);
+    }
+    if cause == Cause::RemovalOfLeader && can_remove {
+        assert!(world.is_removed(leader), "seed {seed}, {hang:?}: the leader was not removed");
     }
     world.machines[target].impaired = Default::default();
     world.resume(target);
@@ -273,6 +391,16 @@ fn transfer_to_a_hung_member_delays_writes_once() {
 }
 
 #[test]
+fn leader_is_removed_after_the_backlog_of_its_only_successor() {
+    assert_removals_await_the_backlog(QUICK_SEEDS);
+}
+
+#[test]
+fn transfer_completes_after_a_lost_request_or_a_promotion() {
+    assert_transfers_to_healthy_members_complete(QUICK_SEEDS);
+}
+
+#[test]
 fn transfer_to_a_member_that_catches_up_completes_and_delays_writes_once() {
     for seed in QUICK_SEEDS {
         let mut absence = Absence::new(seed);
@@ -300,4 +428,16 @@ fn further_transfers_to_a_backlog_stop_no_renewals() {
 #[ignore = "extended: many simulated clusters"]
 fn further_transfers_to_hung_members_delay_writes_once() {
     assert_writes_wait_once(FURTHER_SEEDS);
+}
+
+#[test]
+#[ignore = "extended: many simulated clusters"]
+fn further_removals_await_the_backlog() {
+    assert_removals_await_the_backlog(FURTHER_SEEDS);
+}
+
+#[test]
+#[ignore = "extended: many simulated clusters"]
+fn further_transfers_to_healthy_members_complete() {
+    assert_transfers_to_healthy_members_complete(FURTHER_SEEDS);
 }

@@ -1,12 +1,14 @@
 //! Concurrent requests share the reads of a queue, so a burst of waiters holds one copy and one thread.
 //!
 //! A request waits for at most two reads of its own lock, and for no other lock or scan: a holder must renew its lock during any overload.
+//! It never waits for another request, whose connection can be polled rarely.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use super::{WholeQueue, read_queue};
 use crate::api::operations::scans::blocking;
@@ -23,8 +25,41 @@ pub(in crate::api::operations) struct QueueReads(Arc<Mutex<HashMap<Query, Weak<S
 /// Exists while a request waits for its result.
 struct SharedRead {
     query: Query,
-    latest: Arc<tokio::sync::Mutex<Option<WholeQueue>>>,
+    latest: watch::Sender<Latest>,
     reads: QueueReads,
+}
+
+#[derive(Default)]
+struct Latest {
+    queue: Option<WholeQueue>,
+    is_reading: bool,
+}
+
+/// The one read in progress. Its thread wakes the requests, also after a failure.
+struct Reading(Arc<SharedRead>);
+
+impl Reading {
+    fn begin(shared: &Arc<SharedRead>) -> Option<Reading> {
+        let mut was_reading = false;
+        shared.latest.send_if_modified(|latest| {
+            was_reading = std::mem::replace(&mut latest.is_reading, true);
+            false
+        });
+        if was_reading { None } else { Some(Reading(shared.clone())) }
+    }
+
+    fn finish(self, queue: WholeQueue) {
+        self.0.latest.send_if_modified(|latest| {
+            latest.queue = Some(queue);
+            false
+        });
+    }
+}
+
+impl Drop for Reading {
+    fn drop(&mut self) {
+        self.0.latest.send_modify(|latest| latest.is_reading = false);
+    }
 }
 
 impl Drop for SharedRead {
@@ -48,23 +83,32 @@ impl QueueReads {
     ) -> Result<T, FailedRequest> {
         let needed_revision = reader.revision();
         let shared = self.join((name.clone(), values));
-        let mut latest = shared.latest.clone().lock_owned().await;
-        // An earlier revision can lack a write that the caller has seen.
-        if let Some(queue) = &*latest
-            && queue.revision >= needed_revision
-        {
-            return Ok(select(queue));
-        }
+        let mut latest = shared.latest.subscribe();
+        let reading = loop {
+            // An earlier revision can lack a write that the caller has seen.
+            if let Some(queue) = &latest.borrow_and_update().queue
+                && queue.revision >= needed_revision
+            {
+                return Ok(select(queue));
+            }
+            if let Some(reading) = Reading::begin(&shared) {
+                break reading;
+            }
+            latest.changed().await.map_err(|_| RequestError::Internal)?;
+        };
         let name = name.clone();
-        // The guard moves into the thread, so the next request gets the result even if this client leaves.
-        let latest = blocking(move || {
-            *latest = None;
+        blocking(move || {
             let pin = reader.pin(None)?;
-            *latest = Some(read_queue(&reader, name, pin.revision, values)?);
-            Ok(latest)
+            reading.finish(read_queue(&reader, name, pin.revision, values)?);
+            Ok(())
         })
         .await?;
-        latest.as_ref().map(select).ok_or_else(|| RequestError::Internal.into())
+        latest
+            .borrow()
+            .queue
+            .as_ref()
+            .map(select)
+            .ok_or_else(|| RequestError::Internal.into())
     }
 
     fn join(&self, query: Query) -> Arc<SharedRead> {
@@ -74,7 +118,7 @@ impl QueueReads {
         }
         let shared = Arc::new(SharedRead {
             query: query.clone(),
-            latest: Arc::default(),
+            latest: watch::Sender::default(),
             reads: self.clone(),
         });
         reads.insert(query, Arc::downgrade(&shared));
@@ -84,22 +128,31 @@ impl QueueReads {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use futures_util::FutureExt as _;
+
     use super::*;
     use crate::state::State;
     use crate::storage::store::MemoryStore;
 
-    #[tokio::test]
-    async fn a_read_is_shared_unless_it_is_outdated_and_ends_with_its_last_request() {
+    fn state() -> State {
         let mut state = State::open(Arc::new(MemoryStore::new())).unwrap();
         let member = crate::state::command::MemberRecord {
             id: 1,
             ..Default::default()
         };
         state.bootstrap(1, &[member]).unwrap();
+        state
+    }
+
+    #[tokio::test]
+    async fn a_read_is_shared_unless_it_is_outdated_and_ends_with_its_last_request() {
+        let state = state();
         let (reads, name, current) = (QueueReads::default(), Bytes::from("job"), state.reader().revision());
         let shared = reads.join((name.clone(), 1));
         for (revision, is_shared) in [(current, true), (current - 1, false)] {
-            *shared.latest.lock().await = Some(WholeQueue {
+            Reading::begin(&shared).unwrap().finish(WholeQueue {
                 name: "earlier".into(),
                 revision,
                 entries: Vec::new(),
@@ -110,5 +163,24 @@ mod tests {
         }
         drop(shared);
         assert!(reads.0.lock().is_empty());
+    }
+
+    /// The connection of an observer is polled only with a turn.
+    #[test]
+    fn request_that_is_not_polled_delays_no_other_request() {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        runtime.max_blocking_threads(1).enable_time().build().unwrap().block_on(async {
+            let (state, reads, name) = (state(), QueueReads::default(), Bytes::from("job"));
+            // The first read cannot end within the first poll.
+            let (release, released) = std::sync::mpsc::channel::<()>();
+            tokio::task::spawn_blocking(move || released.recv());
+            let mut observers = [(); 2].map(|()| Box::pin(reads.select(state.reader(), &name, 1, |_| ())));
+            for observer in &mut observers {
+                assert!(observer.now_or_never().is_none());
+            }
+            drop(release);
+            let holder = reads.select(state.reader(), &name, 1, |_| ());
+            assert!(matches!(tokio::time::timeout(Duration::from_secs(30), holder).await, Ok(Ok(()))));
+        });
     }
 }

@@ -7,20 +7,37 @@ use serde_json::json;
 use super::etcd::grpc;
 use super::support::{Server, wait_until};
 
-/// Covers the code and the threads that a member uses for the first time.
-const FIXED_BYTES: usize = 8 << 20;
 /// Below `limits.max_request_bytes`, and below the limits of gRPC and the gateway.
 const BODY_BYTES: usize = 2_000_000;
+/// Below `limits.max_request_bytes`.
+const LARGE_BODY_BYTES: usize = 8_000_000;
+/// The comparisons and operations of a transaction with all its nested transactions.
+const MAX_ELEMENTS: usize = 30_000;
+
+/// The expected errors name this limit.
+fn start() -> Server {
+    Server::start_with(&["limits.max_txn_ops=128"])
+}
 
 /// Sends a request to a new member, and compares the growth of its peak memory with the body.
 fn measure(case: &str, body: &[u8], failures: &mut Vec<String>, send: impl Fn(&Server, &[u8]) -> String, expected: &str) {
-    let server = Server::start();
-    let before = server.peak_bytes();
-    let response = send(&server, body);
-    let growth = server.peak_bytes() - before;
-    if growth > 10 * body.len() + FIXED_BYTES || !response.contains(expected) || response.len() > 4096 {
+    let (growth, response) = growth_during(body, send);
+    if growth > 10 * body.len() || !response.contains(expected) || response.len() > 4096 {
         failures.push(format!("{case}: {} MiB for {} bytes, {response:.300}", growth >> 20, body.len()));
     }
+}
+
+fn growth_during(body: &[u8], send: impl Fn(&Server, &[u8]) -> String) -> (usize, String) {
+    let server = start();
+    // The first request loads code and starts threads.
+    send(&server, b"?");
+    let before = server.peak_bytes();
+    let response = send(&server, body);
+    (server.peak_bytes() - before, response)
+}
+
+fn over_grpc(method: &'static str) -> impl Fn(&Server, &[u8]) -> String {
+    move |server, body| format!("status {}.", grpc(server, &format!("/etcdserverpb.{method}"), body).1)
 }
 
 fn over_http(method: &'static str, path: &'static str) -> impl Fn(&Server, &[u8]) -> String {
@@ -32,7 +49,11 @@ fn over_http(method: &'static str, path: &'static str) -> impl Fn(&Server, &[u8]
 
 /// Replaces the `*` in `template` by as many elements as fit.
 fn filled(template: &str, element: &str) -> Vec<u8> {
-    let elements = vec![element; BODY_BYTES / (element.len() + 1)];
+    filled_to(BODY_BYTES, template, element)
+}
+
+fn filled_to(bytes: usize, template: &str, element: &str) -> Vec<u8> {
+    let elements = vec![element; bytes / (element.len() + 1)];
     template.replace('*', &elements.join(",")).into_bytes()
 }
 
@@ -52,6 +73,11 @@ fn rejected_json_costs_at_most_ten_times_its_body() {
     let get = r#"{"get":{"key":"a"}}"#;
     let compare = r#"{"key":"a","target":"version","op":"=","value":0}"#;
     let too_long = format!(r#"{{"txn":{{"else":[{}]}}}}"#, [get; 128].join(","));
+    let put = r#"{"put":{"key":"a","value":""}}"#;
+    let put_twice = format!("{put},{put}");
+    let four = format!(r#"{{"txn":{{"then":[{}]}}}}"#, [r#"{"txn":{}}"#; 4].join(","));
+    let nest = |element: &str, length| format!(r#"{{"txn":{{"then":[{}]}}}}"#, vec![element; length].join(","));
+    let large_tree = vec![nest(&nest(&nest(&four, 20), 20), 20); 15].join(",");
     let mut failures = Vec::new();
     let transactions = [
         (
@@ -67,7 +93,7 @@ fn rejected_json_costs_at_most_ten_times_its_body() {
             "then[0]: txn: then[0]: txn: then[0]: exactly one of",
         ),
         (tree("then", "txn", r#"{"txn":{}}"#, "{}"), "then[41]: exactly one of"),
-        (tree("then", "txn", get, &too_long), "`else` has 128 elements, at most 86"),
+        (tree("then", "txn", get, &too_long), "at most 30000"),
         (
             filled(r#"{"compare":[{"value":[*]}]}"#, "0"),
             "expected a string or a non-negative number",
@@ -77,6 +103,9 @@ fn rejected_json_costs_at_most_ten_times_its_body() {
             "expected a string or a non-negative number",
         ),
         (filled(r#"{"*":1}"#, "a"), "unknown field"),
+        (filled_to(LARGE_BODY_BYTES, r#"{"then":[*]}"#, get), "`then` has 400000 elements"),
+        (filled_to(LARGE_BODY_BYTES, r#"{"then":[*]}"#, "{}"), "then[0]: exactly one of"),
+        (format!(r#"{{"then":[{large_tree},{put_twice}]}}"#).into_bytes(), "at most 30000"),
     ];
     for (at, (body, expected)) in transactions.into_iter().enumerate() {
         measure(
@@ -123,6 +152,7 @@ fn rejected_json_costs_at_most_ten_times_its_body() {
             r#"{"requestTxn":{}}"#,
             "too many operations",
         ),
+        ("POST", "/v3/kv/txn", r#"{"success":"*"}"#, "a", "expected a list"),
         ("POST", "/v3/cluster/member/add", r#"{"peerURLs":[*]}"#, r#""""#, "400"),
         ("POST", "/v3/cluster/member/update", r#"{"peerURLs":[*]}"#, r#""a""#, "400"),
     ] {
@@ -135,7 +165,7 @@ fn rejected_json_costs_at_most_ten_times_its_body() {
         &body,
         &mut failures,
         over_http("POST", "/v3/kv/txn"),
-        "key is not provided",
+        "too many operations",
     );
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
@@ -146,11 +176,23 @@ fn field(number: u32, content: &[u8]) -> Vec<u8> {
     encoded
 }
 
+fn nested(txn: &[u8]) -> Vec<u8> {
+    field(2, &field(4, txn))
+}
+
+fn put_twice() -> Vec<u8> {
+    field(2, &field(2, &field(1, b"a"))).repeat(2)
+}
+
+const INVALID_ARGUMENT: &str = "status 3.";
+/// The status for a message that cannot be decoded, as in etcd.
+const INTERNAL: &str = "status 13.";
+
 #[test]
 fn rejected_protobuf_costs_at_most_ten_times_its_body() {
     let many = |element: Vec<u8>| element.repeat(BODY_BYTES / element.len());
-    let nested = |txn: &[u8]| field(2, &field(4, txn));
     let tree = |leaf: &[u8], top: usize| nested(&nested(&nested(&leaf.repeat(32)).repeat(32)).repeat(32)).repeat(top);
+    let valid_tree = tree(&nested(b""), 10);
     let mut failures = Vec::new();
     for (case, method, body) in [
         ("operations", "KV/Txn", many(field(2, b""))),
@@ -159,26 +201,54 @@ fn rejected_protobuf_costs_at_most_ten_times_its_body() {
         ("merged", "KV/Txn", field(2, &many(field(4, &field(2, b""))))),
         ("tree of empty operations", "KV/Txn", tree(&field(2, b""), 28)),
         ("tree of empty comparisons", "KV/Txn", tree(&field(1, b""), 28)),
-        (
-            "tree with an invalid end",
-            "KV/Txn",
-            [tree(&nested(b""), 10), field(3, b"")].concat(),
-        ),
+        ("tree with an invalid end", "KV/Txn", [&valid_tree[..], &field(3, b"")].concat()),
+        ("tree with a duplicate key", "KV/Txn", [&valid_tree[..], &put_twice()].concat()),
+        ("tree with a truncated end", "KV/Txn", [&valid_tree[..], b"\x12\x05"].concat()),
         ("tree above the size limit", "KV/Txn", tree(&nested(b""), 14)),
         ("new URLs", "Cluster/MemberAdd", many(field(1, b""))),
         ("changed URLs", "Cluster/MemberUpdate", many(field(2, b""))),
     ] {
-        let send = |server: &Server, body: &[u8]| grpc(server, &format!("/etcdserverpb.{method}"), body).1;
-        // INVALID_ARGUMENT
-        measure(case, &body, &mut failures, send, "3");
+        measure(case, &body, &mut failures, over_grpc(method), INVALID_ARGUMENT);
     }
+    // The operation ends after the length of its nested transaction. The decoder notices that only after the whole tree.
+    let body = [b"\x12\x04", &field(4, &valid_tree)[..]].concat();
+    measure("tree outside its operation", &body, &mut failures, over_grpc("KV/Txn"), INTERNAL);
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
-/// The limit applies to each path through the nested transactions, and not to their sum.
+/// A transaction within the limits is parsed before its other checks. Short lists need the most memory for each element.
+#[test]
+fn largest_tree_is_accepted_and_its_rejection_costs_a_bounded_amount() {
+    fn tree(nest: impl Fn(&[u8]) -> Vec<u8>, separator: &[u8]) -> Vec<u8> {
+        let list = |element: Vec<u8>, length| vec![element; length].join(separator);
+        let chain = (0..10).fold(Vec::new(), |inner, _| nest(&inner));
+        // 50 * (1 + 1 + 59 * 10 + 8) elements
+        let rest = list(nest(b""), 8);
+        list(nest(&[nest(&list(chain, 59)), rest].join(separator)), 50)
+    }
+    let protobuf = tree(nested, b"");
+    let json = String::from_utf8(tree(|inner| [br#"{"txn":{"then":["#, inner, b"]}}"].concat(), b",")).unwrap();
+    let server = Server::start_with(&["limits.max_txn_ops=1000"]);
+    let (txn, post) = (over_grpc("KV/Txn"), over_http("POST", "/v1/txn"));
+    let before = server.peak_bytes();
+    // The first subtree has 600 elements, and leaves space for two puts.
+    let fewer = &protobuf[protobuf.len() / 50..];
+    assert_eq!(txn(&server, &[fewer, &put_twice()].concat()), INVALID_ARGUMENT);
+    let growth = server.peak_bytes() - before;
+    assert!(growth < MAX_ELEMENTS << 10, "{} MiB", growth >> 20);
+
+    assert_eq!(txn(&server, &protobuf), "status 0.");
+    assert_eq!(txn(&server, &[protobuf, nested(b"")].concat()), INVALID_ARGUMENT);
+    let response = post(&server, format!(r#"{{"then":[{json}]}}"#).as_bytes());
+    assert!(response.starts_with("200"), "{response:.300}");
+    let response = post(&server, format!(r#"{{"then":[{json}],"else":[{{"txn":{{}}}}]}}"#).as_bytes());
+    assert!(response.contains("30001 comparisons and operations"), "{response:.300}");
+}
+
+/// `limits.max_txn_ops` applies to each path through the nested transactions, and not to their sum.
 #[test]
 fn nested_transactions_within_the_limit_are_complete_in_each_api() {
-    let server = Server::start();
+    let server = start();
     let of = |operation: &dyn Fn(usize) -> serde_json::Value| Vec::from_iter((0..64).map(operation));
     let lower = |upper| of(&|lower| json!({"put": {"key": format!("{upper}/{lower}"), "value": ""}}));
     let response = server.post("/v1/txn", &json!({"then": of(&|upper| json!({"txn": {"then": lower(upper)}}))}));
@@ -197,8 +267,25 @@ const WAITERS: usize = 400;
 /// A copy of the queue for each waiter would take 600 MB.
 const NAME_BYTES: usize = 3_900;
 
+/// Returns the growth of the peak memory while this many waiters arrive together, and then as many observers.
+fn growth_with(waiters: usize, name: &str, path: &str, body: &str) -> usize {
+    let server = Server::start();
+    let before = server.peak_bytes();
+    server.signal("STOP");
+    let _waiters = Vec::from_iter((0..waiters).map(|_| server.begin("POST", path, &[], body.as_bytes())));
+    server.signal("CONT");
+    // Each waiter watches its predecessor after it has read the queue.
+    let watchers = format!("\nmetcd_watchers {}\n", waiters - 1);
+    wait_until(|| server.get("/metrics").text().contains(&watchers));
+    assert_eq!(server.get(&format!("/v1/locks/{name}")).json()["waiting"], waiters - 1);
+    let observe = |_| server.begin("GET", &format!("/v1/elections/{name}?observe=true"), &[], b"");
+    let mut observers = Vec::from_iter((0..waiters).map(observe));
+    observers.iter_mut().for_each(|observer| assert_eq!(observer.head().status, 200));
+    server.peak_bytes() - before
+}
+
 #[test]
-fn waiters_and_observers_that_arrive_together_share_the_queue() {
+fn memory_of_waiters_and_observers_that_arrive_together_grows_linearly() {
     let name = "a".repeat(NAME_BYTES);
     let encoded = "YWFh".repeat(NAME_BYTES / 3);
     let of_etcd = format!(r#"{{"name":"{encoded}"}}"#);
@@ -207,23 +294,9 @@ fn waiters_and_observers_that_arrive_together_share_the_queue() {
         ("/v3/lock/lock".to_owned(), &of_etcd[..]),
         ("/v3/election/campaign".to_owned(), &of_etcd[..]),
     ] {
-        let server = Server::start();
-        let before = server.peak_bytes();
-        server.signal("STOP");
-        let _waiters = Vec::from_iter((0..WAITERS).map(|_| server.begin("POST", &path, &[], body.as_bytes())));
-        server.signal("CONT");
-        // Each waiter watches its predecessor after it has read the queue.
-        wait_until(|| {
-            server
-                .get("/metrics")
-                .text()
-                .contains(&format!("\nmetcd_watchers {}\n", WAITERS - 1))
-        });
-        assert_eq!(server.get(&format!("/v1/locks/{name}")).json()["waiting"], WAITERS - 1);
-        let observe = |_| server.begin("GET", &format!("/v1/elections/{name}?observe=true"), &[], b"");
-        let mut observers = Vec::from_iter((0..WAITERS).map(observe));
-        observers.iter_mut().for_each(|observer| assert_eq!(observer.head().status, 200));
-        let growth = server.peak_bytes() - before;
-        assert!(growth < 2 * WAITERS * (160 << 10), "{path:.20}: {} MiB", growth >> 20);
+        let [quarter, all] = [WAITERS / 4, WAITERS].map(|waiters| growth_with(waiters, &name, &path, body));
+        // Quadratic growth has the factor 16.
+        let is_linear = all < 6 * quarter && all < 2 * WAITERS * (160 << 10);
+        assert!(is_linear, "{path:.20}: {} MiB, and {} MiB for a quarter", all >> 20, quarter >> 20);
     }
 }

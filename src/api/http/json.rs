@@ -12,13 +12,11 @@ use serde::de::{DeserializeOwned, DeserializeSeed, IgnoredAny, MapAccess, SeqAcc
 use serde::{Deserialize, Deserializer};
 
 use super::error::{ApiError, Problem};
-use crate::api::KeyValue;
+use crate::api::{KeyValue, shortened};
 use crate::text::decode;
 
 /// The most values in a body whose lists are parsed before they are checked. A value takes up to a hundred times its size in the body.
 const MAX_VALUES: usize = 50_000;
-/// An error quotes at most this many characters from each end of a message, which can contain any part of the body.
-const QUOTED_CHARS: usize = 300;
 
 /// Appends the KV object: `{"key","value","create_revision","mod_revision","version","lease"?}`.
 pub(super) fn write_kv(out: &mut Vec<u8>, kv: &KeyValue, with_value: bool) {
@@ -138,14 +136,6 @@ fn count_values(json: &[u8]) -> usize {
         }
     }
     count
-}
-
-fn shortened(message: String) -> String {
-    let mut offsets = message.char_indices().map(|(offset, _)| offset);
-    match (offsets.nth(QUOTED_CHARS), offsets.nth_back(QUOTED_CHARS)) {
-        (Some(head), Some(tail)) => format!("{}…{}", &message[..head], &message[tail..]),
-        _ => message,
-    }
 }
 
 /// Replaces Rust type names in a serde message with JSON terms.

@@ -8,11 +8,12 @@ use super::encoded::Encoded;
 use super::once::Once;
 use crate::api::etcd::message::FRAME_HEAD;
 use crate::api::etcd::status::{Code, Status};
+use crate::api::shortened;
 
 /// Converts JSON to protobuf. Empty input is an empty message. Trailing data is ignored.
 pub(in crate::api::etcd) fn read(descriptor: &MessageDescriptor, json: &[u8]) -> Result<Bytes, Status> {
     let json = if json.trim_ascii().is_empty() { b"{}" } else { json };
-    let invalid = |error: serde_json::Error| Status::new(Code::InvalidArgument, error.to_string());
+    let invalid = |error: serde_json::Error| Status::new(Code::InvalidArgument, shortened(error.to_string()));
     let reader = || serde_json::Deserializer::from_slice(json);
     Once(descriptor).deserialize(&mut reader()).map_err(invalid)?;
     Ok(Encoded(descriptor).deserialize(&mut reader()).map_err(invalid)?.into())

@@ -10,42 +10,41 @@ use serde::{Deserialize, Deserializer};
 use super::{compare, delete, get, put};
 use crate::api::http::error::ApiError;
 use crate::api::http::json::{Each, Object, invalid, parse_with};
-use crate::api::{MAX_TXN_DEPTH, RequestError, Txn, TxnLengths, TxnOp, TxnOpBody, max_unchecked_elements};
+use crate::api::{MAX_TXN_DEPTH, RequestError, Txn, TxnOp, TxnOpBody, check_txn_lengths, max_txn_elements};
 
-/// Converts a body to a command. The `api` module checks and sets the limits of a command that was small enough to be held.
+/// Converts a body to a command. The `api` module checks and sets its other limits.
 pub(in crate::api::http) fn parse(body: &[u8], max_txn_ops: usize) -> Result<Txn, ApiError> {
-    let pass = Pass::holding(max_unchecked_elements(body.len(), max_txn_ops));
-    let (txn, lengths) = parse_with(body, TxnSeed { pass: &pass, depth: 1 })??;
-    if pass.is_complete() {
-        return Ok(txn);
-    }
-    drop(txn);
-    lengths.check(max_txn_ops)?;
-    let pass = Pass::holding(usize::MAX);
-    Ok(parse_with(body, TxnSeed { pass: &pass, depth: 1 })??.0)
+    let count = &Count {
+        elements: Cell::new(0),
+        max_txn_ops,
+    };
+    parse_with(body, TxnSeed { count, depth: 1 })?
 }
 
-/// One pass through the body. It discards the elements above its bound.
-struct Pass {
+/// The comparisons and operations of all levels. Those above the limit are only counted.
+struct Count {
     elements: Cell<usize>,
-    max_elements: usize,
+    max_txn_ops: usize,
 }
 
-impl Pass {
-    fn holding(max_elements: usize) -> Pass {
-        let elements = Cell::new(0);
-        Pass { elements, max_elements }
-    }
-
+impl Count {
     fn push<T>(&self, list: &mut Vec<T>, element: T) {
         self.elements.set(self.elements.get() + 1);
-        if self.is_complete() {
+        if self.elements.get() <= max_txn_elements(self.max_txn_ops) {
             list.push(element);
         }
     }
 
-    fn is_complete(&self) -> bool {
-        self.elements.get() <= self.max_elements
+    /// Fails if an element was discarded. `lengths` are those of the outermost lists.
+    fn check(&self, lengths: [usize; 3]) -> Result<(), ApiError> {
+        let (elements, max) = (self.elements.get(), max_txn_elements(self.max_txn_ops));
+        if elements <= max {
+            return Ok(());
+        }
+        check_txn_lengths(lengths, self.max_txn_ops)?;
+        Err(invalid(format!(
+            "the transaction and its nested transactions have {elements} comparisons and operations, at most {max} are allowed: split it"
+        )))
     }
 }
 
@@ -67,12 +66,12 @@ enum TxnField {
 
 #[derive(Clone, Copy)]
 struct TxnSeed<'a> {
-    pass: &'a Pass,
+    count: &'a Count,
     depth: usize,
 }
 
 impl<'de> DeserializeSeed<'de> for TxnSeed<'_> {
-    type Value = Result<(Txn, TxnLengths), ApiError>;
+    type Value = Result<Txn, ApiError>;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
         deserializer.deserialize_map(self)
@@ -80,14 +79,14 @@ impl<'de> DeserializeSeed<'de> for TxnSeed<'_> {
 }
 
 impl<'de> Visitor<'de> for TxnSeed<'_> {
-    type Value = Result<(Txn, TxnLengths), ApiError>;
+    type Value = Result<Txn, ApiError>;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str("an object")
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Self::Value, A::Error> {
-        let (mut txn, mut lengths) = (Txn::default(), TxnLengths::default());
+        let mut txn = Txn::default();
         let (mut seen, mut results) = ([false; 3], [Ok(0), Ok(0), Ok(0)]);
         while let Some(field) = fields.next_key::<TxnField>()? {
             let name = ["compare", "then", "else"][field as usize];
@@ -96,41 +95,35 @@ impl<'de> Visitor<'de> for TxnSeed<'_> {
                 TxnField::Then => &mut txn.then,
                 TxnField::Else => &mut txn.or_else,
                 TxnField::Compare => {
-                    let take = |Object(element)| compare(element).map(|converted| self.pass.push(&mut txn.compare, converted));
+                    let take = |Object(element)| compare(element).map(|converted| self.count.push(&mut txn.compare, converted));
                     let element = PhantomData;
                     results[field as usize] = fields.next_value_seed(Each { name, element, take })?;
                     continue;
                 }
             };
-            let take = |operation: Result<Operation, ApiError>| {
-                let Operation { body, nested } = operation?;
-                if let Some(nested) = nested {
-                    lengths.add_nested(nested);
-                }
-                self.pass.push(branch, TxnOp { body: Some(body) });
-                Ok(())
-            };
+            let take = |body: Result<TxnOpBody, ApiError>| body.map(|body| self.count.push(branch, TxnOp { body: Some(body) }));
             let element = OperationSeed(self);
             results[field as usize] = fields.next_value_seed(Each { name, element, take })?;
         }
-        Ok(self.finish(txn, lengths, results))
+        Ok(self.finish(txn, results))
     }
 }
 
 impl TxnSeed<'_> {
-    fn finish(self, mut txn: Txn, mut lengths: TxnLengths, results: [Result<usize, ApiError>; 3]) -> Result<(Txn, TxnLengths), ApiError> {
+    fn finish(self, mut txn: Txn, results: [Result<usize, ApiError>; 3]) -> Result<Txn, ApiError> {
         let [compare, then, or_else] = results;
-        (lengths.compare, lengths.then, lengths.or_else) = (compare?, then?, or_else?);
+        let lengths = [compare?, then?, or_else?];
         if self.depth > MAX_TXN_DEPTH {
             return Err(RequestError::TxnTooDeep { max: MAX_TXN_DEPTH }.into());
         }
-        // The spare capacity of many short lists would exceed their content.
-        if self.depth > 1 {
-            txn.compare.shrink_to_fit();
-            txn.then.shrink_to_fit();
-            txn.or_else.shrink_to_fit();
+        if self.depth == 1 {
+            return self.count.check(lengths).map(|()| txn);
         }
-        Ok((txn, lengths))
+        // The spare capacity of many short lists would exceed their content.
+        txn.compare.shrink_to_fit();
+        txn.then.shrink_to_fit();
+        txn.or_else.shrink_to_fit();
+        Ok(txn)
     }
 }
 
@@ -138,7 +131,7 @@ impl TxnSeed<'_> {
 struct Nested<'a>(TxnSeed<'a>);
 
 impl<'de> DeserializeSeed<'de> for Nested<'_> {
-    type Value = Option<Result<(Txn, TxnLengths), ApiError>>;
+    type Value = Option<Result<Txn, ApiError>>;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
         deserializer.deserialize_option(self)
@@ -146,7 +139,7 @@ impl<'de> DeserializeSeed<'de> for Nested<'_> {
 }
 
 impl<'de> Visitor<'de> for Nested<'_> {
-    type Value = Option<Result<(Txn, TxnLengths), ApiError>>;
+    type Value = Option<Result<Txn, ApiError>>;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str("an object")
@@ -171,30 +164,12 @@ enum OperationField {
     Txn,
 }
 
-struct Operation {
-    body: TxnOpBody,
-    nested: Option<TxnLengths>,
-}
-
-impl Operation {
-    fn of(body: TxnOpBody) -> Operation {
-        Operation { body, nested: None }
-    }
-
-    fn nested((txn, lengths): (Txn, TxnLengths)) -> Operation {
-        Operation {
-            body: TxnOpBody::Txn(txn),
-            nested: Some(lengths),
-        }
-    }
-}
-
 /// An operation of this transaction. Exactly one field must be set.
 #[derive(Clone, Copy)]
 struct OperationSeed<'a>(TxnSeed<'a>);
 
 impl<'de> DeserializeSeed<'de> for OperationSeed<'_> {
-    type Value = Result<Operation, ApiError>;
+    type Value = Result<TxnOpBody, ApiError>;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
         deserializer.deserialize_map(self)
@@ -202,7 +177,7 @@ impl<'de> DeserializeSeed<'de> for OperationSeed<'_> {
 }
 
 impl<'de> Visitor<'de> for OperationSeed<'_> {
-    type Value = Result<Operation, ApiError>;
+    type Value = Result<TxnOpBody, ApiError>;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str("an object")
@@ -217,7 +192,7 @@ impl<'de> Visitor<'de> for OperationSeed<'_> {
                 OperationField::Put => convert(fields.next_value()?, put, TxnOpBody::Put),
                 OperationField::Get => convert(fields.next_value()?, get, TxnOpBody::Get),
                 OperationField::Delete => convert(fields.next_value()?, delete, TxnOpBody::Delete),
-                OperationField::Txn => fields.next_value_seed(Nested(self.0))?.map(|txn| txn.map(Operation::nested)),
+                OperationField::Txn => fields.next_value_seed(Nested(self.0))?.map(|txn| txn.map(TxnOpBody::Txn)),
             };
             if let Some(operation) = operation {
                 count += 1;
@@ -235,6 +210,6 @@ fn convert<J, T>(
     json: Option<Object<J>>,
     check: impl FnOnce(J) -> Result<T, ApiError>,
     body: impl FnOnce(T) -> TxnOpBody,
-) -> Option<Result<Operation, ApiError>> {
-    json.map(|Object(json)| check(json).map(body).map(Operation::of))
+) -> Option<Result<TxnOpBody, ApiError>> {
+    json.map(|Object(json)| check(json).map(body))
 }

@@ -81,9 +81,8 @@ impl Consensus {
         if self.has_backlog() {
             return false;
         }
-        let has_applied = self.health.commit_index_of(id) > 0 && !self.health.reports_unapplied_log(id);
-        // An impairment hides a backlog, so an impaired peer gets one attempt.
-        !has_applied || (self.is_predecessor(id) && !self.health.reports_no_fault(id))
+        // A slow disk or processor hides a backlog, so such a peer gets one attempt.
+        !self.health.reports_applied_log(id) || (self.is_predecessor(id) && !self.health.reports_no_fault(id))
     }
 
     /// Records the end of the leader's log. Called on every tick.

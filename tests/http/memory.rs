@@ -13,6 +13,8 @@ const BODY_BYTES: usize = 2_000_000;
 const LARGE_BODY_BYTES: usize = 8_000_000;
 /// The comparisons and operations of a transaction with all its nested transactions.
 const MAX_ELEMENTS: usize = 30_000;
+/// A body of any size can have that many elements. This exceeds ten times the body only below 1.2 MB.
+const ELEMENTS_BYTES: usize = MAX_ELEMENTS * 400;
 
 /// The expected errors name this limit.
 fn start() -> Server {
@@ -22,7 +24,7 @@ fn start() -> Server {
 /// Sends a request to a new member, and compares the growth of its peak memory with the body.
 fn measure(case: &str, body: &[u8], failures: &mut Vec<String>, send: impl Fn(&Server, &[u8]) -> String, expected: &str) {
     let (growth, response) = growth_during(body, send);
-    if growth > 10 * body.len() || !response.contains(expected) || response.len() > 4096 {
+    if growth > ELEMENTS_BYTES.max(10 * body.len()) || !response.contains(expected) || response.len() > 4096 {
         failures.push(format!("{case}: {} MiB for {} bytes, {response:.300}", growth >> 20, body.len()));
     }
 }
@@ -87,7 +89,10 @@ fn rejected_json_costs_at_most_ten_times_its_body() {
         (filled(r#"{"else":[*]}"#, "{}"), "else[0]: exactly one of"),
         (filled(r#"{"then":[*]}"#, r#"{"txn":{}}"#), "at most 128"),
         (filled(r#"{"compare":[*]}"#, compare), "`compare` has"),
-        (filled(r#"{"then":[{"txn":{"else":[*]}}]}"#, get), "at most 127"),
+        (
+            filled(r#"{"then":[{"txn":{"else":[*]}}]}"#, get),
+            "100001 comparisons and operations",
+        ),
         (
             tree("then", "txn", "{}", "{}"),
             "then[0]: txn: then[0]: txn: then[0]: exactly one of",

@@ -20,7 +20,8 @@ async function withAxios(url, { method, query, body, stream }) {
 }
 
 async function withFetch(url, { method, query, body, stream }) {
-  const response = await fetch(`${url}?${new URLSearchParams(query)}`, { method, body });
+  const options = { method, body };
+  const response = await fetch(`${url}?${new URLSearchParams(query)}`, options);
   return [response.status, await (stream ? firstChange(Readable.fromWeb(response.body)) : response.text())];
 }
 

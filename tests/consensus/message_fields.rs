@@ -14,6 +14,7 @@ fn overwrite(message: &mut Message, number: u64, mark: i64) {
         message.reject = number != 0;
         message.reject_hint = number;
         message.log_term = number;
+        message.deprecated_priority = number;
         message.commit_term = number;
     }
     if kind == MsgAppendResponse {

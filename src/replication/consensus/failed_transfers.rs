@@ -100,13 +100,13 @@ impl Consensus {
         !has_responded || self.match_index(id) < due || (self.may_ignore_transfer(id) && self.has_just_failed_transfer(id))
     }
 
-    /// Whether a transfer to this member may start without a request. After a failure, only a healthy member gets another one.
+    /// Whether a transfer to this member may start without a request. After a failure, the member must have recovered.
     pub(crate) fn may_transfer_unasked(&self, id: u64) -> bool {
-        let has_recovered = !self.has_just_failed_transfer(id) && !self.would_repeat_failed_transfer(id) && !self.may_ignore_transfer(id);
+        let has_recovered = !self.has_just_failed_transfer(id) && !self.would_repeat_failed_transfer(id) && !self.reports_backlog(id);
         self.failure_of(id).is_none() || has_recovered
     }
 
-    /// A member starts no election before it has applied each membership change. An impairment hides a backlog.
+    /// A member starts no election before it has applied each membership change. A fault can precede a backlog.
     fn may_ignore_transfer(&self, id: u64) -> bool {
         self.reports_backlog(id) || !self.health.reports_no_fault(id)
     }

@@ -78,11 +78,7 @@ impl Consensus {
     /// Whether this peer would return the leadership to this member, because it has not reported in this term that it has applied its log.
     pub(crate) fn would_return_leadership(&self, id: u64) -> bool {
         // A member with a backlog of its own does not get the leadership back.
-        if self.has_backlog() {
-            return false;
-        }
-        // A slow disk or processor hides a backlog, so such a peer gets one attempt.
-        !self.health.reports_applied_log(id) || (self.is_predecessor(id) && !self.health.reports_no_fault(id))
+        !self.has_backlog() && !self.health.reports_applied_log(id)
     }
 
     /// Records the end of the leader's log. Called on every tick.

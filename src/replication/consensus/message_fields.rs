@@ -8,6 +8,7 @@
 //! | `reject_hint` | the same | longest recent wait of the sender, in milliseconds | `health::report` |
 //! | `log_term` | the same | twice the number of the impaired resource, plus 1 for a stall. Only 1: the store has failed a read | `health::report` |
 //! | `commit_term` | the same | duration of the impairment, in seconds. Without one, 1: the apply has a backlog, 2: it awaits this term | `health::report` |
+//! | `deprecated_priority` | the same | with an impairment, these 1 and 2 | `health::report` |
 //! | `commit_term` | `MsgAppendResponse` | [`IDLE_MARK`]: no client of the sender waits for a commit | `announce` |
 //! | `priority` | `MsgAppendResponse`, `MsgHeartbeatResponse` | [`WITNESS_MARK`]: the sender is a witness | `witness` |
 //! | `priority` | `MsgSnapshot` | [`WITNESS_MARK`]: the snapshot has no keys | `witness` |

@@ -108,8 +108,12 @@ impl<F> Replica<F> {
         match self.duties.reconciler.next_step(self.options.id, view, &progress, &members) {
             None => {}
             Some(Step::LeaveJoint) => self.leave_joint(),
-            Some(Step::TransferLeader(to)) if self.core.would_return_leadership(to) => {}
-            Some(Step::TransferLeader(to)) => self.transfer_as_duty(to),
+            Some(Step::TransferLeader(best)) => {
+                let to = self.fit_successor().unwrap_or(best);
+                if self.is_fit_successor(to) {
+                    self.transfer_to(to);
+                }
+            }
             Some(Step::Change(change)) => self.change_members(change),
         }
     }
@@ -223,8 +227,9 @@ impl<F> Replica<F> {
         if !leads || view.transferring || !differs(own_id) {
             return;
         }
-        if let Some(to) = sound_successor(own_id, view, &self.core.progress(), |id| !differs(id)) {
-            self.transfer_as_duty(to);
+        let is_sound = |id| !differs(id) && self.core.may_transfer_unasked(id);
+        if let Some(to) = sound_successor(own_id, view, &self.core.progress(), is_sound) {
+            self.transfer_to(to);
         }
     }
 

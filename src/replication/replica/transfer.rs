@@ -101,7 +101,8 @@ impl<F> Replica<F> {
 
     /// Selects the successor of a leader that is being removed. Waits while the successor would return the leadership.
     pub(super) fn begin_transfer_to_successor(&self, deadline_ms: u64) -> Poll<Result<Transfer, LeaderError>> {
-        let Some(to) = sound_successor(self.options.id, &self.core.view(), &self.core.progress(), |_| true) else {
+        let any_successor = || sound_successor(self.options.id, &self.core.view(), &self.core.progress(), |_| true);
+        let Some(to) = self.fit_successor().or_else(any_successor) else {
             let detail = "no other voter that stores data is reachable to take over leadership".to_owned();
             return Poll::Ready(Err(conflict(ConflictCode::UnsafeChange, detail)));
         };
@@ -111,9 +112,7 @@ impl<F> Replica<F> {
         if self.now_ms + RESPONSE_MARGIN_MS < deadline_ms {
             return Poll::Pending;
         }
-        let detail = format!(
-            "member {to} must take the leadership first, but still applies its log or is impaired: repeat the request when it is healthy"
-        );
+        let detail = format!("member {to} must take the leadership first, but still applies its log: repeat the request when it is ready");
         Poll::Ready(Err(conflict(ConflictCode::UnsafeChange, detail)))
     }
 
@@ -123,25 +122,26 @@ impl<F> Replica<F> {
         transfer: &mut Transfer,
         deadline_ms: u64,
     ) -> Poll<Result<LeaderReply, LeaderError>> {
-        let core = &self.core;
-        if self.leads() && core.transfer_target().is_none() && !core.may_transfer_unasked(transfer.to) {
-            let is_fit = |id| core.may_transfer_unasked(id) && !core.would_return_leadership(id);
-            if let Some(to) = sound_successor(self.options.id, &core.view(), &core.progress(), is_fit) {
-                *transfer = self.begin_transfer(to)?;
-            }
+        let has_failed = self.leads() && self.core.transfer_target().is_none() && !self.core.may_transfer_unasked(transfer.to);
+        if has_failed && let Some(to) = self.fit_successor() {
+            *transfer = self.begin_transfer(to)?;
         }
         self.advance_transfer(transfer, deadline_ms)
     }
 
-    /// Starts a transfer that a duty asks for again and again, unless that would keep the writes waiting.
-    pub(super) fn transfer_as_duty(&mut self, to: u64) {
-        if self.core.may_transfer_unasked(to) {
-            self.transfer_to(to);
-        }
+    /// Whether this member would keep the leadership, and a transfer to it would not keep the writes waiting.
+    pub(super) fn is_fit_successor(&self, id: u64) -> bool {
+        self.core.may_transfer_unasked(id) && !self.core.would_return_leadership(id)
+    }
+
+    pub(super) fn fit_successor(&self) -> Option<u64> {
+        sound_successor(self.options.id, &self.core.view(), &self.core.progress(), |id| {
+            self.is_fit_successor(id)
+        })
     }
 
     /// Starts a transfer for any reason. Raft first replicates the whole log to the target, including the time that is recorded here.
-    fn transfer_to(&mut self, to: u64) {
+    pub(super) fn transfer_to(&mut self, to: u64) {
         if !self.core.view().transferring {
             self.pass_on_time();
         }

@@ -64,6 +64,18 @@ impl World {
         (slot, member)
     }
 
+    fn remove_leader(&mut self, leader: usize, is_replacement: bool) {
+        let id = leader as u64 + 1;
+        self.oracle.removals.insert(id);
+        let request = if is_replacement {
+            let (_, add) = self.start_new_member(true);
+            LeaderRequest::Replace { remove: id, add }
+        } else {
+            LeaderRequest::Remove { id, force: false }
+        };
+        self.administer_through(leader, request);
+    }
+
     fn is_removed(&self, slot: usize) -> bool {
         let mut processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
         processes.any(|process| process.reader.is_removed(slot as u64 + 1))
@@ -179,15 +191,8 @@ fn remove_leader_beside_backlog(seed: u64, is_replacement: bool) -> (Micros, Mic
     let absence = Absence::beside(seed, true);
     let (leader, returning) = (absence.leader, absence.returning);
     let mut world = after_return(absence, Some(300 << 10)).world;
-    let (id, lease, term) = (leader as u64 + 1, world.grant_through(leader), world.term_of(leader));
-    world.oracle.removals.insert(id);
-    let request = if is_replacement {
-        let (_, add) = world.start_new_member(true);
-        LeaderRequest::Replace { remove: id, add }
-    } else {
-        LeaderRequest::Remove { id, force: false }
-    };
-    world.administer_through(leader, request);
+    let (lease, term) = (world.grant_through(leader), world.term_of(leader));
+    world.remove_leader(leader, is_replacement);
     let delay = world.write_for(5 * SECOND, &[leader]);
     let pause = world.renew_for(4 * SECOND, leader, lease);
     let elections = world.term_of(leader) - term;
@@ -211,6 +216,24 @@ fn assert_removals_await_the_backlog(seeds: Range<u64>) {
         failures.is_empty(),
         "(seed, replacement, ms without a renewal, ms of delay, elections): {failures:?}"
     );
+}
+
+/// A lasting impairment is no backlog, so the former leader is still a successor.
+#[test]
+fn leader_is_removed_beside_a_member_with_a_slow_disk() {
+    for (seed, is_replacement) in QUICK_SEEDS.flat_map(|seed| [(seed, false), (seed, true)]) {
+        let absence = Absence::beside(seed, true);
+        let (slow, leader) = (absence.leader, absence.returning);
+        let mut world = after_return(absence, None).world;
+        world.transfer_through(slow, leader);
+        world.pass(2 * SECOND);
+        world.machines[slow].impaired.sync_delay = 300 * MS;
+        world.write_for(20 * SECOND, &[leader]);
+        assert_eq!(world.leader(), Some(leader), "seed {seed}");
+        world.remove_leader(leader, is_replacement);
+        world.write_for(20 * SECOND, &[slow]);
+        assert!(world.is_removed(leader), "seed {seed}, replacement {is_replacement}");
+    }
 }
 
 /// Why a healthy target does not act on the first request for an election.

@@ -243,11 +243,9 @@ impl Health {
         report.awaits_term || report.has_backlog
     }
 
-    /// Whether the peer has reported in this term that it has applied its log. An impairment hides a backlog, and a slow store has one.
+    /// Whether the peer has reported in this term that it has applied its log.
     pub(super) fn reports_applied_log(&self, id: u64) -> bool {
-        let report = self.report_of(id);
-        let has_slow_store = report.impairment.is_some_and(|found| found.resource == Resource::Store);
-        report.commit_index > 0 && !has_slow_store && !self.reports_unapplied_log(id)
+        self.report_of(id).commit_index > 0 && !self.reports_unapplied_log(id)
     }
 
     /// Whether the peer has reported in this term that it has no fault.

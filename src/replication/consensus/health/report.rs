@@ -19,15 +19,15 @@ pub(super) struct Report {
     pub(super) impairment: Option<Impairment>,
     /// The store has failed a read. An impairment hides this.
     pub(super) has_failed_read: bool,
-    /// The state machine lags behind the commits. An impairment hides this.
+    /// The state machine lags behind the commits. In 0.8.0, an impairment hides this.
     pub(super) has_backlog: bool,
-    /// The state machine has yet to apply an entry of the current term. An impairment or a backlog hides this.
+    /// The state machine has yet to apply an entry of the current term. A backlog hides this.
     pub(super) awaits_term: bool,
 }
 
 /// The value of `log_term` for [`Report::has_failed_read`]. It names no resource, so older releases ignore it.
 const FAILED_READ: u64 = 1;
-/// The values of `commit_term` without an impairment.
+/// The values of `commit_term`, or of `deprecated_priority` with an impairment.
 const BACKLOG: u64 = 1;
 const AWAITS_TERM: u64 = 2;
 
@@ -44,16 +44,18 @@ impl Report {
         message.index = self.commit_index;
         message.reject = self.is_blocked;
         message.reject_hint = self.longest_wait_ms;
+        let apply = match (self.has_backlog, self.awaits_term) {
+            (true, _) => BACKLOG,
+            (false, true) => AWAITS_TERM,
+            (false, false) => 0,
+        };
         if let Some(impairment) = self.impairment {
             message.log_term = 2 * impairment.resource as u64 + u64::from(impairment.stalled);
             message.commit_term = impairment.seconds;
+            message.deprecated_priority = apply;
         } else {
             message.log_term = if self.has_failed_read { FAILED_READ } else { 0 };
-            message.commit_term = match (self.has_backlog, self.awaits_term) {
-                (true, _) => BACKLOG,
-                (false, true) => AWAITS_TERM,
-                (false, false) => 0,
-            };
+            message.commit_term = apply;
         }
     }
 
@@ -62,13 +64,18 @@ impl Report {
             return None;
         }
         let resource = Resource::ALL.into_iter().find(|resource| *resource as u64 == message.log_term / 2);
+        let apply = if resource.is_some() {
+            message.deprecated_priority
+        } else {
+            message.commit_term
+        };
         Some(Report {
             commit_index: message.index,
             is_blocked: message.reject,
             longest_wait_ms: message.reject_hint,
             has_failed_read: message.log_term == FAILED_READ,
-            has_backlog: resource.is_none() && message.commit_term == BACKLOG,
-            awaits_term: resource.is_none() && message.commit_term == AWAITS_TERM,
+            has_backlog: apply == BACKLOG,
+            awaits_term: apply == AWAITS_TERM,
             impairment: resource.map(|resource| Impairment {
                 member: message.from,
                 resource,

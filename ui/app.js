@@ -137,7 +137,7 @@ function resume() {
 let isAsked = false;
 /** Handles a 401. Without a login, the dialog opens once. After a cancellation, the button in the header reopens it. */
 function requireLogin() {
-  if (loggedIn()) return closeInvalidLogin(view?.dirty?.() ? { user: me.user, resumed: resume } : undefined);
+  if (loggedIn()) return closeInvalidLogin(isDeleting(), view?.dirty?.() ? { user: me.user, resumed: resume } : undefined);
   if (account.textContent !== 'Log in') fill(account, loginButton());
   if (!isAsked) logIn();
   isAsked = true;

@@ -9,7 +9,7 @@ import { bytesOf, keyOf, number, plural, readable, sameBytes, valueOf } from './
 import { ask, button, download, h, link, notify, report } from './dom.js';
 import { readKey } from './kv.js';
 import { checkSpace, restoreError } from './space.js';
-import { isFolder } from './tree.js';
+import { folderDelimiter, isFolder } from './tree.js';
 import { writeButton } from './writable.js';
 
 /** Keys that a report names for each reason. */
@@ -76,7 +76,7 @@ export async function deleteFolder(prefix) {
 async function describeSelection(prefix, { count, revision }) {
   const name = h('strong', { class: 'key' }, readable(prefix));
   if (isFolder(prefix)) return h('p', {}, `${plural(count, 'key')} under `, name, '.');
-  const { folders = [], kvs, more } = await get(`v1/kv?prefix=${prefix}&delimiter=/&keys_only=true&revision=${revision}&limit=${MAX_LISTED}`);
+  const { folders = [], kvs, more } = await get(`v1/kv?prefix=${prefix}&delimiter=${folderDelimiter()}&keys_only=true&revision=${revision}&limit=${MAX_LISTED}`);
   const item = kind => entry => h('li', {}, `the ${kind} `, h('span', { class: 'key' }, readable(keyOf(entry))));
   return [
     h('p', { class: 'notice' }, name, ' is not a folder. This deletes each key whose name starts with that text:'),

@@ -79,6 +79,9 @@ async function askForMember(title, yes, words, isAddition, send) {
   const act = async () => {
     const given = Object.fromEntries(Object.entries(fields).filter(([, input]) => input.value).map(([name, { value }]) => [name, value]));
     const started = now.cluster.members.filter(hasStarted);
+    // The server can accept a voter as a replacement, and then only removes a member.
+    const voter = voters().find(other => new URL(other.peer_url).host === new URL(given.peer_url).host);
+    if (voter) throw new Error(`This address belongs to member ${voter.id}. Enter the address of the new member.`);
     added = await send({ ...given, role: role.value });
     // For a known peer URL, the server returns that member. Its command would start the member with a new directory.
     if (!started.some(({ id }) => id === added.id)) return;

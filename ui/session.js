@@ -79,13 +79,15 @@ function startOver(login) {
 
 /**
  * Closes a login that the member has rejected.
+ * @param {boolean} wasDeleting
  * @param {{user: string | null, resumed: () => void}} [edit] The owner of an unsaved edit.
  */
-export function closeInvalidLogin(edit) {
+export function closeInvalidLogin(wasDeleting, edit) {
   const { hash } = location;
   hidePage();
-  if (!edit) return reload(INVALID);
-  const notice = `${INVALID} An unsaved edit is kept for the same user. A login as another user discards it.`;
+  const reason = wasDeleting ? `${INVALID} A deletion or an Undo was interrupted, and may be incomplete.` : INVALID;
+  if (!edit) return reload(reason);
+  const notice = `${reason} An unsaved edit is kept for the same user. A login as another user discards it.`;
   const logIn = () => showLogin(login => {
     if (login.user !== edit.user) return startOver(login);
     storeLogin(login);
@@ -124,5 +126,10 @@ async function finishLogout(login) {
 addEventListener('hashchange', clearForeignUrl);
 addEventListener('beforeunload', event => isReloading && event.stopImmediatePropagation());
 // The back/forward cache can return a page whose login was closed in a later page.
-addEventListener('pageshow', event => event.persisted && location.reload());
+addEventListener('pageshow', ({ persisted }) => {
+  if (!persisted) return;
+  root.remove();
+  isReloading = true;
+  location.reload();
+});
 clearForeignUrl();

@@ -1,6 +1,6 @@
 // Login dialog.
 
-import { authenticate } from './api.js';
+import { authenticate, call } from './api.js';
 import { button, fill, h } from './dom.js';
 
 let isOpen = false;
@@ -33,8 +33,12 @@ export function showLogin(done, reason) {
     const user = name.value.trim() && name.value;
     try {
       const login = await authenticate(user, user ? secret.value : secret.value.trim());
-      dialog.close();
-      done(login);
+      if (dialog.open) {
+        dialog.close();
+        done(login);
+      } else if (login.id) {
+        await call('DELETE', `v1/auth/tokens/${login.id}`, undefined, login.token);
+      }
     } catch (problem) {
       const lacksLeader = user && (problem.code === 'no_leader' || problem.code === 'timeout');
       fill(notice, lacksLeader ? 'A login with a password needs a leader, and none has responded. Log in with a token, or retry.' : problem.message);

@@ -35,6 +35,9 @@ separator.addEventListener('change', () => {
 /** Whether a prefix ends with a slash or with the delimiter of the tree. The empty prefix is the top folder. */
 export const isFolder = prefix => prefix === '' || prefix.endsWith('/') || (delimiter !== '' && prefix.endsWith(typedPath(delimiter)));
 
+/** The delimiter of the folders, escaped for a query. */
+export const folderDelimiter = () => typedPath(delimiter || '/');
+
 /** Rebuilds the tree. Prefixes other than the empty prefix appear with their full names. */
 export async function reset({ prefixes, keys }) {
   roots = { prefixes, keys };
@@ -93,7 +96,7 @@ async function read(folder, generation) {
     rows = [...(page.folders ?? []).map(found => ({ path: keyOf(found), kind: 'folder' })), ...page.kvs.map(kv => ({ path: keyOf(kv), kind: 'key' }))];
     beyond = page.more ? await selectedBeyond(folder, rows) : undefined;
   } catch (problem) {
-    if (generation === folder.generation && !folder.loaded) fill(folder.more, h('p', { class: 'error' }, problem.message));
+    if (generation === folder.generation) fill(folder.more, h('p', { class: 'error' }, folder.loaded ? 'This list may be outdated. ' : '', problem.message));
     return;
   }
   if (generation !== folder.generation) return folder.loading;

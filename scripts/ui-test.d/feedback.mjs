@@ -63,6 +63,18 @@ export const feedback = {
     assert.equal(metcd(member, 'ls', 'app', '--count').trim(), '2');
   },
 
+  /** The folders of that dialog end with the delimiter of the tree. */
+  async deletePrefixWithDelimiter({ page, alone }) {
+    const member = await alone();
+    await load(member, 'app:', 30, '');
+    await put(member, 'apps:key', '');
+    await open(page, member, '#/folder/app');
+    await page.getByRole('textbox', { name: 'Delimiter' }).fill(':');
+    await button(page, /^Delete/).click();
+    await shows(dialog(page), 'is not a folder');
+    assert.deepEqual(await dialog(page).getByRole('listitem').allTextContents(), ['the folder app:', 'the folder apps:']);
+  },
+
   /** Each Undo stays when another deletion follows. */
   async severalUndos({ page, alone }) {
     const member = await alone();
@@ -152,6 +164,19 @@ export const feedback = {
     await dialog(page).getByRole('button', { name: 'Add', exact: true }).click();
     await shows(dialog(page), 'This address belongs to member 2');
     assert.equal(await dialog(page).locator('pre').count(), 0);
+  },
+
+  /** With an even number of voters, the server would only remove the member. */
+  async replacementByVoter({ page, ownCluster }) {
+    const { members: [member, second] } = await ownCluster(STABLE_LEADER);
+    let isSent = false;
+    page.on('request', request => (isSent ||= request.url().includes('members/replace')));
+    await open(page, member, '#/cluster');
+    await button(page, 'Replace… node3').click();
+    await dialog(page).getByLabel('Peer URL').fill(`http://127.0.0.1:${second.port + 1}/`);
+    await dialog(page).getByRole('button', { name: 'Replace', exact: true }).click();
+    await shows(dialog(page), 'belongs to member 2');
+    assert.equal(isSent, false);
   },
 
   /** The progress of a membership change stays until its result. */

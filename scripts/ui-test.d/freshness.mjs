@@ -102,9 +102,20 @@ export const freshness = {
     const member = cluster.members.find(other => other !== leader);
     await open(page, member, '#/cluster');
     await shows(page, 'Tolerates 1 failure');
+    for (let at = 0; at < 100; at++) await put(leader, 'key', '');
     await leader.kill();
     await page.locator('.verdict', { hasText: 'Tolerates no further failure' }).waitFor();
     assert.equal(await memberRow(page, leader.id).locator('[data-lag]').textContent(), '–');
+    // The chart adopts the samples of the new leader.
+    let lag;
+    await until('a sample of the new leader', async () => {
+      for (const { id, url } of cluster.members.filter(other => other !== leader)) {
+        const { samples } = await (await send(`${url}/status?samples=true`)).json();
+        lag ??= samples.findLast(sample => sample.leader === id)?.lag;
+      }
+      return Number.isInteger(lag);
+    });
+    assert.ok(lag < 100, `${lag} entries`);
   },
 
   /** Without its member, the page knows no member's health. */
@@ -134,6 +145,17 @@ export const freshness = {
     await shows(page, 'Tolerates no failure');
     await page.route('**/status*', route => route.fulfill({ status: 403 }));
     await shows(page, 'Fault tolerance unknown');
+  },
+
+  /** A folder that cannot be reloaded is marked. */
+  async failedTreeRefresh({ page, alone }) {
+    const member = await alone();
+    await put(member, 'first', '');
+    await open(page, member, '#/keys');
+    await tree(page).getByRole('link', { name: 'first' }).waitFor();
+    await page.route(/\/v1\/kv\?prefix=&delimiter/, route => route.fulfill({ status: 403, json: { code: 'forbidden', detail: 'injected' } }));
+    await put(member, 'second', '');
+    await shows(tree(page), 'may be outdated');
   },
 
   /** The list of members has no revision, so its local read must not report the revision 0. */

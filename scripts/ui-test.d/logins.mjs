@@ -160,6 +160,50 @@ export const logins = {
     assert.doesNotMatch(await traces(page), /Tolerates|voter/);
   },
 
+  /** A page from the back/forward cache can belong to a closed login. Its reload is no question that the next user could decline. */
+  async cachedPage({ page, alone }) {
+    const { member } = await startWithSecret(alone);
+    await startEditing(page, member);
+    const remains = await page.evaluate(() => {
+      dispatchEvent(new PageTransitionEvent('pageshow', { persisted: true }));
+      const isReloadFree = dispatchEvent(new Event('beforeunload', { cancelable: true }));
+      return { isReloadFree, editors: document.querySelectorAll('textarea').length };
+    });
+    assert.deepEqual(remains, { isReloadFree: true, editors: 0 });
+  },
+
+  /** The next dialog reports a deletion that a revocation has interrupted, without its prefix. */
+  async interruptedDeletion({ page, alone }) {
+    const { member, revoke } = await startWithSecret(alone);
+    await open(page, member, `#/folder/${SECRET}/`);
+    await logIn(page, USER);
+    const deletion = await hold(page, '**/v1/txn*');
+    await button(page, 'Delete folder').click();
+    await page.getByRole('dialog').getByRole('textbox').fill(`${SECRET}/`);
+    await button(page.getByRole('dialog'), 'Delete').click();
+    await deletion.requested();
+    await revoke();
+    await shows(loginDialog(page), 'A deletion or an Undo was interrupted');
+    await assertNoTraces(page, 'after the revocation');
+  },
+
+  /** A login whose response arrives after Cancel is revoked. */
+  async cancelDuringLogin({ page, alone }) {
+    const { member, logins } = await startWithSecret(alone);
+    await open(page, member, '');
+    const login = await hold(page, '**/v1/auth/login*');
+    await page.getByLabel('User name').fill(USER);
+    await page.getByLabel('Password or token').fill(PASSWORD);
+    await button(loginDialog(page), 'Log in').click();
+    await login.requested();
+    await button(loginDialog(page), 'Cancel').click();
+    const revocation = page.waitForResponse(response => response.request().method() === 'DELETE');
+    login.release();
+    await revocation;
+    assert.deepEqual(await logins(), []);
+    await assertNoTraces(page, 'after Cancel');
+  },
+
   /** A logout aborts the download of a snapshot. */
   async logoutDuringDownload({ page, alone }) {
     const { member } = await startWithSecret(alone);

@@ -39,7 +39,8 @@ impl Api {
             // Fails only while the member loads the users.
             if let Ok(node) = self.0.access.authorized_node(&Caller::Local, Request::Status) {
                 let status = node.status();
-                let indexes = || status.peers.iter().map(|peer| peer.match_index);
+                // The position of a member is 0 until it has responded in this term.
+                let indexes = || status.peers.iter().map(|peer| peer.match_index).filter(|&index| index > 0);
                 let sample = Sample {
                     at: Instant::now(),
                     revision: node.reader().revision(),

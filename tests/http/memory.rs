@@ -11,10 +11,6 @@ use super::support::{Server, wait_until};
 const BODY_BYTES: usize = 2_000_000;
 /// Below `limits.max_request_bytes`.
 const LARGE_BODY_BYTES: usize = 8_000_000;
-/// The comparisons and operations of a transaction with all its nested transactions.
-const MAX_ELEMENTS: usize = 30_000;
-/// A body of any size can have that many elements. This exceeds ten times the body only below 1.2 MB.
-const ELEMENTS_BYTES: usize = MAX_ELEMENTS * 400;
 
 /// The expected errors name this limit.
 fn start() -> Server {
@@ -24,7 +20,7 @@ fn start() -> Server {
 /// Sends a request to a new member, and compares the growth of its peak memory with the body.
 fn measure(case: &str, body: &[u8], failures: &mut Vec<String>, send: impl Fn(&Server, &[u8]) -> String, expected: &str) {
     let (growth, response) = growth_during(body, send);
-    if growth > ELEMENTS_BYTES.max(10 * body.len()) || !response.contains(expected) || response.len() > 4096 {
+    if growth > 10 * body.len() || !response.contains(expected) || response.len() > 4096 {
         failures.push(format!("{case}: {} MiB for {} bytes, {response:.300}", growth >> 20, body.len()));
     }
 }
@@ -75,11 +71,6 @@ fn rejected_json_costs_at_most_ten_times_its_body() {
     let get = r#"{"get":{"key":"a"}}"#;
     let compare = r#"{"key":"a","target":"version","op":"=","value":0}"#;
     let too_long = format!(r#"{{"txn":{{"else":[{}]}}}}"#, [get; 128].join(","));
-    let put = r#"{"put":{"key":"a","value":""}}"#;
-    let put_twice = format!("{put},{put}");
-    let four = format!(r#"{{"txn":{{"then":[{}]}}}}"#, [r#"{"txn":{}}"#; 4].join(","));
-    let nest = |element: &str, length| format!(r#"{{"txn":{{"then":[{}]}}}}"#, vec![element; length].join(","));
-    let large_tree = vec![nest(&nest(&nest(&four, 20), 20), 20); 15].join(",");
     let mut failures = Vec::new();
     let transactions = [
         (
@@ -89,16 +80,13 @@ fn rejected_json_costs_at_most_ten_times_its_body() {
         (filled(r#"{"else":[*]}"#, "{}"), "else[0]: exactly one of"),
         (filled(r#"{"then":[*]}"#, r#"{"txn":{}}"#), "at most 128"),
         (filled(r#"{"compare":[*]}"#, compare), "`compare` has"),
-        (
-            filled(r#"{"then":[{"txn":{"else":[*]}}]}"#, get),
-            "100001 comparisons and operations",
-        ),
+        (filled(r#"{"then":[{"txn":{"else":[*]}}]}"#, get), "at most 127"),
         (
             tree("then", "txn", "{}", "{}"),
             "then[0]: txn: then[0]: txn: then[0]: exactly one of",
         ),
         (tree("then", "txn", r#"{"txn":{}}"#, "{}"), "then[41]: exactly one of"),
-        (tree("then", "txn", get, &too_long), "at most 30000"),
+        (tree("then", "txn", get, &too_long), "`else` has 128 elements, at most 86"),
         (
             filled(r#"{"compare":[{"value":[*]}]}"#, "0"),
             "expected a string or a non-negative number",
@@ -110,7 +98,6 @@ fn rejected_json_costs_at_most_ten_times_its_body() {
         (filled(r#"{"*":1}"#, "a"), "unknown field"),
         (filled_to(LARGE_BODY_BYTES, r#"{"then":[*]}"#, get), "`then` has 400000 elements"),
         (filled_to(LARGE_BODY_BYTES, r#"{"then":[*]}"#, "{}"), "then[0]: exactly one of"),
-        (format!(r#"{{"then":[{large_tree},{put_twice}]}}"#).into_bytes(), "at most 30000"),
     ];
     for (at, (body, expected)) in transactions.into_iter().enumerate() {
         measure(
@@ -170,7 +157,7 @@ fn rejected_json_costs_at_most_ten_times_its_body() {
         &body,
         &mut failures,
         over_http("POST", "/v3/kv/txn"),
-        "too many operations",
+        "key is not provided",
     );
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
@@ -183,10 +170,6 @@ fn field(number: u32, content: &[u8]) -> Vec<u8> {
 
 fn nested(txn: &[u8]) -> Vec<u8> {
     field(2, &field(4, txn))
-}
-
-fn put_twice() -> Vec<u8> {
-    field(2, &field(2, &field(1, b"a"))).repeat(2)
 }
 
 const INVALID_ARGUMENT: &str = "status 3.";
@@ -207,7 +190,6 @@ fn rejected_protobuf_costs_at_most_ten_times_its_body() {
         ("tree of empty operations", "KV/Txn", tree(&field(2, b""), 28)),
         ("tree of empty comparisons", "KV/Txn", tree(&field(1, b""), 28)),
         ("tree with an invalid end", "KV/Txn", [&valid_tree[..], &field(3, b"")].concat()),
-        ("tree with a duplicate key", "KV/Txn", [&valid_tree[..], &put_twice()].concat()),
         ("tree with a truncated end", "KV/Txn", [&valid_tree[..], b"\x12\x05"].concat()),
         ("tree above the size limit", "KV/Txn", tree(&nested(b""), 14)),
         ("new URLs", "Cluster/MemberAdd", many(field(1, b""))),
@@ -221,33 +203,17 @@ fn rejected_protobuf_costs_at_most_ten_times_its_body() {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
-/// A transaction within the limits is parsed before its other checks. Short lists need the most memory for each element.
+/// etcd accepts these transactions, so no bound on the memory may reject them.
 #[test]
-fn largest_tree_is_accepted_and_its_rejection_costs_a_bounded_amount() {
-    fn tree(nest: impl Fn(&[u8]) -> Vec<u8>, separator: &[u8]) -> Vec<u8> {
-        let list = |element: Vec<u8>, length| vec![element; length].join(separator);
-        let chain = (0..10).fold(Vec::new(), |inner, _| nest(&inner));
-        // 50 * (1 + 1 + 59 * 10 + 8) elements
-        let rest = list(nest(b""), 8);
-        list(nest(&[nest(&list(chain, 59)), rest].join(separator)), 50)
+fn large_trees_within_the_limit_are_accepted() {
+    let put = |key: String| field(2, &field(2, &field(1, key.as_bytes())));
+    let list = |length: usize, element: &dyn Fn(usize) -> Vec<u8>| Vec::from_iter((0..length).flat_map(element));
+    let puts = |name: String, length| nested(&list(length, &|at| put(format!("{name}/{at}"))));
+    let wide = list(200, &|upper| puts(upper.to_string(), 200));
+    let deep = list(32, &|upper| nested(&list(32, &|middle| puts(format!("{upper}/{middle}"), 32))));
+    for (limit, body) in [("limits.max_txn_ops=1024", wide), ("limits.max_txn_ops=128", deep)] {
+        assert_eq!(over_grpc("KV/Txn")(&Server::start_with(&[limit]), &body), "status 0.", "{limit}");
     }
-    let protobuf = tree(nested, b"");
-    let json = String::from_utf8(tree(|inner| [br#"{"txn":{"then":["#, inner, b"]}}"].concat(), b",")).unwrap();
-    let server = Server::start_with(&["limits.max_txn_ops=1000"]);
-    let (txn, post) = (over_grpc("KV/Txn"), over_http("POST", "/v1/txn"));
-    let before = server.peak_bytes();
-    // The first subtree has 600 elements, and leaves space for two puts.
-    let fewer = &protobuf[protobuf.len() / 50..];
-    assert_eq!(txn(&server, &[fewer, &put_twice()].concat()), INVALID_ARGUMENT);
-    let growth = server.peak_bytes() - before;
-    assert!(growth < MAX_ELEMENTS << 10, "{} MiB", growth >> 20);
-
-    assert_eq!(txn(&server, &protobuf), "status 0.");
-    assert_eq!(txn(&server, &[protobuf, nested(b"")].concat()), INVALID_ARGUMENT);
-    let response = post(&server, format!(r#"{{"then":[{json}]}}"#).as_bytes());
-    assert!(response.starts_with("200"), "{response:.300}");
-    let response = post(&server, format!(r#"{{"then":[{json}],"else":[{{"txn":{{}}}}]}}"#).as_bytes());
-    assert!(response.contains("30001 comparisons and operations"), "{response:.300}");
 }
 
 /// `limits.max_txn_ops` applies to each path through the nested transactions, and not to their sum.

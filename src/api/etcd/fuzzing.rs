@@ -13,7 +13,7 @@ use super::json::{codec, descriptions};
 use super::message::{FRAME_HEAD, decode};
 use super::proto::etcdserverpb::TxnRequest;
 use super::{lists, range, txn, watch, write};
-use crate::api::{MAX_TXN_DEPTH, Txn, TxnOpBody};
+use crate::api::{MAX_TXN_DEPTH, Txn, TxnOp, TxnOpBody};
 
 static MESSAGES: LazyLock<Vec<MessageDescriptor>> = LazyLock::new(|| {
     let descriptions = descriptions();
@@ -58,30 +58,26 @@ fn parse(message: &Bytes) {
     let _ = decode(message.clone()).map(range::query);
     let _ = decode(message.clone()).map(write::put);
     let _ = decode(message.clone()).map(write::delete);
-    let mut left = usize::MAX;
-    let counted = lists::count_txn(message, 1, &mut left);
-    if let Ok(request) = decode::<TxnRequest>(message.clone()) {
-        // Protobuf lets a field replace an earlier one, which is still counted. No encoder does that.
-        let is_canonical = request.encode_to_vec() == *message;
-        if let Ok(txn) = txn::txn(request, 128)
-            && is_canonical
-            && depth_of(&txn) <= MAX_TXN_DEPTH
+    for max in [1, 3, 128] {
+        let checked = lists::check_txn(message, max, u64::MAX);
+        // Protobuf lets a field replace an earlier one, which the check still counts. No encoder does that.
+        if let Ok(request) = decode::<TxnRequest>(message.clone())
+            && request.encode_to_vec() == *message
+            && txn::txn(request, max).is_ok_and(|txn| depth_of(&txn) <= MAX_TXN_DEPTH)
         {
-            assert_eq!((counted, usize::MAX - left), (Ok(()), elements_of(&txn)));
+            assert_eq!(checked, Ok(()), "a valid transaction was rejected");
         }
     }
     let _ = decode(message.clone()).map(watch::filter);
 }
 
-fn nested_in(txn: &Txn) -> impl Iterator<Item = &Txn> {
-    let bodies = txn.then.iter().chain(&txn.or_else).map(|op| &op.body);
-    bodies.filter_map(|body| if let Some(TxnOpBody::Txn(txn)) = body { Some(txn) } else { None })
-}
-
 fn depth_of(txn: &Txn) -> usize {
-    1 + nested_in(txn).map(depth_of).max().unwrap_or(0)
-}
-
-fn elements_of(txn: &Txn) -> usize {
-    txn.compare.len() + txn.then.len() + txn.or_else.len() + nested_in(txn).map(elements_of).sum::<usize>()
+    let nested = |op: &TxnOp| {
+        if let Some(TxnOpBody::Txn(txn)) = &op.body {
+            depth_of(txn)
+        } else {
+            0
+        }
+    };
+    1 + txn.then.iter().chain(&txn.or_else).map(nested).max().unwrap_or(0)
 }

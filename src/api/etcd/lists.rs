@@ -2,11 +2,13 @@
 //!
 //! The filters of a watch need no check: each takes four bytes, and its message has at most 64 KiB.
 
+use bytes::Bytes;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
-use super::error;
+use super::message::decode;
 use super::status::Status;
-use crate::api::{MAX_TXN_DEPTH, max_txn_elements};
+use super::{error, txn};
+use crate::api::{MAX_TXN_DEPTH, RequestError, TxnLengths, max_unchecked_elements};
 use crate::config::Config;
 
 /// The most peer URLs of a member, and the most filters in the JSON of a watch.
@@ -19,16 +21,9 @@ const FAILURE: u32 = 3;
 const REQUEST_TXN: u32 = 4;
 
 /// Checks the request of the method `name`.
-pub(super) fn check(name: &str, message: &[u8], config: &Config) -> Result<(), Status> {
+pub(super) fn check(name: &str, message: &Bytes, config: &Config) -> Result<(), Status> {
     match name {
-        "etcdserverpb.KV/Txn" => {
-            let mut left = max_txn_elements(config.limits.max_txn_ops);
-            // Each element takes at least two bytes.
-            if message.len() / 2 <= left {
-                return Ok(());
-            }
-            count_txn(message, 1, &mut left)
-        }
+        "etcdserverpb.KV/Txn" => check_txn(message, config.limits.max_txn_ops, config.etcd.max_request_bytes),
         "etcdserverpb.Cluster/MemberAdd" | "etcdserverpb.Cluster/MemberUpdate" if fields(message).count() > MAX_SCALARS => {
             Err(error::invalid("given member URLs are invalid"))
         }
@@ -36,24 +31,75 @@ pub(super) fn check(name: &str, message: &[u8], config: &Config) -> Result<(), S
     }
 }
 
-/// Subtracts the comparisons and operations of all levels from `left`. The handler checks the other limits, in the order of etcd.
-pub(super) fn count_txn(txn: &[u8], depth: usize, left: &mut usize) -> Result<(), Status> {
-    let too_many = || error::invalid("too many operations in txn request");
+/// Rejects a transaction with many elements if it is invalid. The handler checks the others, in the order of etcd.
+pub(super) fn check_txn(message: &Bytes, max_txn_ops: usize, max_bytes: u64) -> Result<(), Status> {
+    let max_unchecked = max_unchecked_elements(message.len(), max_txn_ops);
+    // Each element takes at least two bytes.
+    if message.len() / 2 <= max_unchecked {
+        return Ok(());
+    }
+    let (mut lengths, mut elements) = (TxnLengths::default(), 0);
+    walk(message, 1, &mut lengths, &mut |_| {
+        elements += 1;
+        Ok(())
+    })?;
+    if elements <= max_unchecked {
+        return Ok(());
+    }
+    lengths.check(max_txn_ops).map_err(error::of)?;
+    walk(message, 1, &mut TxnLengths::default(), &mut |element| match element {
+        Element::Compare(compare) => txn::compare(decode(message.slice_ref(compare))?).map(drop),
+        Element::Operation(operation) => txn::operation(decode(message.slice_ref(operation))?, 0).map(drop),
+        Element::Txn => Ok(()),
+    })?;
+    if message.len() as u64 > max_bytes {
+        return Err(error::invalid("request is too large"));
+    }
+    Ok(())
+}
+
+enum Element<'a> {
+    Compare(&'a [u8]),
+    Operation(&'a [u8]),
+    /// Follows the elements of the nested transaction.
+    Txn,
+}
+
+/// Visits the elements of a transaction, and adds them to `lengths`.
+fn walk(
+    txn: &[u8],
+    depth: usize,
+    lengths: &mut TxnLengths,
+    visit: &mut dyn FnMut(Element<'_>) -> Result<(), Status>,
+) -> Result<(), Status> {
     if depth > MAX_TXN_DEPTH {
-        return Err(too_many());
+        return Err(error::of(RequestError::TxnTooDeep { max: MAX_TXN_DEPTH }));
     }
     for field in fields(txn) {
-        let (number, element) = field?;
-        if matches!(number, COMPARE | SUCCESS | FAILURE) {
-            *left = left.checked_sub(1).ok_or_else(too_many)?;
-        }
-        if matches!(number, SUCCESS | FAILURE) {
-            // Protobuf merges the repetitions of a message.
-            for field in fields(element) {
-                if let (REQUEST_TXN, nested) = field? {
-                    count_txn(nested, depth + 1, left)?;
-                }
+        let (number, content) = field?;
+        match number {
+            COMPARE => {
+                lengths.compare += 1;
+                visit(Element::Compare(content))?;
+                continue;
             }
+            SUCCESS => lengths.then += 1,
+            FAILURE => lengths.or_else += 1,
+            _ => continue,
+        }
+        // Protobuf merges the repetitions of a message.
+        let mut nested = None;
+        for field in fields(content) {
+            if let (REQUEST_TXN, part) = field? {
+                walk(part, depth + 1, nested.get_or_insert_default(), visit)?;
+            }
+        }
+        match nested {
+            Some(nested) => {
+                lengths.add_nested(nested);
+                visit(Element::Txn)?;
+            }
+            None => visit(Element::Operation(content))?,
         }
     }
     Ok(())

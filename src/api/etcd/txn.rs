@@ -43,7 +43,7 @@ fn parse(request: TxnRequest, max: usize) -> Result<Txn, Status> {
     })
 }
 
-fn operation(op: RequestOp, left: usize) -> Result<TxnOp, Status> {
+pub(super) fn operation(op: RequestOp, left: usize) -> Result<TxnOp, Status> {
     let body = match op.request {
         Some(Op::RequestRange(request)) => TxnOpBody::Get(get(request)?),
         Some(Op::RequestPut(request)) => TxnOpBody::Put(put(request)?),
@@ -71,7 +71,7 @@ fn get(request: RangeRequest) -> Result<TxnGet, Status> {
     })
 }
 
-fn compare(compare: EtcdCompare) -> Result<Compare, Status> {
+pub(super) fn compare(compare: EtcdCompare) -> Result<Compare, Status> {
     if compare.key.is_empty() {
         return Err(error::invalid("key is not provided"));
     }

@@ -74,6 +74,17 @@ pub(crate) fn json_bodies(data: &[u8]) {
         {
             assert_eq!(Txn::decode(&command.encode_to_vec()[..]).ok(), Some(command));
         }
+        // A low limit selects the pass that only counts. It must agree with the check of the whole transaction.
+        if let Ok(whole) = txn::parse(data, usize::MAX) {
+            let mut limits = config.limits.clone();
+            for max_txn_ops in 0..4 {
+                limits.max_txn_ops = max_txn_ops;
+                match txn::parse(data, max_txn_ops) {
+                    Ok(command) => assert_eq!(command, whole),
+                    Err(_) => assert!(check_txn(&mut whole.clone(), &limits).is_err()),
+                }
+            }
+        }
     });
     if let Ok(ms) = json::parse::<Grant>(data).and_then(|grant| ttl_ms(grant.ttl)) {
         assert!(ms >= 1, "a TTL is positive");

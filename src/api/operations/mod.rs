@@ -85,7 +85,7 @@ pub use self::top::{Load, Top};
 #[cfg(any(feature = "fuzzing", debug_assertions))]
 pub(crate) use self::txn::check_txn;
 pub use self::txn::{MAX_TXN_DEPTH, changes_each_key_once};
-pub(crate) use self::txn::{check_txn_lengths, max_txn_elements};
+pub(crate) use self::txn::{TxnLengths, max_unchecked_elements};
 pub use self::watch::{NewWatch, Watch};
 use crate::config::Config;
 pub use crate::replication::consensus::{Impairment, PeerProgress, Role};

@@ -126,24 +126,56 @@ fn max_response_bytes(limits: &LimitsConfig) -> u64 {
     MAX_ANSWER_BYTES.max(limits.max_request_bytes).max(limits.max_value_bytes)
 }
 
-/// Returns the limit of the comparisons and operations in a transaction and all its nested transactions. Each parser enforces it before
-/// it holds more, because an element of 4 bytes takes hundreds in memory.
-///
-/// It admits each transaction without nesting. With etcd's 128 operations, it also admits each one with one level of nesting.
-pub(crate) fn max_txn_elements(max_txn_ops: usize) -> usize {
-    max_txn_ops.saturating_mul(3).max(30_000)
+/// Returns the number of operations and comparisons that a parser may hold before it has checked the whole request. Each takes up to a
+/// hundred times its size in the request. Nested transactions can have more in total, and then take a second pass.
+pub(crate) fn max_unchecked_elements(request_bytes: usize, max_txn_ops: usize) -> usize {
+    // etcd's command line permits any limit.
+    (request_bytes / 128).max(3 * max_txn_ops.min(10_000))
 }
 
-/// Checks the lengths of `compare`, `then` and `else`. Returns the limit of the nested transactions, which is `max` minus the longest.
-pub(crate) fn check_txn_lengths(lengths: [usize; 3], max: usize) -> Result<usize, RequestError> {
-    let mut left = max;
-    for (list, length) in [TxnList::Compare, TxnList::Then, TxnList::Else].into_iter().zip(lengths) {
-        if length > max {
-            return Err(RequestError::TooManyOperations { list, length, max });
+/// The lengths of the lists of a transaction. They decide on `limits.max_txn_ops` without the operations in memory.
+#[derive(Debug, Default)]
+pub(crate) struct TxnLengths {
+    pub(crate) compare: usize,
+    pub(crate) then: usize,
+    pub(crate) or_else: usize,
+    /// The nested transaction that needs the highest limit, and that limit.
+    largest: Option<(Box<TxnLengths>, usize)>,
+}
+
+impl TxnLengths {
+    pub(crate) fn add_nested(&mut self, nested: TxnLengths) {
+        let needed = nested.longest() + nested.needed_by_nested();
+        if needed > self.needed_by_nested() {
+            self.largest = Some((Box::new(nested), needed));
         }
-        left = left.min(max - length);
     }
-    Ok(left)
+
+    fn needed_by_nested(&self) -> usize {
+        self.largest.as_ref().map_or(0, |(_, needed)| *needed)
+    }
+
+    fn longest(&self) -> usize {
+        self.compare.max(self.then).max(self.or_else)
+    }
+
+    /// Returns the limit of the nested transactions, which is `max` minus the length of the longest list.
+    pub(crate) fn check(&self, max: usize) -> Result<usize, RequestError> {
+        for (list, length) in [
+            (TxnList::Compare, self.compare),
+            (TxnList::Then, self.then),
+            (TxnList::Else, self.or_else),
+        ] {
+            if length > max {
+                return Err(RequestError::TooManyOperations { list, length, max });
+            }
+        }
+        let left = max - self.longest();
+        if let Some((nested, _)) = &self.largest {
+            nested.check(left)?;
+        }
+        Ok(left)
+    }
 }
 
 /// Validates a transaction and sets the limits for apply.
@@ -159,7 +191,13 @@ fn check_level(txn: &mut Txn, limits: &LimitsConfig, max: usize, depth: usize) -
     if depth == 0 {
         return Err(RequestError::TxnTooDeep { max: MAX_TXN_DEPTH });
     }
-    let left = check_txn_lengths([txn.compare.len(), txn.then.len(), txn.or_else.len()], max)?;
+    let lengths = TxnLengths {
+        compare: txn.compare.len(),
+        then: txn.then.len(),
+        or_else: txn.or_else.len(),
+        largest: None,
+    };
+    let left = lengths.check(max)?;
     for compare in txn.compare.iter().filter(|compare| compare.span.is_none()) {
         check_key(&compare.key)?;
     }

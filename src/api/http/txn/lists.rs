@@ -10,41 +10,42 @@ use serde::{Deserialize, Deserializer};
 use super::{compare, delete, get, put};
 use crate::api::http::error::ApiError;
 use crate::api::http::json::{Each, Object, invalid, parse_with};
-use crate::api::{MAX_TXN_DEPTH, RequestError, Txn, TxnOp, TxnOpBody, check_txn_lengths, max_txn_elements};
+use crate::api::{MAX_TXN_DEPTH, RequestError, Txn, TxnLengths, TxnOp, TxnOpBody, max_unchecked_elements};
 
-/// Converts a body to a command. The `api` module checks and sets its other limits.
+/// Converts a body to a command. The `api` module checks and sets the limits of a command that was small enough to be held.
 pub(in crate::api::http) fn parse(body: &[u8], max_txn_ops: usize) -> Result<Txn, ApiError> {
-    let count = &Count {
-        elements: Cell::new(0),
-        max_txn_ops,
-    };
-    parse_with(body, TxnSeed { count, depth: 1 })?
+    let pass = Pass::holding(max_unchecked_elements(body.len(), max_txn_ops));
+    let (txn, lengths) = parse_with(body, TxnSeed { pass: &pass, depth: 1 })??;
+    if pass.is_complete() {
+        return Ok(txn);
+    }
+    drop(txn);
+    lengths.check(max_txn_ops)?;
+    let pass = Pass::holding(usize::MAX);
+    Ok(parse_with(body, TxnSeed { pass: &pass, depth: 1 })??.0)
 }
 
-/// The comparisons and operations of all levels. Those above the limit are only counted.
-struct Count {
+/// One pass through the body. It discards the elements above its bound.
+struct Pass {
     elements: Cell<usize>,
-    max_txn_ops: usize,
+    max_elements: usize,
 }
 
-impl Count {
+impl Pass {
+    fn holding(max_elements: usize) -> Pass {
+        let elements = Cell::new(0);
+        Pass { elements, max_elements }
+    }
+
     fn push<T>(&self, list: &mut Vec<T>, element: T) {
         self.elements.set(self.elements.get() + 1);
-        if self.elements.get() <= max_txn_elements(self.max_txn_ops) {
+        if self.is_complete() {
             list.push(element);
         }
     }
 
-    /// Fails if an element was discarded. `lengths` are those of the outermost lists.
-    fn check(&self, lengths: [usize; 3]) -> Result<(), ApiError> {
-        let (elements, max) = (self.elements.get(), max_txn_elements(self.max_txn_ops));
-        if elements <= max {
-            return Ok(());
-        }
-        check_txn_lengths(lengths, self.max_txn_ops)?;
-        Err(invalid(format!(
-            "the transaction and its nested transactions have {elements} comparisons and operations, at most {max} are allowed: split it"
-        )))
+    fn is_complete(&self) -> bool {
+        self.elements.get() <= self.max_elements
     }
 }
 
@@ -66,12 +67,12 @@ enum TxnField {
 
 #[derive(Clone, Copy)]
 struct TxnSeed<'a> {
-    count: &'a Count,
+    pass: &'a Pass,
     depth: usize,
 }
 
 impl<'de> DeserializeSeed<'de> for TxnSeed<'_> {
-    type Value = Result<Txn, ApiError>;
+    type Value = Result<(Txn, TxnLengths), ApiError>;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
         deserializer.deserialize_map(self)
@@ -79,14 +80,14 @@ impl<'de> DeserializeSeed<'de> for TxnSeed<'_> {
 }
 
 impl<'de> Visitor<'de> for TxnSeed<'_> {
-    type Value = Result<Txn, ApiError>;
+    type Value = Result<(Txn, TxnLengths), ApiError>;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str("an object")
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Self::Value, A::Error> {
-        let mut txn = Txn::default();
+        let (mut txn, mut lengths) = (Txn::default(), TxnLengths::default());
         let (mut seen, mut results) = ([false; 3], [Ok(0), Ok(0), Ok(0)]);
         while let Some(field) = fields.next_key::<TxnField>()? {
             let name = ["compare", "then", "else"][field as usize];
@@ -95,35 +96,41 @@ impl<'de> Visitor<'de> for TxnSeed<'_> {
                 TxnField::Then => &mut txn.then,
                 TxnField::Else => &mut txn.or_else,
                 TxnField::Compare => {
-                    let take = |Object(element)| compare(element).map(|converted| self.count.push(&mut txn.compare, converted));
+                    let take = |Object(element)| compare(element).map(|converted| self.pass.push(&mut txn.compare, converted));
                     let element = PhantomData;
                     results[field as usize] = fields.next_value_seed(Each { name, element, take })?;
                     continue;
                 }
             };
-            let take = |body: Result<TxnOpBody, ApiError>| body.map(|body| self.count.push(branch, TxnOp { body: Some(body) }));
+            let take = |operation: Result<Operation, ApiError>| {
+                let Operation { body, nested } = operation?;
+                if let Some(nested) = nested {
+                    lengths.add_nested(nested);
+                }
+                self.pass.push(branch, TxnOp { body: Some(body) });
+                Ok(())
+            };
             let element = OperationSeed(self);
             results[field as usize] = fields.next_value_seed(Each { name, element, take })?;
         }
-        Ok(self.finish(txn, results))
+        Ok(self.finish(txn, lengths, results))
     }
 }
 
 impl TxnSeed<'_> {
-    fn finish(self, mut txn: Txn, results: [Result<usize, ApiError>; 3]) -> Result<Txn, ApiError> {
+    fn finish(self, mut txn: Txn, mut lengths: TxnLengths, results: [Result<usize, ApiError>; 3]) -> Result<(Txn, TxnLengths), ApiError> {
         let [compare, then, or_else] = results;
-        let lengths = [compare?, then?, or_else?];
+        (lengths.compare, lengths.then, lengths.or_else) = (compare?, then?, or_else?);
         if self.depth > MAX_TXN_DEPTH {
             return Err(RequestError::TxnTooDeep { max: MAX_TXN_DEPTH }.into());
         }
-        if self.depth == 1 {
-            return self.count.check(lengths).map(|()| txn);
-        }
         // The spare capacity of many short lists would exceed their content.
-        txn.compare.shrink_to_fit();
-        txn.then.shrink_to_fit();
-        txn.or_else.shrink_to_fit();
-        Ok(txn)
+        if self.depth > 1 {
+            txn.compare.shrink_to_fit();
+            txn.then.shrink_to_fit();
+            txn.or_else.shrink_to_fit();
+        }
+        Ok((txn, lengths))
     }
 }
 
@@ -131,7 +138,7 @@ impl TxnSeed<'_> {
 struct Nested<'a>(TxnSeed<'a>);
 
 impl<'de> DeserializeSeed<'de> for Nested<'_> {
-    type Value = Option<Result<Txn, ApiError>>;
+    type Value = Option<Result<(Txn, TxnLengths), ApiError>>;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
         deserializer.deserialize_option(self)
@@ -139,7 +146,7 @@ impl<'de> DeserializeSeed<'de> for Nested<'_> {
 }
 
 impl<'de> Visitor<'de> for Nested<'_> {
-    type Value = Option<Result<Txn, ApiError>>;
+    type Value = Option<Result<(Txn, TxnLengths), ApiError>>;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str("an object")
@@ -164,12 +171,30 @@ enum OperationField {
     Txn,
 }
 
+struct Operation {
+    body: TxnOpBody,
+    nested: Option<TxnLengths>,
+}
+
+impl Operation {
+    fn of(body: TxnOpBody) -> Operation {
+        Operation { body, nested: None }
+    }
+
+    fn nested((txn, lengths): (Txn, TxnLengths)) -> Operation {
+        Operation {
+            body: TxnOpBody::Txn(txn),
+            nested: Some(lengths),
+        }
+    }
+}
+
 /// An operation of this transaction. Exactly one field must be set.
 #[derive(Clone, Copy)]
 struct OperationSeed<'a>(TxnSeed<'a>);
 
 impl<'de> DeserializeSeed<'de> for OperationSeed<'_> {
-    type Value = Result<TxnOpBody, ApiError>;
+    type Value = Result<Operation, ApiError>;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
         deserializer.deserialize_map(self)
@@ -177,7 +202,7 @@ impl<'de> DeserializeSeed<'de> for OperationSeed<'_> {
 }
 
 impl<'de> Visitor<'de> for OperationSeed<'_> {
-    type Value = Result<TxnOpBody, ApiError>;
+    type Value = Result<Operation, ApiError>;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str("an object")
@@ -192,7 +217,7 @@ impl<'de> Visitor<'de> for OperationSeed<'_> {
                 OperationField::Put => convert(fields.next_value()?, put, TxnOpBody::Put),
                 OperationField::Get => convert(fields.next_value()?, get, TxnOpBody::Get),
                 OperationField::Delete => convert(fields.next_value()?, delete, TxnOpBody::Delete),
-                OperationField::Txn => fields.next_value_seed(Nested(self.0))?.map(|txn| txn.map(TxnOpBody::Txn)),
+                OperationField::Txn => fields.next_value_seed(Nested(self.0))?.map(|txn| txn.map(Operation::nested)),
             };
             if let Some(operation) = operation {
                 count += 1;
@@ -210,6 +235,6 @@ fn convert<J, T>(
     json: Option<Object<J>>,
     check: impl FnOnce(J) -> Result<T, ApiError>,
     body: impl FnOnce(T) -> TxnOpBody,
-) -> Option<Result<TxnOpBody, ApiError>> {
-    json.map(|Object(json)| check(json).map(body))
+) -> Option<Result<Operation, ApiError>> {
+    json.map(|Object(json)| check(json).map(body).map(Operation::of))
 }

@@ -75,10 +75,7 @@ impl Layer {
         let document = DeTable::parse(text).map_err(|error| {
             let span = error.span().unwrap_or_default();
             let line = file.line(&span).unwrap_or_default();
-            let mut cause = match unquoted::with_quotes(line) {
-                Some(quoted) => format!("a string needs quotes: write {quoted}"),
-                None => error.message().replace('\n', "; "),
-            };
+            let mut cause = unquoted::advice(line).unwrap_or_else(|| error.message().replace('\n', "; "));
             if let Some(unseen) = line.chars().find(|c| is_unseen(*c)) {
                 cause += &format!(" (the line contains the invisible character U+{:04X})", u32::from(unseen));
             }

@@ -6,8 +6,8 @@ use toml::de::DeTable;
 use super::names::{paths, split};
 use crate::member_url::without_password;
 
-/// Returns the line with quotes around its value, if they are missing.
-pub(super) fn with_quotes(line: &str) -> Option<String> {
+/// Returns the advice with the corrected line, if the quotes around its value are missing.
+pub(super) fn advice(line: &str) -> Option<String> {
     let (key, rest) = line.split_once('=')?;
     // The value of another key can be a secret.
     if !paths().any(|path| split(path).1 == split(key.trim()).1) {
@@ -26,5 +26,12 @@ pub(super) fn with_quotes(line: &str) -> Option<String> {
         return None;
     }
     let quoted = Value::from(without_password(value));
-    Some(format!("{} = {quoted} {}", key.trim(), comment.trim()).trim_end().to_owned())
+    let line = format!("{} = {quoted} {}", key.trim(), comment.trim());
+    // With the whole text, an upgraded member could start on an empty directory.
+    let cut = if value.contains('#') {
+        ". To keep the value that 0.8.0 has used, omit the text from # on"
+    } else {
+        ""
+    };
+    Some(format!("a string needs quotes: write {}{cut}", line.trim_end()))
 }

@@ -26,7 +26,9 @@ fn each_write_with_an_empty_prefix_needs_yes_without_a_terminal() {
         &format!("snapshot restore {snapshot} --prefix UNSET --revision 2 --into {}", server.url),
         "role grant app readwrite --prefix UNSET",
         "role grant app read UNSET --prefix",
+        "role revoke app --prefix UNSET",
         "quota set UNSET 1GiB",
+        "quota remove UNSET",
         &format!("import {export} --prefix UNSET"),
         &format!("import {env} --prefix UNSET"),
         &format!("import --from-etcd {} --once --delete --prefix UNSET", source.url),
@@ -73,4 +75,18 @@ fn a_terminal_asks_before_a_grant_for_all_keys() {
         let shown = terminal.end();
         assert_eq!(state(&server) != before, is_granted, "{shown}");
     }
+}
+
+#[test]
+fn a_terminal_asks_before_a_restore_of_all_keys_that_only_creates_keys() {
+    let (server, home) = (Server::start(), tempfile::tempdir().unwrap());
+    server.ok(&["put", "a", "1"]);
+    server.ok(&["del", "a"]);
+    let Some(mut terminal) = Terminal::open(&server, "restore --prefix '' --revision 2", home.path()) else {
+        return;
+    };
+    terminal.shows("This creates 1,");
+    terminal.types("\r");
+    terminal.end();
+    server.fails(3, &["get", "a"]);
 }

@@ -90,6 +90,7 @@ fn utf16_without_a_mark_needs_its_label() {
             ("utf-16be", utf16(&text, u16::to_be_bytes)),
         ] {
             assert_rejected(&server, &["--format", format], &bytes, "UTF-16 without a byte-order mark");
+            assert_rejected(&server, &[], &bytes, "UTF-16 without a byte-order mark");
             assert_imported(&server, &["--format", format, "--encoding", label], &bytes, "Köln");
         }
     }

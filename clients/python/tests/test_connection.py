@@ -232,9 +232,9 @@ def test_token_file_is_read_again_after_a_rejection(cluster: Cluster, p: str, tm
         patch.delenv("METCD_TOKEN")
         db = metcd.Client(cluster.urls(), cacert=cluster.cacert, timeout=PATIENCE)
     with db:
-        for _ in range(2):
+        for encoding in ("utf-8", "utf-8-sig", "utf-16"):
             token = cluster.new_token("grace", "read", p)
-            file.write_text(f"{token}\n")
+            file.write_text(f"{token}\n", encoding=encoding)
             assert db.get(p) is None
             cluster.call("DELETE", f"/v1/auth/tokens/{token.split('_')[1]}")
 

@@ -145,6 +145,9 @@ pub enum RoleCommand {
         name: String,
         #[command(flatten)]
         keys: KeysArgs,
+        /// Confirm the revocation of the permission for all keys. Without a terminal, --prefix '' needs this flag.
+        #[arg(long, short)]
+        yes: bool,
     },
     /// Remove a role and revoke it from all users.
     #[command(after_help = "Example:\n  metcd role remove app")]
@@ -372,8 +375,9 @@ pub(crate) async fn role(session: &Session, command: &RoleCommand) -> Result<(),
                 })
                 .await?
         }
-        RoleCommand::Revoke { name, keys } => {
+        RoleCommand::Revoke { name, keys, yes } => {
             let (_, typed) = keys.selection()?;
+            consent::confirm_prefix(typed, *yes, "revokes the access to all keys")?;
             let keys = keys.describe()?;
             let existing = client.roles().await?;
             let has_permission_for = |keys: &Value| {

@@ -39,7 +39,13 @@ pub enum QuotaCommand {
     List,
     /// Remove a quota.
     #[command(after_help = "Example:\n  metcd quota remove /registry/ --per-child")]
-    Remove(QuotaName),
+    Remove {
+        #[command(flatten)]
+        name: QuotaName,
+        /// Confirm the removal of the quota for all keys. Without a terminal, the prefix '' needs this flag.
+        #[arg(long, short)]
+        yes: bool,
+    },
 }
 
 /// Identifies a quota.
@@ -72,7 +78,8 @@ pub(crate) async fn run(session: &Session, command: &QuotaCommand) -> Result<(),
             show(session, name, Some(*size))
         }
         QuotaCommand::List => list(session).await,
-        QuotaCommand::Remove(name) => {
+        QuotaCommand::Remove { name, yes } => {
+            consent::confirm_prefix(bytes(&name.prefix), *yes, "removes the quota for all keys")?;
             session.client.remove_quota(bytes(&name.prefix), name.per_child).await?;
             show(session, name, None)
         }

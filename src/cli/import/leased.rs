@@ -11,15 +11,13 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::batch::{Batch, Change};
 use super::preview::CONCURRENT_READS;
 use crate::cli::client::Session;
-use crate::client::{Client, ClientError, Compare, CompareOp, Txn};
+use crate::client::{Client, ClientError, Compare, CompareOp, KeyValue, Txn};
 
 /// The state of one pass.
 #[derive(Default)]
 pub(super) struct LiveLeases {
     /// The hashes of the keys that the input itself has given a TTL. A later entry can remove it.
     own: HashSet<u64>,
-    /// The user can only write, so each further read would fail too.
-    is_denied: bool,
 }
 
 impl LiveLeases {
@@ -34,18 +32,12 @@ impl LiveLeases {
                 keys.push(&write.key[..]);
             }
         }
-        if keys.is_empty() || self.is_denied {
+        if keys.is_empty() {
             return Ok(Vec::new());
         }
         // A stale read would miss a new lease.
         let client = session.client.clone().without_idempotency_keys().with_serializable_reads(false);
-        match with_a_lease(&client, &keys).await {
-            Err(error) if error.code() == Some("permission_denied") => {
-                self.is_denied = true;
-                Ok(Vec::new())
-            }
-            found => found,
-        }
+        with_a_lease(&client, &keys).await
     }
 }
 
@@ -54,15 +46,21 @@ async fn with_a_lease(client: &Client, keys: &[&[u8]]) -> Result<Vec<Vec<u8>>, C
     match client.transact(&comparisons.fold(Txn::new(), Txn::when)).await {
         Ok(response) if response.succeeded => return Ok(Vec::new()),
         Ok(_) => {}
-        Err(error) if error.code() == Some("permission_denied") => return Err(error),
-        // The transaction can exceed a limit of the member or of a proxy.
+        // The transaction can exceed a limit of the member or of a proxy, or include a key that the user cannot read.
         Err(ClientError::Refused(problem)) if problem.status < 500 => {}
         Err(error) => return Err(error),
     }
     let mut leased = Vec::new();
     for part in keys.chunks(CONCURRENT_READS) {
-        let found = try_join_all(part.iter().map(|key| client.get(key))).await?;
+        let found = try_join_all(part.iter().map(|key| get_if_readable(client, key))).await?;
         leased.extend(found.into_iter().flatten().filter(|kv| kv.lease.is_some()).map(|kv| kv.key));
     }
     Ok(leased)
+}
+
+async fn get_if_readable(client: &Client, key: &[u8]) -> Result<Option<KeyValue>, ClientError> {
+    match client.get(key).await {
+        Err(error) if error.code() == Some("permission_denied") => Ok(None),
+        found => found,
+    }
 }

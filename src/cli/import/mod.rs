@@ -58,7 +58,7 @@ use super::io::output::{hint, warn};
 use super::keys::consent;
 use super::keys::kv::shortened;
 use crate::config::units::format_duration;
-use crate::text::TextReader;
+use crate::text::{Fault, InvalidText, TextReader};
 
 /// The flag of `consul kv import` adds its prefix.
 const ONLY_SELECTS: &str = "In this format, --prefix selects keys. Only the formats env and properties put it before each name";
@@ -150,8 +150,12 @@ impl ImportArgs {
             return Err(CliError::Failed(format!("{} is {what}: {way}", input.name)));
         }
         let mut head = Vec::new();
-        // The head can end within a character. The first pass reports invalid bytes.
-        let _ = self.text(input.head()).read_to_end(&mut head);
+        // The head can end within a character, so the first pass reports invalid bytes. An early NUL would hide the format.
+        if let Err(error) = self.text(input.head()).read_to_end(&mut head)
+            && InvalidText::of(&error).is_some_and(|invalid| invalid.line == 1 && invalid.fault == Fault::Nul)
+        {
+            return Err(before_any_write(InputError::of_read(1, &error)));
+        }
         let head = String::from_utf8_lossy(&head);
         let format = self.format(&head)?;
         if !format.has_settings() {

@@ -1,8 +1,8 @@
 //! Neither an import nor the restore of a key makes a copy of an expiring key permanent.
 
-use super::{prepare, revision_of};
+use super::{enable_auth, prepare, revision_of};
 use crate::import::imports;
-use crate::support::{Server, advised_commands, as_printed, succeeds};
+use crate::support::{Server, advised_commands, as_printed, run, succeeds};
 
 #[test]
 fn an_import_skips_and_counts_keys_with_a_lease_unless_they_get_a_ttl() {
@@ -57,6 +57,26 @@ fn an_import_detaches_no_existing_key_from_its_lease() {
         prepare(&server, &["del live"]);
         assert_eq!(import("-oplain").text(), "imported 2 keys\n");
     }
+}
+
+#[test]
+fn an_unreadable_key_hides_no_lease_of_another_key() {
+    let server = Server::start();
+    prepare(&server, &["put app/live 1 --ttl=1h"]);
+    let tokens = enable_auth(&server);
+    let grant = ["role", "grant", "app", "write", "--prefix", "inbox/"];
+    succeeds(server.command().env("METCD_TOKEN", &tokens.root).args(grant));
+    let import = ["import", "--format=env"];
+    let done = run(
+        server.command().env("METCD_TOKEN", &tokens.alice).args(import),
+        b"inbox/a=1\napp/live=2\n",
+    );
+    assert_eq!(
+        (done.code, done.text().as_str()),
+        (1, "imported 1 keys, 1 skipped\n"),
+        "{}",
+        done.stderr
+    );
 }
 
 #[test]

@@ -80,13 +80,18 @@ def _token_of_environment() -> str | TokenFunction:
     if token or not file:
         return token
     # A daemon can change its working directory before the file is read again.
-    return partial(Path(file).absolute().read_text, encoding="utf-8-sig")
+    return partial(_read_text, Path(file).absolute(), "utf-8-sig")
+
+
+def _read_text(file: Path, encoding: str) -> str:
+    """`encoding` applies without a byte-order mark of UTF-16."""
+    data = file.read_bytes()
+    return data.decode("utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else encoding)
 
 
 def _read_pem(file: File) -> str:
     """Removes byte-order marks, empty lines and indentation, as the command line does. The result is never empty, which would trust the system."""
-    data = Path(os.path.expanduser(file)).read_bytes()
-    text = data.decode("utf-16", "ignore") if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else data.decode("latin-1")
+    text = _read_text(Path(os.path.expanduser(file)), "latin-1")
     return "\n".join(line.strip() for line in text.encode("ascii", "ignore").decode().splitlines() if line.strip()) + "\n"
 
 

@@ -33,9 +33,14 @@ pub(in crate::cli::backup) fn run(cluster: &Cluster<'_>, mut old: OldKeys, mut c
         return expected.show(session);
     }
     if needs_confirmation(cluster, &old, &current, &expected)? {
-        let Summary { overwritten, deleted, .. } = expected;
+        let Summary {
+            created,
+            overwritten,
+            deleted,
+            ..
+        } = expected;
         if !consent::ask(&format!(
-            "This overwrites {overwritten} and deletes {deleted} keys. Continue? [y/N] "
+            "This creates {created}, overwrites {overwritten} and deletes {deleted} keys. Continue? [y/N] "
         ))? {
             return Err(CliError::failed("nothing was written"));
         }
@@ -96,11 +101,17 @@ fn warn_of_no_change(cluster: &Cluster<'_>, summary: &Summary) {
 
 /// As for `del`, only a terminal asks, and only before a loss that is probably a mistake.
 fn needs_confirmation(cluster: &Cluster<'_>, old: &OldKeys, current: &KeyCopy, expected: &Summary) -> Result<bool, CliError> {
-    if cluster.args.yes || !io::stdin().is_terminal() || expected.overwritten + expected.deleted == 0 {
+    if cluster.args.yes || !io::stdin().is_terminal() {
+        return Ok(false);
+    }
+    if cluster.prefix.is_empty() {
+        return Ok(true);
+    }
+    if expected.overwritten + expected.deleted == 0 {
         return Ok(false);
     }
     let is_foreign = old.coverage.last_revision.is_none();
-    if is_foreign || cluster.prefix.is_empty() {
+    if is_foreign {
         return Ok(true);
     }
     if expected.deleted < current.count {

@@ -69,7 +69,7 @@ fn grant_and_revocation_replace_all_permissions_on_the_same_keys() {
             let command: &[&str] = if is_grant {
                 &["role", "grant", "app", "read", "--yes"]
             } else {
-                &["role", "revoke", "app"]
+                &["role", "revoke", "app", "--yes"]
             };
             server.ok(&[command, keys.of_metcd].concat());
         };

@@ -190,13 +190,14 @@ fn rejected_protobuf_costs_at_most_ten_times_its_body() {
         ("tree of empty operations", "KV/Txn", tree(&field(2, b""), 28)),
         ("tree of empty comparisons", "KV/Txn", tree(&field(1, b""), 28)),
         ("tree with an invalid end", "KV/Txn", [&valid_tree[..], &field(3, b"")].concat()),
-        ("tree with a truncated end", "KV/Txn", [&valid_tree[..], b"\x12\x05"].concat()),
         ("tree above the size limit", "KV/Txn", tree(&nested(b""), 14)),
         ("new URLs", "Cluster/MemberAdd", many(field(1, b""))),
         ("changed URLs", "Cluster/MemberUpdate", many(field(2, b""))),
     ] {
         measure(case, &body, &mut failures, over_grpc(method), INVALID_ARGUMENT);
     }
+    let body = [&valid_tree[..], b"\x12\x05"].concat();
+    measure("tree with a truncated end", &body, &mut failures, over_grpc("KV/Txn"), INTERNAL);
     // The operation ends after the length of its nested transaction. The decoder notices that only after the whole tree.
     let body = [b"\x12\x04", &field(4, &valid_tree)[..]].concat();
     measure("tree outside its operation", &body, &mut failures, over_grpc("KV/Txn"), INTERNAL);

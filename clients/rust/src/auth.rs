@@ -165,6 +165,16 @@ impl Client {
         Ok(own["user"].as_str().map(str::to_owned))
     }
 
+    /// Returns the permissions of the authenticated user.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    #[doc(hidden)]
+    pub async fn own_permissions(&self) -> Result<Vec<Value>, ClientError> {
+        let own: Value = self.fetch(&self.reading(Target::new("/v1/auth/me"))).await?;
+        Ok(own["permissions"].as_array().cloned().unwrap_or_default())
+    }
+
     /// Changes the roles of a user.
     ///
     /// # Errors

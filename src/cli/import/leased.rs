@@ -18,6 +18,8 @@ use crate::client::{Client, ClientError, Compare, CompareOp, KeyValue, Txn};
 pub(super) struct LiveLeases {
     /// The hashes of the keys that the input itself has given a TTL. A later entry can remove it.
     own: HashSet<u64>,
+    /// Unknown until a read was denied. Each read of a user who can only write would fail.
+    can_only_write: Option<bool>,
 }
 
 impl LiveLeases {
@@ -32,24 +34,33 @@ impl LiveLeases {
                 keys.push(&write.key[..]);
             }
         }
-        if keys.is_empty() {
+        if keys.is_empty() || self.can_only_write == Some(true) {
             return Ok(Vec::new());
         }
         // A stale read would miss a new lease.
         let client = session.client.clone().without_idempotency_keys().with_serializable_reads(false);
+        let comparisons = keys.iter().map(|key| Compare::lease(key, CompareOp::Equal, 0));
+        match client.transact(&comparisons.fold(Txn::new(), Txn::when)).await {
+            Ok(response) if response.succeeded => return Ok(Vec::new()),
+            Ok(_) => {}
+            Err(error) if error.code() == Some("permission_denied") && self.can_only_write.is_none() => {
+                let permissions = client.own_permissions().await?;
+                if *self
+                    .can_only_write
+                    .insert(permissions.iter().all(|permission| permission["access"] == "write"))
+                {
+                    return Ok(Vec::new());
+                }
+            }
+            // The transaction can exceed a limit of the member or of a proxy, or include a key that the user cannot read.
+            Err(ClientError::Refused(problem)) if problem.status < 500 => {}
+            Err(error) => return Err(error),
+        }
         with_a_lease(&client, &keys).await
     }
 }
 
 async fn with_a_lease(client: &Client, keys: &[&[u8]]) -> Result<Vec<Vec<u8>>, ClientError> {
-    let comparisons = keys.iter().map(|key| Compare::lease(key, CompareOp::Equal, 0));
-    match client.transact(&comparisons.fold(Txn::new(), Txn::when)).await {
-        Ok(response) if response.succeeded => return Ok(Vec::new()),
-        Ok(_) => {}
-        // The transaction can exceed a limit of the member or of a proxy, or include a key that the user cannot read.
-        Err(ClientError::Refused(problem)) if problem.status < 500 => {}
-        Err(error) => return Err(error),
-    }
     let mut leased = Vec::new();
     for part in keys.chunks(CONCURRENT_READS) {
         let found = try_join_all(part.iter().map(|key| get_if_readable(client, key))).await?;

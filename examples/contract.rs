@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use metcd_client::{Client, Range};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 type Error = Box<dyn std::error::Error>;
 
@@ -29,7 +29,16 @@ async fn follow(client: Client) -> Result<(), Error> {
 
 async fn lead(client: Client, election: &str, name: String, ttl: Duration) -> Result<(), Error> {
     let mut stop = signal(SignalKind::terminate())?;
-    let leadership = client.key(election).campaign(name, ttl).await?;
+    let leadership = tokio::select! {
+        leadership = client.campaign(election.as_bytes(), name.clone(), ttl) => leadership?,
+        _ = stop.recv() => {
+            // The dropped campaign leaves the queue in the background.
+            while client.contenders(election.as_bytes()).await?.iter().any(|entry| entry.value == name.as_bytes()) {
+                sleep(TICK).await;
+            }
+            return Ok(());
+        }
+    };
     println!("leading with token {}", leadership.fencing_token());
     tokio::select! {
         lost = leadership.lost() => Err(lost.into()),

@@ -13,6 +13,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from clusters import Metcd  # type: ignore[import-not-found]
+
 from deployment import BINARY, HERE, ROOT, TOOLS, Missing
 
 DRIVERS = HERE / "libraries"

@@ -472,9 +472,16 @@ async fn an_export_is_imported() {
         let cluster = Cluster::start(Setup::of(1)).await;
         let file = tempfile::NamedTempFile::new().unwrap();
         unpack(release, "export.gz", file.path());
-        metcd(&["import", file.path().to_str().unwrap(), "--endpoints", &cluster.url(1)]);
-        let count = exported(release).len();
-        eventually("all keys", SOON, async || (content(&cluster).await.len() == count).then_some(())).await;
+        let import = || metcd(&["import", file.path().to_str().unwrap(), "--endpoints", &cluster.url(1)]);
+        import();
+        let keys = exported(release);
+        let permanent = keys.iter().filter(|kv| kv.get("lease").is_none()).count();
+        assert_eq!(content(&cluster).await.len(), permanent, "{release}");
+        // The import advises this for the keys that it has skipped.
+        let export = std::fs::read_to_string(file.path()).unwrap();
+        std::fs::write(file.path(), export.replace(r#""lease":"#, r#""ttl":"1h","lease":"#)).unwrap();
+        import();
+        assert_eq!(content(&cluster).await.len(), keys.len(), "{release}");
     }
 }
 

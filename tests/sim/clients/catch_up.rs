@@ -52,6 +52,7 @@ impl Absence {
         let plan = Plan {
             initial_members,
             has_witness,
+            replaces_lost: false,
             proxies: if rng.chance(250) { Proxies::All } else { Proxies::None },
             starts_upgraded: true,
             clients: 0,

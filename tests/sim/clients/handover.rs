@@ -71,7 +71,8 @@ impl World {
             let (_, add) = self.start_new_member(true);
             LeaderRequest::Replace { remove: id, add }
         } else {
-            LeaderRequest::Remove { id, force: false }
+            // A long apply resembles a hung store, for which the check of the quorum would reject the request first.
+            LeaderRequest::Remove { id, force: true }
         };
         self.administer_through(leader, request);
     }
@@ -317,6 +318,7 @@ fn healthy_cluster(seed: u64) -> World {
     let plan = Plan {
         initial_members: 3 + 2 * (seed % 2),
         has_witness: false,
+        replaces_lost: false,
         starts_upgraded: true,
         clients: 0,
         heartbeat_ticks: 1,

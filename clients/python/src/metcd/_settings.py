@@ -70,7 +70,7 @@ def _default_endpoint() -> str:
     is_default = re.compile(rf"((https?://)?(127\.0\.0\.1|0\.0\.0\.0|localhost|\[::1?\])?(:{_DEFAULT_PORT})?/?)").fullmatch
     for name in ("METCD_ENDPOINT", "METCD_URL", "METCD_ADDR", "METCD_HOST", "METCD_SERVER"):
         if not is_default(os.environ.get(name, "").strip()):
-            raise ValueError(f"{name} is not read, and differs from the default endpoint {default}: rename it to METCD_ENDPOINTS, or pass endpoints")
+            raise ValueError(f"{name} is not read, and differs from the default {default}: rename it to METCD_ENDPOINTS, or pass endpoints")
     return default
 
 
@@ -90,7 +90,7 @@ def _read_text(file: Path, encoding: str) -> str:
 
 
 def _read_pem(file: File) -> str:
-    """Removes byte-order marks, empty lines and indentation, as the command line does. The result is never empty, which would trust the system."""
+    """Removes byte-order marks, empty lines and indentation, as the command line does. An empty result would trust the system."""
     text = _read_text(Path(os.path.expanduser(file)), "latin-1")
     return "\n".join(line.strip() for line in text.encode("ascii", "ignore").decode().splitlines() if line.strip()) + "\n"
 

@@ -172,7 +172,7 @@ mod tests {
         runtime.max_blocking_threads(1).enable_time().build().unwrap().block_on(async {
             let (state, reads, name) = (state(), QueueReads::default(), Bytes::from("job"));
             // The first read cannot end within the first poll.
-            let (release, released) = std::sync::mpsc::channel::<()>();
+            let (release, released) = std::sync::mpsc::sync_channel::<()>(0);
             tokio::task::spawn_blocking(move || released.recv());
             let mut observers = [(); 2].map(|()| Box::pin(reads.select(state.reader(), &name, 1, |_| ())));
             for observer in &mut observers {

@@ -18,8 +18,9 @@ use crate::world::{Event, World};
 const QUICK_SEEDS: Range<u64> = 0..2;
 const FURTHER_SEEDS: Range<u64> = 2..20;
 const ELECTION_TIMEOUT: Micros = ELECTION_TICKS * TICK;
-/// The longest time for an election and a request, with the slowest clock and the longest link.
-const SLACK: Micros = 600 * MS;
+/// The round trips of an election, and of a write that a follower must forward again, with the slowest clock and the longest link. A wait
+/// for an election timeout exceeds it.
+const SLACK: Micros = 700 * MS;
 const REQUEST_INTERVAL: Micros = 50 * MS;
 
 impl World {

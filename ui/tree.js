@@ -96,7 +96,9 @@ async function read(folder, generation) {
     rows = [...(page.folders ?? []).map(found => ({ path: keyOf(found), kind: 'folder' })), ...page.kvs.map(kv => ({ path: keyOf(kv), kind: 'key' }))];
     beyond = page.more ? await selectedBeyond(folder, rows) : undefined;
   } catch (problem) {
-    if (generation === folder.generation) fill(folder.more, h('p', { class: 'error' }, folder.loaded ? 'This list may be outdated. ' : '', problem.message));
+    if (generation !== folder.generation) return;
+    fill(folder.more, h('p', { class: 'error' }, folder.loaded ? 'This list may be outdated. ' : '', problem.message),
+      button('Retry', () => load(folder), { class: 'row quiet' }));
     return;
   }
   if (generation !== folder.generation) return folder.loading;

@@ -156,6 +156,9 @@ export const freshness = {
     await page.route(/\/v1\/kv\?prefix=&delimiter/, route => route.fulfill({ status: 403, json: { code: 'forbidden', detail: 'injected' } }));
     await put(member, 'second', '');
     await shows(tree(page), 'may be outdated');
+    await page.unrouteAll();
+    await button(tree(page), 'Retry').click();
+    await tree(page).getByRole('link', { name: 'second' }).waitFor();
   },
 
   /** The list of members has no revision, so its local read must not report the revision 0. */

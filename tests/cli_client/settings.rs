@@ -75,7 +75,7 @@ fn a_pipe_of_settings_is_read_to_its_end_before_the_first_write() {
     let mut pipe = import.0.stdin.take().unwrap();
     writeln!(pipe, "DEBUG=true").unwrap();
     (0..2000).for_each(|number| writeln!(pipe, "K{number}=v").unwrap());
-    // The pause is the input of this test. Its result is the same for each length.
+    #[expect(clippy::disallowed_methods, reason = "the pause is the input, and each length has the same result")]
     std::thread::sleep(Duration::from_secs(4));
     assert_eq!(server.ok(&["ls"]), "");
     writeln!(pipe, "DEBUG=false").unwrap();

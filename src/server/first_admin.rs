@@ -80,8 +80,15 @@ pub async fn bootstrap_auth(node: Node, hash: [u8; 32], is_restored: bool, await
 
 /// Deletes the role [`UNFINISHED`] once authentication is enabled, also after a crash. With it, a restart would undo a later `auth disable`.
 pub async fn finish_bootstrap(node: Node) {
+    let is_current_and_enabled = async {
+        node.reader().wait_auth_enabled().await;
+        // The replay of the log can lack the role.
+        while node.shared().read_barrier(Instant::now() + PROPOSE_WITHIN).await.is_err() {
+            sleep(RETRY).await;
+        }
+    };
     tokio::select! {
-        () = node.reader().wait_auth_enabled() => {}
+        () = is_current_and_enabled => {}
         () = node.shutting_down() => return,
     }
     while node.reader().is_auth_enabled() && node.reader().role(UNFINISHED).is_some() {

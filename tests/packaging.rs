@@ -11,15 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-#[path = "common/dashboard.rs"]
-mod dashboard;
-#[path = "common/ports.rs"]
-mod ports;
-#[path = "common/program.rs"]
-mod program;
-
-use ports::free_ports;
-use program::{Running, serve_args, until};
+use metcd_harness::{Running, free_ports, serve_args, until};
 
 fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
@@ -210,7 +202,7 @@ fn only_a_restore_redirects_a_generated_file_of_an_earlier_release() {
     let metcd = |directory: &str, args: &str| {
         let directory = dir.path().join(directory);
         std::fs::create_dir_all(&directory).expect("a directory");
-        let mut command = program::program(program::METCD);
+        let mut command = metcd_harness::program(metcd_harness::metcd_path());
         command.args(args.split(' ')).current_dir(directory).stderr(Stdio::null());
         command
     };
@@ -246,7 +238,7 @@ fn image_health_check_follows_the_flags_of_the_member() {
     std::fs::write(&file, "").expect("a file");
     let [unused, peer] = free_ports();
     let metcd = |args: &str| {
-        let mut command = program::program(program::METCD);
+        let mut command = metcd_harness::program(metcd_harness::metcd_path());
         command.args(args.split(' ')).current_dir(&dir).env("METCD_DEFAULT_CONFIG", &file);
         command.env("METCD__NODE__DATA_DIR", &volume);
         // Without the flags, this address is invalid, because it cannot be advertised.
@@ -281,7 +273,7 @@ fn a_changed_setting_serves_the_existing_data_or_fails() {
         std::fs::write(&file, text).expect("a file");
         let [client, peer] = free_ports();
         let serve = |flags: &[&str], request: &str| {
-            let mut command = program::program(program::METCD);
+            let mut command = metcd_harness::program(metcd_harness::metcd_path());
             command
                 .args(serve_args(client, peer))
                 .args(flags)
@@ -289,7 +281,7 @@ fn a_changed_setting_serves_the_existing_data_or_fails() {
                 .env("METCD_DEFAULT_CONFIG", &file);
             let mut member = Running(command.stderr(Stdio::null()).spawn().expect("starts"));
             member.ready(client, "/readyz").map_err(|status| status.code())?;
-            Ok(program::request(client, request, "")
+            Ok(metcd_harness::request(client, request, "")
                 .expect("a response")
                 .split(' ')
                 .nth(1)
@@ -315,8 +307,13 @@ fn group_of_the_service_can_use_the_documented_socket() {
     let dir = tempfile::tempdir().expect("a directory");
     let socket = dir.path().join("metcd.sock");
     let [client, peer] = free_ports();
-    let mut command = program::program("sh");
-    command.args(["-c", &format!("umask {}; exec \"$@\"", keys["UMask"][0]), "sh", program::METCD]);
+    let mut command = metcd_harness::program("sh");
+    command.args([
+        "-c",
+        &format!("umask {}; exec \"$@\"", keys["UMask"][0]),
+        "sh",
+        metcd_harness::metcd_path(),
+    ]);
     command
         .args(serve_args(client, peer))
         .arg(format!("--set=listen.sockets=unix://{}", socket.display()));
@@ -339,7 +336,7 @@ fn image_sources_exist_and_are_not_ignored() {
         let is_sent = source == "." || sent.iter().any(|sent| Path::new(source).starts_with(sent));
         assert!(is_sent, "{source} is in .dockerignore");
     }
-    for needed in ["Cargo.toml", "Cargo.lock", "src", "clients/rust", "config"] {
+    for needed in ["Cargo.toml", "Cargo.lock", "src", "clients/rust", "tests/harness", "config"] {
         assert!(sent.contains(&needed), "the build reads {needed}");
     }
     let manifest: toml::Table = include_str!("../Cargo.toml").parse().expect("a manifest");
@@ -617,7 +614,7 @@ fn unit_does_not_restart_after_a_configuration_error() {
 #[test]
 fn promtool_accepts_the_alerts_and_the_dashboard_queries() {
     let mut recorded = "groups:\n  - name: dashboard\n    rules:\n".to_owned();
-    for (number, text) in dashboard::dashboard().iter().enumerate() {
+    for (number, text) in metcd_harness::dashboard::dashboard().iter().enumerate() {
         // A JSON string is valid YAML.
         let text = serde_json::to_string(text).unwrap();
         recorded.push_str(&format!("      - record: query:{number}\n        expr: {text}\n"));

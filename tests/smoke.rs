@@ -1,24 +1,9 @@
 //! A few clusters of real processes for the default tier. `tests/cluster` has the thorough tests, and takes much longer to compile.
 
-#![allow(clippy::print_stdout, reason = "prints member logs when a test fails")]
 #![allow(clippy::disallowed_methods, reason = "processes are polled, with a deadline")]
-#![allow(dead_code, reason = "only part of the cluster harness is used")]
 
-#[path = "cluster/harness.rs"]
-mod harness;
-#[path = "cluster/load.rs"]
-mod load;
-#[path = "common/ports.rs"]
-mod ports;
-#[path = "common/program.rs"]
-mod program;
-#[path = "cluster/proxy.rs"]
-mod proxy;
-#[path = "cluster/secrets.rs"]
-mod secrets;
-
-use harness::{Cluster, SOON, Setup, eventually};
-use load::{Writers, check};
+use metcd_harness::load::{Writers, check};
+use metcd_harness::{Cluster, SOON, Setup, eventually};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_crash_of_the_leader_fails_and_loses_no_write() {
@@ -61,7 +46,7 @@ async fn a_restored_snapshot_is_another_cluster_with_the_same_keys() {
     let before = cluster.status(1).await;
     let file = cluster.dir().join("backup");
     let snapshot = |args: &[&str]| {
-        let output = program::program(program::METCD)
+        let output = metcd_harness::program(metcd_harness::metcd_path())
             .arg("snapshot")
             .args(args)
             .arg(&file)

@@ -9,10 +9,10 @@ use hyper_util::client::legacy::{self, connect::HttpConnector};
 use hyper_util::rt::TokioExecutor;
 use metcd::client::{Client, Outcome};
 use metcd::tls::{Connector, Trust};
+use metcd_harness::program;
 use prost_reflect::{DescriptorPool, Kind};
 
 use crate::launcher::launch;
-use crate::program::program;
 use crate::support::{Done, Running, SOON, TIMEOUT, free_port, metcd, run, until};
 
 /// The member that `metcd cert new` configures, with certificates for these users. The revocation list contains `revoked`.
@@ -28,7 +28,7 @@ const USERS: [&str; 6] = ["root", "app", "monitor", "powerless", "unknown", "rev
 impl Member {
     fn start(settings: &[&str]) -> Member {
         let dir = tempfile::tempdir().unwrap();
-        let [port, peer] = crate::ports::free_ports();
+        let [port, peer] = metcd_harness::free_ports();
         let offline = |line: &str| {
             let done = run(metcd().args(line.split(' ')).current_dir(&dir), b"");
             assert_eq!(done.code, 0, "{line}: {}", done.stderr);

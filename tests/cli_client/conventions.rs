@@ -3,9 +3,9 @@
 use std::io::{BufRead as _, BufReader, Read, Write as _};
 use std::process::Stdio;
 
+use metcd_harness::{metcd_path, program, signal};
 use serde_json::Value;
 
-use crate::program::{METCD, program, signal};
 use crate::support::{Running, Server, free_port, metcd, run};
 
 fn first_line(pipe: &mut Option<impl Read>) -> String {
@@ -171,7 +171,7 @@ fn suggested_commands_work_as_printed_with_local_and_authentication() {
     std::fs::write(dir.path().join("my config"), &config).unwrap();
     let shell = |line: &str| {
         let script = format!("set -eo pipefail; metcd() {{ \"$0\" --timeout 60s \"$@\"; }}; {line}");
-        run(program("bash").args(["-c", &script, METCD]).current_dir(&dir), b"")
+        run(program("bash").args(["-c", &script, metcd_path()]).current_dir(&dir), b"")
     };
     let local = |args: &str| shell(&format!("metcd --local='my config' {args}"));
     let follow = |args: &str, start: &str| {
@@ -320,7 +320,7 @@ fn lock_without_proc_names_its_host_and_respects_nohup() {
     // SIGHUP releases the lock, except under `nohup`.
     for (launcher, wait, code) in [("env", "30s", 0), ("nohup", "1s", 3)] {
         let mut command = without_proc(launcher);
-        command.args([METCD, "--timeout=60s", "lock", "l", "--ttl", "1h"]);
+        command.args([metcd_path(), "--timeout=60s", "lock", "l", "--ttl", "1h"]);
         command.env("METCD_ENDPOINTS", &server.url).stdin(Stdio::null());
         let mut holder = Running(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
         first_line(&mut holder.0.stdout);

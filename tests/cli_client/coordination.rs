@@ -5,8 +5,8 @@ use std::process::Stdio;
 
 use metcd::client::watch::{Message, WatchOptions};
 use metcd::client::{Client, Range};
+use metcd_harness::output_of;
 
-use crate::program::output_of;
 use crate::support::{Running, SOON, Server, TIMEOUT, metcd, until};
 
 /// Starts a watch at the next revision. Returns the process and a function that reads its next line.
@@ -169,7 +169,7 @@ fn a_candidate_and_a_keepalive_survive_an_outage() {
     let mut keepalive = start(&["lease", "keepalive", &lease, "--forever", "--timeout", "5s"]);
     let mut renewals = BufReader::new(keepalive.0.stdout.take().unwrap()).lines();
     renewals.next().unwrap().unwrap();
-    let held = crate::program::request(client, "POST /v1/locks/e?ttl=1h", "").unwrap();
+    let held = metcd_harness::request(client, "POST /v1/locks/e?ttl=1h", "").unwrap();
     assert!(held.starts_with("HTTP/1.1 200"), "{held}");
     let holder = server.json(&["elect", "e"])["key"].as_str().unwrap().to_owned();
     // The candidate reports the outage after 90 % of its TTL, when a renewal of the keepalive has failed too.
@@ -569,7 +569,7 @@ fn locks_with_a_slash_in_their_names_are_locks_of_their_own() {
 fn the_command_line_shares_locks_and_elections_with_the_other_apis() {
     let server = Server::start();
     let port = server.url.rsplit(':').next().unwrap().parse().unwrap();
-    let post = |path: &str, body: &str| crate::program::request(port, &format!("POST {path}"), body).unwrap();
+    let post = |path: &str, body: &str| metcd_harness::request(port, &format!("POST {path}"), body).unwrap();
     let printed = server.ok(&["lock", "l", "--", "printenv", "METCD_LOCK_KEY", "METCD_LEASE_ID"]);
     let (key, lease) = printed.trim_end().split_once('\n').unwrap();
     assert_eq!(key, format!("l/{:x}", lease.parse::<u64>().unwrap()));
@@ -607,7 +607,7 @@ fn etcdctl_and_the_command_line_wait_for_each_other() {
     let mut first = server.command();
     let mut first = Running(first.args(["lock", "job"]).stdout(Stdio::null()).spawn().unwrap());
     contenders("1");
-    let mut etcdctl = crate::program::program("etcdctl");
+    let mut etcdctl = metcd_harness::program("etcdctl");
     etcdctl.args(["--endpoints", &server.url, "--dial-timeout=60s", "lock", "job"]);
     let mut etcdctl = Running(etcdctl.stdout(Stdio::piped()).spawn().unwrap());
     contenders("2");

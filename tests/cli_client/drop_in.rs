@@ -3,11 +3,10 @@
 use std::fs::{self, File};
 use std::io::Write as _;
 
+use metcd_harness::{free_ports, metcd_path, program};
 use serde_json::{Value, json};
 
 use crate::launcher::{launch, url_flags};
-use crate::ports::free_ports;
-use crate::program::{METCD, program};
 use crate::support::{Running, Server, metcd, run, until};
 
 struct Member {
@@ -26,7 +25,7 @@ impl Member {
     /// Later flags override the defaults.
     fn start(&self, flags: &[&str]) -> Running {
         let [client, peer] = [self.client, self.peer].map(|port| format!("http://127.0.0.1:{port}"));
-        let mut command = program(METCD);
+        let mut command = program(metcd_path());
         command
             .args(["etcd", "--unsafe-no-fsync"])
             .args(url_flags(&client, &peer))
@@ -280,7 +279,16 @@ fn wildcard_listener_accepts_ipv6_and_any_host_on_the_routes_of_etcd() {
     let isolated = |script: &str| {
         let dir = tempfile::tempdir().unwrap();
         let mut command = program("unshare");
-        command.args(["--map-root-user", "--net", "--pid", "--kill-child", "bash", "-fc", script, METCD]);
+        command.args([
+            "--map-root-user",
+            "--net",
+            "--pid",
+            "--kill-child",
+            "bash",
+            "-fc",
+            script,
+            metcd_path(),
+        ]);
         run(command.current_dir(&dir), b"")
     };
     if !isolated("ip link set lo up && ip address").text().contains("::1") {

@@ -7,12 +7,11 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use metcd::tls::{Authority, Issued, Trust};
+use metcd_harness::{free_ports, program};
 use serde_json::{Value, json};
 use tokio_rustls::rustls::{ClientConnection, StreamOwned};
 
 use crate::launcher::{fetch, launch};
-use crate::ports::free_ports;
-use crate::program::program;
 use crate::support::{Running, SOON, run, until};
 
 struct Node {

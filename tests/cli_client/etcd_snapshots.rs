@@ -9,11 +9,10 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use metcd_harness::{noise, program};
 use serde_json::{Value, json};
 
 use self::etcd::{Etcd, etcdctl, has_etcd, ok};
-use crate::noise::noise;
-use crate::program::program;
 use crate::support::{Done, Server, free_port, metcd, run};
 
 const ROOT: &str = "--user=root:root-password";

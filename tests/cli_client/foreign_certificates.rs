@@ -3,9 +3,9 @@
 use std::io::Write as _;
 use std::process::Stdio;
 
+use metcd_harness::{free_ports, program, serve_args};
+
 use crate::launcher::url_flags;
-use crate::ports::free_ports;
-use crate::program::{program, serve_args};
 use crate::support::{Done, Running, metcd, run, until};
 
 const P256: &str = "prime256v1";

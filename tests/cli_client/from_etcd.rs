@@ -5,10 +5,10 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
+use metcd_harness::program;
 use serde_json::Value;
 
 use crate::kine::{Behavior, Proxy};
-use crate::program::program;
 use crate::support::{Done, Running, Server, free_port, run, until};
 
 /// A running import.

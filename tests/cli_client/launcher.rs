@@ -4,7 +4,8 @@ use std::fs::File;
 use std::path::Path;
 use std::process::Command;
 
-use crate::program::{Running, program};
+use metcd_harness::{Running, program};
+
 use crate::support::run;
 
 /// Returns the flags of etcd that listen on these URLs and advertise them. Later flags override them.

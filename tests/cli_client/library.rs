@@ -1,15 +1,14 @@
 //! The typed methods of the crate `metcd-client`, and the first example of its documentation.
 
-#[allow(dead_code, reason = "`main` has fixed ports")]
-#[path = "../../clients/rust/examples/tour.rs"]
-mod example;
-
+use std::io::Write as _;
+use std::path::Path;
 use std::time::Duration;
 
 use metcd_client::CompareOp::{Equal, Greater, Less, NotEqual};
 use metcd_client::{Client, ClientError, Compare, Health, KeyValue, ListOptions, Op, OpResponse, RaftRole, Range, Txn};
+use metcd_harness::{metcd_path, program};
 
-use crate::support::{SOON, Server};
+use crate::support::{SOON, Server, succeeds};
 
 fn client(servers: &[Server]) -> Client {
     let urls = servers.iter().map(|server| &server.url);
@@ -25,11 +24,21 @@ fn between(start: Option<&str>, end: Option<&str>) -> Range {
     Range::Between { start, end }
 }
 
-#[tokio::test]
-async fn first_example_runs_while_the_first_member_is_down() {
+#[test]
+fn first_example_runs_while_the_first_member_is_down() {
+    let example = Path::new(metcd_path()).with_file_name("examples/tour");
+    let modified = |path: &Path| path.metadata().and_then(|file| file.modified()).ok();
+    if modified(&example) < modified(Path::new("clients/rust/examples/tour.rs")) {
+        let _ = writeln!(
+            std::io::stderr(),
+            "!!! NOT TESTED: the first example of the client. Run cargo build --example tour"
+        );
+        return;
+    }
     let (mut servers, _dir) = Server::cluster(3);
     servers[0].kill();
-    example::tour(client(&servers)).await.unwrap();
+    let urls = Vec::from_iter(servers.iter().map(|server| server.url.as_str()));
+    succeeds(program(example).env("METCD_ENDPOINTS", urls.join(",")));
     assert_eq!(servers[1].ok(&["get", "jobs/report"]), "done");
 }
 

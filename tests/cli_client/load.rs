@@ -7,9 +7,9 @@ use std::process::{Command, Output, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use metcd_harness::output_of;
 use serde_json::Value;
 
-use crate::program::output_of;
 use crate::support::{Server, TIMEOUT, free_port, metcd, nowhere, run, until};
 
 fn report(server: &Server, args: &[&str]) -> Value {

@@ -22,13 +22,7 @@ mod library;
 mod load;
 mod lock_command;
 mod logs;
-#[path = "../common/noise.rs"]
-mod noise;
 mod permissions;
-#[path = "../common/ports.rs"]
-mod ports;
-#[path = "../common/program.rs"]
-mod program;
 mod remedies;
 mod secure;
 mod settings;

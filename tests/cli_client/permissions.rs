@@ -1,9 +1,9 @@
 //! Grants and revocations with permissions that other tools have spelled differently.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use metcd_harness::program;
 use serde_json::{Value, json};
 
-use crate::program::program;
 use crate::support::{Server, succeeds};
 
 fn send(server: &Server, method: &str, path: &str, body: &Value) {

@@ -4,9 +4,9 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use metcd_harness::{request, serve_args};
 use serde_json::{Value, json};
 
-use crate::program::{request, serve_args};
 use crate::support::{Done, Running, TIMEOUT, advised_commands, as_printed, free_port, metcd, nowhere, run, succeeds, until};
 
 /// A host whose addresses and paths outlast its members.

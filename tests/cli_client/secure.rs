@@ -4,8 +4,8 @@ use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::Stdio;
 
-use crate::ports::free_ports;
-use crate::program::program;
+use metcd_harness::{free_ports, program};
+
 use crate::support::{Done, Running, Server, TIMEOUT, metcd, nowhere, run, until};
 
 /// Returns a free peer port. The preceding port is free for clients.

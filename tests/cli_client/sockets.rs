@@ -3,7 +3,8 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::program::program;
+use metcd_harness::program;
+
 use crate::support::{Done, Running, TIMEOUT, free_port, metcd, run, until};
 
 fn command(dir: &Path, line: &str) -> Command {

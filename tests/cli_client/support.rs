@@ -3,9 +3,10 @@
 use std::io::Write as _;
 use std::process::{Command, Output, Stdio};
 
-pub use crate::ports::{free_port, nowhere};
-use crate::program::{METCD, output_of, program, serve_args};
-pub use crate::program::{Running, SOON, until};
+use metcd_harness::{metcd_path, output_of, program, serve_args};
+
+pub use metcd_harness::{Running, SOON, until};
+pub use metcd_harness::{free_port, nowhere};
 
 /// Replaces the default of 5 s, which is too short on a busy machine. A later `--timeout` overrides it.
 pub const TIMEOUT: [&str; 2] = ["--timeout", "60s"];
@@ -23,7 +24,7 @@ pub const OFFLINE: [&str; 9] = [
 ];
 
 pub fn metcd() -> Command {
-    let mut command = program(METCD);
+    let mut command = program(metcd_path());
     command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
     command
 }
@@ -205,7 +206,7 @@ pub fn is_one_error(stderr: &str) -> bool {
 pub fn as_printed(line: &str, dir: &std::path::Path) -> Command {
     let script = format!("metcd() {{ \"$0\" {} \"$@\"; }}; {line}", TIMEOUT.join(" "));
     let mut shell = program("/bin/sh");
-    shell.env_clear().args(["-c", &script, METCD]).current_dir(dir);
+    shell.env_clear().args(["-c", &script, metcd_path()]).current_dir(dir);
     shell
 }
 

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::noise::noise;
-use crate::program::program;
+use metcd_harness::{noise, program};
+
 use crate::support::{Running, Server, TIMEOUT, until};
 
 /// A command on a pseudo-terminal.

@@ -1,6 +1,7 @@
 //! Argument handling: leading dashes, the syntax of other tools, pasted endpoints and secrets.
 
-use crate::program::program;
+use metcd_harness::program;
+
 use crate::support::{Server, TIMEOUT, metcd, nowhere, run};
 use crate::terminal::Terminal;
 

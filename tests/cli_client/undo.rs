@@ -11,11 +11,11 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex, mpsc};
 
+use metcd_harness::{output_of, request, signal};
 use serde_json::Value;
 
 use crate::etcd_snapshots::download;
 use crate::import::imports;
-use crate::program::{output_of, request, signal};
 use crate::support::{Done, Server, metcd, run, until};
 
 /// A member with a continuous backup.

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use metcd_harness::{Cluster, Node, SOON, Setup, eventually, free_port, nowhere};
 use reqwest::Method;
 use serde_json::json;
 
-use crate::harness::{Cluster, Node, SOON, Setup, eventually, free_port, nowhere};
 use crate::membership::voters_are;
 
 /// Sets the listen port, advertised URL and member list for the member's next start.

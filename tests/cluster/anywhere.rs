@@ -3,10 +3,9 @@
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt as _;
+use metcd_harness::{Cluster, SOON, Setup, client, eventually};
 use reqwest::Method;
 use serde_json::json;
-
-use crate::harness::{Cluster, SOON, Setup, client, eventually};
 
 const LEASE: Duration = Duration::from_secs(4);
 

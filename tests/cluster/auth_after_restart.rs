@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use metcd_harness::{Cluster, SOON, Setup, eventually};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use crate::harness::{Cluster, SOON, Setup, eventually};
 use crate::users::{admin, ask, token};
 
 const READ: &str = "GET /secret?consistency=serializable";

@@ -13,11 +13,11 @@ use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use metcd_harness::{Cluster, SOON, Setup, client, eventually, free_port};
 use reqwest::Method;
 use serde_json::json;
 
 use crate::gateway::Gateway;
-use crate::harness::{Cluster, SOON, Setup, client, eventually, free_port};
 
 const PAGE: &str = include_str!("../../docs/load-balancers.md");
 

@@ -2,10 +2,8 @@
 
 use std::path::Path;
 
+use metcd_harness::{Cluster, SOON, Setup, eventually, noise};
 use serde_json::{Value, json};
-
-use crate::harness::{Cluster, SOON, Setup, eventually};
-use crate::noise::noise;
 
 /// Writes one key once per value, rotating through the members.
 async fn write(cluster: &Cluster, ids: &[u64], values: std::ops::Range<usize>) {

@@ -1,10 +1,10 @@
 //! Compressed values, combined with upgrades, crashes, snapshot transfers, restores and each store.
 
+use metcd_harness::{Cluster, SOON, Setup, eventually};
 use reqwest::Method;
 use serde_json::json;
 
 use crate::engines::stores_or;
-use crate::harness::{Cluster, SOON, Setup, eventually};
 use crate::identity::{back_up, restore, start_with, wipe};
 
 const VALUE_BYTES: usize = 120_000;

@@ -3,12 +3,10 @@
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::time::{Duration, Instant};
 
+use metcd_harness::{Cluster, SOON, Setup, eventually, noise};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-
-use crate::harness::{Cluster, SOON, Setup, eventually};
-use crate::noise::noise;
 
 /// Sends a request and reads until the response headers are complete or the connection closes.
 async fn ask(port: u16, request: &str) -> (TcpStream, String) {

@@ -1,8 +1,8 @@
 //! Members with a lost or copied data directory are rejected.
 
+use metcd_harness::{Cluster, SOON, Setup, copy_dir, eventually};
 use serde_json::Value;
 
-use crate::harness::{Cluster, SOON, Setup, copy_dir, eventually};
 use crate::membership::{remove, voters_are};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

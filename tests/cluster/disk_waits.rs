@@ -3,11 +3,10 @@
 use std::process::Command;
 use std::time::Duration;
 
+use metcd_harness::{Cluster, SOON, Setup, SmallDisk, eventually};
 use reqwest::Method;
 
 use crate::full_disk::{keeps_its_keys_after_a_crash, status_of_put};
-use crate::harness::{Cluster, SOON, Setup, eventually};
-use crate::small_disk::SmallDisk;
 
 const WAIT: &str = "a write waits for space";
 
@@ -109,7 +108,7 @@ mod rocksdb {
 
     use super::*;
     use crate::full_disk::{isolate_beyond_the_log, start_with_short_logs};
-    use crate::program::Running;
+    use metcd_harness::Running;
 
     fn database(cluster: &mut Cluster) -> PathBuf {
         let entries = cluster.node(1).data_dir.join("store").read_dir().unwrap();

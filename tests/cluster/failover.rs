@@ -2,11 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use metcd_harness::load::{Record, Writers, check};
+use metcd_harness::{Cluster, SOON, Setup, eventually};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-
-use crate::harness::{Cluster, SOON, Setup, eventually};
-use crate::load::{Record, Writers, check};
 
 const WRITERS: usize = 32;
 

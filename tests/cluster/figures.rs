@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::harness::{Cluster, SOON, Setup, eventually};
-use crate::load::{Writers, check};
+use metcd_harness::load::{Writers, check};
+use metcd_harness::{Cluster, SOON, Setup, eventually};
 
 /// Returns a sample from a member's `/metrics` by name and labels.
 pub async fn sample(cluster: &Cluster, id: u64, name: &str) -> Option<f64> {

@@ -1,14 +1,13 @@
 //! The first start of an empty or restored directory, in each start order: at most one cluster acknowledges writes.
 
+use metcd_harness::{Cluster, Running, SOON, Setup, eventually, metcd_path, nowhere, program};
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, SOON, Setup, eventually, nowhere};
 use crate::identity::{
     back_up, is_blocked, join, logs, metcd, recover, restore, serves_with_a_warning, standalone, start_with, waits, wipe,
 };
 use crate::membership::voters_are;
-use crate::program::{METCD, Running, program};
 
 const REPLACE: &str = "cluster.replace_lost_members=true";
 
@@ -105,7 +104,10 @@ async fn response_to_an_addition_has_a_command_that_works_with_peer_tls_and_user
         let request = cluster.http.post(format!("{url}/members")).json(&body);
         let request = if is_secure { request.bearer_auth(&token) } else { request };
         let added: Value = request.send().await.unwrap().json().await.unwrap();
-        let command = added["command"].as_str().unwrap().replacen("metcd", &format!("exec {METCD}"), 1);
+        let command = added["command"]
+            .as_str()
+            .unwrap()
+            .replacen("metcd", &format!("exec {}", metcd_path()), 1);
         let _new = Running(
             program("sh")
                 .args(["-c", &command])

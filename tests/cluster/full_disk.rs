@@ -2,14 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use metcd_harness::{Cluster, SOON, Setup, SmallDisk, copy_dir, eventually, noise};
 use reqwest::Method;
 use serde_json::json;
 
 use crate::engines::{STORES, built, is_sampled, stores_on_disk};
 use crate::figures::sample;
-use crate::harness::{Cluster, SOON, Setup, copy_dir, eventually};
-use crate::noise::noise;
-use crate::small_disk::SmallDisk;
 use crate::stores::stop;
 
 pub async fn status_of_put(cluster: &Cluster, key: &str) -> Option<u16> {
@@ -91,7 +89,7 @@ async fn lives_through_a_full_disk(file_system: &str, wal: &'static str, store: 
 
 /// On a nearly full disk, deletes and compaction free space without further writes or operator action.
 async fn deletes_make_room(cluster: &Cluster, disk: &SmallDisk) {
-    let mut seed = crate::harness::Seed(5);
+    let mut seed = crate::Seed(5);
     for n in 0..BULK {
         let put = cluster.http.put(format!("{}/bulk/{n}", cluster.url(1)));
         let value: Vec<u8> = (0..1 << 17).flat_map(|_| seed.draw().to_le_bytes()).collect();
@@ -252,7 +250,7 @@ async fn takes_writes_again_when_all_is_deleted(wal: &'static str, store: &'stat
     let Some(disk) = SmallDisk::mount(&mut cluster, 256) else { return };
     cluster.node(1).start();
     cluster.ready(1).await;
-    let mut seed = crate::harness::Seed(6);
+    let mut seed = crate::Seed(6);
     let mut written = 0;
     loop {
         let value: Vec<u8> = (0..25_000).flat_map(|_| seed.draw().to_le_bytes()).collect();

@@ -11,15 +11,12 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use metcd_harness::{Cluster, SOON, Setup, SmallDisk, binary, eventually, noise, program};
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::engines::{STORES, built, stores_or};
-use crate::harness::{Cluster, SOON, Setup, binary, eventually};
-use crate::noise::noise;
-use crate::program::program;
-use crate::small_disk::SmallDisk;
 use crate::stores::{fill, start_with, stop};
 
 const NAMESPACES: [&str; 3] = ["--map-root-user", "--mount", "--cgroup"];
@@ -507,7 +504,7 @@ async fn restore_that_exceeds_the_disk_writes_nothing() {
     .await;
     let restore = ["restore", "--prefix", "k/", "--revision", "31"];
     expect_no_restore(&cluster, &restore, "free disk space").await;
-    fs::remove_file(cluster.node(1).data_dir.join(crate::small_disk::FILLER)).unwrap();
+    fs::remove_file(cluster.node(1).data_dir.join(metcd_harness::FILLER)).unwrap();
     eventually("the restore", SOON, async || run(&cluster, &restore).status.success().then_some(())).await;
     assert_eq!(cluster.get(1, "k/0029").await.0, 200);
     cluster.node(1).kill();

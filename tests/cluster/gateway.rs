@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::harness::{SOON, free_port};
+use metcd_harness::{SOON, free_port};
 
 /// A running proxy.
 pub struct Gateway {

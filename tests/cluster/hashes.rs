@@ -1,9 +1,8 @@
 //! `/v1/hash` of a revision is equal on all members, across storage engines and restarts.
 
+use metcd_harness::load::Writers;
+use metcd_harness::{Cluster, SOON, Setup, eventually};
 use reqwest::Method;
-
-use crate::harness::{Cluster, SOON, Setup, eventually};
-use crate::load::Writers;
 
 /// Returns the hash that a member recomputes for `revision`, or its incrementally maintained hash for `None`.
 async fn hash(cluster: &Cluster, id: u64, revision: Option<u64>) -> (u64, String) {

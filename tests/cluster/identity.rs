@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::harness::{Cluster, SOON, Setup, copy_dir, eventually, nowhere};
+use metcd_harness::{Cluster, SOON, Setup, copy_dir, eventually, nowhere};
+
 use crate::membership::voters_are;
 
 /// Runs a command that must succeed. Returns stdout followed by stderr.

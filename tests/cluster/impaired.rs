@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
+use metcd_harness::{Cluster, SOON, Setup, eventually};
 use reqwest::Method;
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-
-use crate::harness::{Cluster, SOON, Setup, eventually};
 
 /// Reads until `text` arrives. Returns `false` if the response ends first.
 async fn delivers(response: &mut reqwest::Response, text: &str) -> bool {
@@ -26,7 +25,7 @@ async fn a_member_without_entries_is_named_and_ends_the_waits_that_need_current_
     let cluster = Cluster::start(Setup::of(3).proxied()).await;
     cluster.have_lead(1, 1).await;
     assert!(cluster.put(3, "k", "old").await.unwrap().is_success());
-    let (http, url) = (crate::harness::client(), cluster.url(3));
+    let (http, url) = (metcd_harness::client(), cluster.url(3));
     let get = |path: &str| http.get(format!("{url}/{path}")).send();
     let of_etcd = |needs_leader: &str| {
         let request = http.post(format!("{url}/v3/watch")).header("Grpc-Metadata-hasleader", needs_leader);

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use metcd_harness::{Cluster, SOON, Setup, client};
 use serde_json::{Value, json};
-
-use crate::harness::{Cluster, SOON, Setup, client};
 
 /// Sends each kind of read at a revision concurrently, and returns the statuses.
 async fn read_at(url: &str, revision: u64) -> Vec<u16> {

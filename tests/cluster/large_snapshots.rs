@@ -4,14 +4,11 @@
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use metcd::snapshot::files;
 use metcd::tls::PeerSecret;
+use metcd_harness::{Cluster, SOON, Setup, SmallDisk, binary, copy_dir, eventually, noise, program};
 use serde_json::Value;
 
 use crate::engines::built;
-use crate::harness::{Cluster, SOON, Setup, binary, copy_dir, eventually};
-use crate::noise::noise;
-use crate::program::program;
 use crate::secured::write_secrets;
-use crate::small_disk::SmallDisk;
 
 const VALUES: usize = 20;
 

@@ -7,11 +7,10 @@ use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
+use metcd_harness::{Cluster, SOON, Setup, eventually};
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, DynamicMessage, SerializeOptions};
 use serde_json::{Value, json};
-
-use crate::harness::{Cluster, SOON, Setup, eventually};
 
 /// A request of one entry point.
 #[derive(Debug, Clone)]

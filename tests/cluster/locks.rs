@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use metcd::client::{Client, Condition, Lock, LockError, PutOptions, Range, Waited};
+use metcd_harness::{Cluster, SOON, Setup, client, eventually};
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
-
-use crate::harness::{Cluster, SOON, Setup, client, eventually};
 
 const LONG: Duration = Duration::from_secs(600);
 
@@ -212,14 +211,14 @@ async fn a_local_copy_stays_current_across_a_failover_and_a_compaction() {
     [2, 3].into_iter().for_each(|id| cluster.node(id).start());
     let port = cluster.node(2).client_port;
     for (line, body) in [("DELETE /config/deleted", ""), ("PUT /config/changed", "2"), ("PUT /other", "")] {
-        crate::program::until(line, || {
-            let response = crate::program::request(port, line, body).unwrap_or_default();
+        metcd_harness::until(line, || {
+            let response = metcd_harness::request(port, line, body).unwrap_or_default();
             response.starts_with("HTTP/1.1 20") || response.starts_with("HTTP/1.1 404")
         });
     }
     let compaction = json!({"revision": copy.revision() + 3}).to_string();
     assert!(
-        crate::program::request(port, "POST /v1/compact", &compaction)
+        metcd_harness::request(port, "POST /v1/compact", &compaction)
             .unwrap()
             .starts_with("HTTP/1.1 200")
     );

@@ -1,9 +1,9 @@
 //! Replacement of lost members without a command (`cluster.replace_lost_members`).
 
+use metcd_harness::{Cluster, SOON, Setup, eventually, nowhere};
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, SOON, Setup, eventually, nowhere};
 use crate::membership::voters_are;
 
 fn healing(members: u64) -> Setup {

@@ -6,30 +6,6 @@
 #![allow(clippy::print_stdout, reason = "measurements are printed for --nocapture")]
 #![allow(clippy::disallowed_methods, reason = "processes are polled, with a deadline")]
 
-#[path = "../common/mod.rs"]
-mod common;
-mod engines;
-mod full_memory;
-mod gateway;
-mod harness;
-mod identity;
-mod impaired;
-mod lagging_reads;
-mod large_snapshots;
-mod lists;
-mod load;
-#[path = "../common/noise.rs"]
-mod noise;
-#[path = "../common/ports.rs"]
-mod ports;
-#[path = "../common/program.rs"]
-mod program;
-mod proxy;
-mod secrets;
-mod service;
-mod small_disk;
-mod wrong_clock;
-
 mod addresses;
 mod anywhere;
 mod auth_after_restart;
@@ -41,12 +17,20 @@ mod compression;
 mod connections;
 mod directories;
 mod disk_waits;
+mod engines;
 mod failover;
 mod figures;
 mod first_start;
 mod full_disk;
+mod full_memory;
+mod gateway;
 mod grpc;
 mod hashes;
+mod identity;
+mod impaired;
+mod lagging_reads;
+mod large_snapshots;
+mod lists;
 mod locks;
 mod lost_members;
 mod membership;
@@ -62,6 +46,7 @@ mod restoring;
 mod resuming;
 mod returning;
 mod secured;
+mod service;
 mod settings;
 mod shortages;
 mod standby;
@@ -73,3 +58,6 @@ mod usage;
 mod users;
 mod wall_clocks;
 mod witness;
+mod wrong_clock;
+
+use metcd::testing::random::Random as Seed;

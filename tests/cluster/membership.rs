@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
+use metcd_harness::load::{Record, Writers, check};
+use metcd_harness::{Cluster, SOON, Setup, eventually, nowhere};
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-
-use crate::harness::{Cluster, SOON, Setup, eventually, nowhere};
-use crate::load::{Record, Writers, check};
 
 async fn roles(cluster: &Cluster, requested: u64) -> Option<Vec<(u64, String)>> {
     let table = cluster.get_json(requested, "/members").await?;
@@ -554,7 +553,7 @@ async fn joins_without_an_election() -> Option<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_waits_to_join_is_alive_and_not_ready() {
     let mut cluster = Cluster::start(Setup::of(1)).await;
-    let elsewhere = format!("http://127.0.0.1:{}", crate::harness::free_port());
+    let elsewhere = format!("http://127.0.0.1:{}", metcd_harness::free_port());
     let node = cluster.joiner(Some(2));
     node.drop_args("--join");
     node.add_args(&["--join", &elsewhere]);

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use metcd_harness::{Cluster, SOON, Setup, client, eventually};
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::harness::{Cluster, SOON, Seed, Setup, client, eventually};
+use crate::Seed;
 
 const ACCOUNTS: u64 = 8;
 const BALANCE: u64 = 100;

@@ -2,7 +2,8 @@
 
 use std::process::Command;
 
-use crate::harness::{SOON, eventually};
+use metcd_harness::{SOON, eventually};
+
 use crate::upgrade::start_old;
 
 /// The commands that contact no cluster. `backup` reads stored files, which need the release that wrote them.
@@ -92,7 +93,7 @@ async fn each_client_command_works_with_the_upgraded_cluster() {
         .current_dir(cluster.dir())
         .envs([("OLD", &old), ("NEW", &new)])
         .env("METCD_ENDPOINTS", cluster.urls().join(","))
-        .env("UNUSED_URL", crate::ports::nowhere())
+        .env("UNUSED_URL", metcd_harness::nowhere())
         .output()
         .unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use metcd::tls::{Authority, CertFiles, Issued, PeerFiles, PeerKeys, PeerSecret};
+use metcd_harness::{Cluster, SOON, Setup, eventually};
 
-use crate::harness::{Cluster, SOON, Setup, eventually};
 use crate::secured::restart;
 use crate::upgrade::Load;
 

@@ -1,10 +1,9 @@
 //! Per-user shares of the proposal queue.
 
+use metcd_harness::{Cluster, Setup};
 use reqwest::Method;
 use serde_json::json;
 use tokio::task::JoinSet;
-
-use crate::harness::{Cluster, Setup};
 
 #[tokio::test]
 async fn pending_writes_of_one_user_do_not_block_other_users() {

@@ -11,6 +11,8 @@ use metcd::config::StoreBackend;
 use metcd::state::command::HashReport;
 use metcd::state::divergence::HASH_REPORT_INTERVAL;
 use metcd::storage::store::{self, KvStore, Order, Table, WriteBatch};
+use metcd_harness::load::{Writers, check};
+use metcd_harness::{Cluster, SOON, Setup, eventually};
 use prost::Message as _;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -18,8 +20,6 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-use crate::harness::{Cluster, SOON, Setup, eventually};
-use crate::load::{Writers, check};
 use crate::membership::voters_are;
 use crate::replacing::replace;
 

@@ -4,10 +4,10 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use metcd_harness::{Cluster, SOON, Setup, copy_dir, eventually};
 use reqwest::Method;
 use serde_json::json;
 
-use crate::harness::{Cluster, SOON, Setup, copy_dir, eventually};
 use crate::membership::voters_are;
 
 /// Returns the results of `/readyz`, `/health`, `metcd_ready`, gRPC and `/status`.
@@ -102,7 +102,7 @@ async fn distant_member_is_ready() {
 async fn member_that_lacks_most_of_the_log_is_not_ready() {
     let mut cluster = Cluster::start(Setup::of(3).proxied()).await;
     cluster.have_lead(1, 2).await;
-    let value = crate::noise::noise(100_000);
+    let value = metcd_harness::noise(100_000);
     for is_restarted in [true, false] {
         let revision = cluster.status(2).await["revision"].as_u64().unwrap();
         cluster.links.isolate(1, &[2, 3]);
@@ -222,7 +222,7 @@ async fn journal_half_that_becomes_a_segment_is_not_a_lost_file() {
     let first = journal.metadata().unwrap().ino();
     let mut random = metcd::testing::random::Random(1);
     let value: Vec<u8> = (0..125_000).flat_map(|_| random.draw().to_le_bytes()).collect();
-    let (client, url) = (crate::harness::client(), cluster.url(1));
+    let (client, url) = (metcd_harness::client(), cluster.url(1));
     for number in 0..40 {
         let put = client.put(format!("{url}/{number}")).body(value.clone());
         assert!(put.send().await.unwrap().status().is_success());

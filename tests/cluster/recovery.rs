@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use metcd_harness::load::{Writers, check};
+use metcd_harness::{Cluster, SOON, Setup, eventually, free_port, noise};
 use serde_json::json;
 
+use crate::Seed;
 use crate::engines::{STORES, built, logs_with_stores, stores_or};
-use crate::harness::{Cluster, SOON, Seed, Setup, eventually, free_port};
-use crate::load::{Writers, check};
-use crate::noise::noise;
 
 /// `METCD_TEST_ROUNDS` makes the loops longer.
 fn rounds() -> u64 {
@@ -200,7 +200,7 @@ async fn join_a_full_member(setup: Setup, keys: u64, value_bytes: usize) -> Catc
     let url = cluster.url(1);
     let mut tasks = tokio::task::JoinSet::new();
     for writer in 0..WRITERS {
-        let (http, url) = (crate::harness::client(), url.clone());
+        let (http, url) = (metcd_harness::client(), url.clone());
         tasks.spawn(async move {
             for batch in 0..keys.div_ceil(WRITERS * BATCH) {
                 let put = |n: u64| json!({ "put": { "key": format!("k{writer}-{batch}-{n}"), "value": noise(value_bytes) } });

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use metcd_harness::load::{Writers, check};
+use metcd_harness::{Cluster, SOON, Setup, eventually, nowhere};
 use reqwest::Method;
 use serde_json::json;
 
-use crate::harness::{Cluster, SOON, Setup, eventually, nowhere};
-use crate::load::{Writers, check};
 use crate::membership::voters_are;
 
 /// Requests a replacement until the status is `wanted`. Retries, because a peer can be briefly unresponsive or an election can intervene.

@@ -2,7 +2,8 @@
 
 use std::process::Command;
 
-use crate::harness::{Cluster, SOON, Setup, eventually};
+use metcd_harness::{Cluster, SOON, Setup, eventually};
+
 use crate::identity::{back_up, logs, metcd, restore, standalone, start_with, wipe};
 
 #[tokio::test]

@@ -5,12 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use metcd_harness::load::Writers;
+use metcd_harness::{Cluster, SOON, Setup, client, eventually};
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
-
-use crate::harness::{Cluster, SOON, Setup, client, eventually};
-use crate::load::Writers;
 
 /// The revision and keys of each delivered change.
 type Changes = Vec<(u64, Vec<String>)>;

@@ -1,9 +1,9 @@
 //! Members that return after membership changes.
 
+use metcd_harness::{Cluster, SOON, Setup, eventually, nowhere};
 use reqwest::Method;
 use serde_json::json;
 
-use crate::harness::{Cluster, SOON, Setup, eventually, nowhere};
 use crate::membership::{remove, voters_are};
 use crate::replacing::replace;
 

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use metcd::tls::{PeerKeys, PeerSecret};
+use metcd_harness::{Cluster, Node, SOON, Setup, eventually};
 use reqwest::Method;
 use serde_json::json;
 use tokio::net::TcpStream;
@@ -13,7 +14,6 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 use crate::figures::sample;
-use crate::harness::{Cluster, Node, SOON, Setup, eventually};
 use crate::upgrade::Load;
 
 const WRITERS: u64 = 32;
@@ -216,4 +216,10 @@ async fn failed_handshakes_and_logins_cause_no_election() {
         }
     }
     panic!("every flood caused an election");
+}
+
+/// Lets the proxies of a secured cluster terminate peer TLS.
+pub fn peer_tls(secret: &std::path::Path) -> metcd_harness::PeerTls {
+    let keys = metcd::tls::PeerKeys::open(secret).unwrap();
+    (keys.server_config().unwrap().into(), keys.client_config().unwrap().into())
 }

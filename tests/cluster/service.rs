@@ -3,9 +3,9 @@
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
-use crate::harness::{Cluster, SOON, Setup, eventually, free_port};
+use metcd_harness::{Cluster, Running, SOON, Setup, eventually, free_port};
+
 use crate::identity::metcd;
-use crate::program::Running;
 
 fn read(file: &std::path::Path) -> String {
     std::fs::read_to_string(file).unwrap_or_default()

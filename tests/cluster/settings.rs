@@ -2,11 +2,9 @@
 
 use std::time::Duration;
 
+use metcd_harness::{Cluster, SOON, Setup, eventually, noise};
 use reqwest::Method;
 use serde_json::{Value, json};
-
-use crate::harness::{Cluster, SOON, Setup, eventually};
-use crate::noise::noise;
 
 const LARGE: &[&str] = &[
     "limits.max_request_bytes=64MiB",

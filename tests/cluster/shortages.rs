@@ -1,13 +1,11 @@
 //! The record of each rejection for lack of memory or disk space: its status, code, message and metric. Scripts depend on them.
 
+use metcd_harness::{Cluster, SOON, Setup, SmallDisk, eventually, noise};
 use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::engines::{STORES, built};
 use crate::full_memory::{fill_with_keys, run, start_as};
-use crate::harness::{Cluster, SOON, Setup, eventually};
-use crate::noise::noise;
-use crate::small_disk::SmallDisk;
 
 const FREE_SPACE: &str = "find the largest prefixes with `metcd du`, then delete keys and compact the history with `metcd compact --all`";
 const NO_MEMORY: &str = "this member has too little free memory for";

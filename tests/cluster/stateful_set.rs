@@ -3,10 +3,9 @@
 use std::io::Write as _;
 use std::process::Command;
 
+use metcd_harness::{Cluster, Setup};
 use serde::Deserialize as _;
 use serde_json::Value;
-
-use crate::harness::{Cluster, Setup};
 
 const MANIFESTS: &str = include_str!("../../packaging/kubernetes.yaml");
 

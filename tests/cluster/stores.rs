@@ -3,13 +3,11 @@
 use std::ops::Range;
 use std::path::PathBuf;
 
+use metcd_harness::{Cluster, SOON, Setup, SmallDisk, eventually, noise};
 use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::engines::{STORES, built};
-use crate::harness::{Cluster, SOON, Setup, eventually};
-use crate::noise::noise;
-use crate::small_disk::SmallDisk;
 
 pub async fn stop(cluster: &mut Cluster, id: u64) {
     cluster.node(id).terminate();
@@ -152,7 +150,7 @@ async fn wrong_durability_record_is_corrected_and_a_real_loss_is_detected() {
 
     let engine = store_files(&mut cluster).pop().unwrap();
     let (engine, older) = (cluster.node(1).data_dir.join("store").join(engine), cluster.dir().join("older"));
-    crate::harness::copy_dir(&engine, &older);
+    metcd_harness::copy_dir(&engine, &older);
     cluster.node(1).start();
     cluster.ready(1).await;
     let applied_index = cluster.status(1).await["applied_index"].as_u64().unwrap();
@@ -217,7 +215,7 @@ async fn previous_release_opens_a_changed_store() {
     cluster.ready(1).await;
     fill(&cluster, 0..25, "first").await;
     for store in built(&["rocksdb", "rocksdb", "sled", "memory"]) {
-        for program in [crate::harness::binary(), old.clone()] {
+        for program in [metcd_harness::binary(), old.clone()] {
             let expected = content(&cluster).await;
             let (_, value) = cluster.get(1, "k/0007").await;
             stop(&mut cluster, 1).await;
@@ -241,7 +239,7 @@ async fn change_of_the_store_survives_a_kill_at_each_rename() {
         let mut cluster = Cluster::start(setup.set("raft.keep_entries=5")).await;
         fill(&cluster, 0..50, "v").await;
         let expected = content(&cluster).await;
-        let (script, program) = (cluster.dir().join("killed"), crate::harness::binary());
+        let (script, program) = (cluster.dir().join("killed"), metcd_harness::binary());
         let text = format!(
             "#!/bin/sh\nexec strace -D -o /dev/null -e trace=/^rename -e inject=/^rename:signal=KILL:when=$NTH {program:?} \"$@\"\n"
         );

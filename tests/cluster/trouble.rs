@@ -2,14 +2,13 @@
 
 use std::time::{Duration, Instant};
 
+use metcd_harness::load::{Writers, check};
+use metcd_harness::{Cluster, SOON, Setup, eventually};
 use reqwest::Method;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-
-use crate::harness::{Cluster, SOON, Setup, eventually};
-use crate::load::{Writers, check};
 
 async fn code_of(response: reqwest::Response) -> (u16, String, String) {
     let status = response.status().as_u16();
@@ -288,7 +287,7 @@ async fn rule_27_garbage_and_invalid_senders_have_no_effect() {
     let mut cluster = Cluster::start(Setup::of(3).steady()).await;
     let leader = cluster.leader().await;
     let ports: Vec<u16> = cluster.nodes.iter().flat_map(|node| [node.client_port, node.peer_port]).collect();
-    let mut seed = crate::harness::Seed(3);
+    let mut seed = crate::Seed(3);
     let cluster_id = cluster.get_json(1, "/members").await.unwrap()["cluster_id"]
         .as_str()
         .unwrap()

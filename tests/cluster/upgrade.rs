@@ -7,14 +7,13 @@ use std::time::{Duration, Instant};
 
 use metcd::client::Client;
 use metcd::state::divergence::HASH_REPORT_INTERVAL;
+use metcd_harness::load::Writers;
+use metcd_harness::{Cluster, Node, SOON, Setup, binary, eventually, program};
 use parking_lot::Mutex;
 use reqwest::Method;
 use tokio::task::JoinSet;
 
-use crate::harness::{Cluster, Node, SOON, Setup, binary, eventually};
-use crate::load::Writers;
 use crate::membership::{remove, voters_are};
-use crate::program::program;
 
 const WITNESS: u64 = 3;
 const AS_WITNESS: [&str; 2] = ["--set", "node.witness=true"];

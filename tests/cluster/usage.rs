@@ -2,18 +2,17 @@
 
 use std::process::Output;
 
+use metcd_harness::load::Writers;
+use metcd_harness::{Cluster, SOON, Setup, eventually, metcd_path, program};
 use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::backup::caught_up;
 use crate::backup::store::Store;
-use crate::harness::{Cluster, SOON, Setup, eventually};
 use crate::identity::{back_up, logs, restore, start_with};
-use crate::load::Writers;
-use crate::program::{METCD, program};
 
 async fn command(cluster: &Cluster, id: u64, args: &[&str]) -> (String, String) {
-    let mut command = program(METCD);
+    let mut command = program(metcd_path());
     command.args(["--endpoints", &cluster.url(id), "--timeout", "60s"]).args(args);
     let Output { stdout, stderr, .. } = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
     (String::from_utf8(stdout).unwrap(), String::from_utf8(stderr).unwrap())

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use metcd_harness::{Cluster, SOON, Setup, eventually};
 use reqwest::Method;
 use serde_json::{Value, json};
-
-use crate::harness::{Cluster, SOON, Setup, eventually};
 
 /// Duration of the partition.
 const LAG: Duration = Duration::from_secs(1);

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use metcd_harness::{Cluster, SOON, Setup, eventually};
 use reqwest::Method;
 use serde_json::json;
 
-use crate::harness::{Cluster, SOON, Setup, eventually};
 use crate::wrong_clock::WallClock;
 
 const LEASE: Duration = Duration::from_secs(4);

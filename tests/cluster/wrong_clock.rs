@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use crate::harness::Cluster;
+use metcd_harness::Cluster;
 
 pub struct WallClock {
     /// File with the offset. It is reread on every clock access.

@@ -5,10 +5,8 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use metcd_harness::{Running, free_ports, metcd_path, request, serve_args, until, wait_for};
 use serde_json::{Value, json};
-
-use crate::ports::free_ports;
-use crate::program::{METCD, Running, request, serve_args, until, wait_for};
 
 const NAMESPACES: [&str; 5] = ["--map-root-user", "--mount", "--cgroup", "--pid", "--kill-child"];
 /// The background command exits when the file `exit` exists, and leaves its process ID in `orphan`.
@@ -68,7 +66,7 @@ impl Container {
         let [port, peer] = free_ports();
         set_limit(dir.path(), mebibytes);
         let mut command = Command::new("unshare");
-        command.args(NAMESPACES).args(["sh", "-ec", ENTRY_SCRIPT, "sh", METCD]);
+        command.args(NAMESPACES).args(["sh", "-ec", ENTRY_SCRIPT, "sh", metcd_path()]);
         command.args(args(port, peer)).current_dir(&dir);
         command
             .env("METCD__WAL__SYNC", "false")

@@ -3,12 +3,6 @@
 
 #![allow(clippy::disallowed_methods, reason = "processes are polled, with a deadline")]
 
-#[path = "../common/dashboard.rs"]
-mod dashboard;
-#[path = "../common/ports.rs"]
-mod ports;
-#[path = "../common/program.rs"]
-mod program;
 mod support;
 
 mod auth;

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
+use metcd_harness::dashboard::{dashboard, fields};
 use serde_json::Value;
 
-use crate::dashboard::{dashboard, fields};
 use crate::observability::{names_in, repository};
 
 const ALERTS: &str = "config/prometheus/alerts.yml";

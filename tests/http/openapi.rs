@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use metcd_harness::free_ports;
 use serde_json::Value;
 
-use crate::ports::free_ports;
 use crate::schema::Schemas;
 use crate::support::{Answer, Server};
 

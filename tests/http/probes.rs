@@ -1,6 +1,7 @@
 //! etcd's parameters and single checks of `/health`, `/livez` and `/readyz`.
 
-use crate::ports::free_ports;
+use metcd_harness::free_ports;
+
 use crate::support::{Server, wait_until};
 
 fn status(server: &Server, target: &str) -> u16 {

@@ -117,7 +117,7 @@ fn guesses_of_a_cached_password_are_limited_and_recorded() {
     };
     assert_eq!(get(PASSWORD, "60s"), 200);
     // No hash finishes in this time, so only the cache can accept a password. On a busy machine, the period of the limit can end early.
-    crate::program::until("the cache is bypassed", || {
+    metcd_harness::until("the cache is bypassed", || {
         (0..20).for_each(|guess| assert_ne!(get(&format!("horse {guess}"), "1ms"), 200));
         get(PASSWORD, "1ms") == 429
     });

@@ -6,10 +6,8 @@ use std::net::TcpStream;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use metcd_harness::{Running, free_ports, metcd_path, until};
 use serde_json::Value;
-
-use crate::ports::free_ports;
-use crate::program::{METCD, Running, until};
 
 /// The read timeout of a connection.
 pub const TIMEOUT: Duration = Duration::from_secs(300);
@@ -83,7 +81,7 @@ impl Server {
         let data = tempfile::tempdir().unwrap();
         let ports @ [port, _] = free_ports();
         let [client, peer] = ports.map(|port| format!("127.0.0.1:{port}"));
-        let mut command = Command::new(METCD);
+        let mut command = Command::new(metcd_path());
         command
             .arg("serve")
             .arg("--data-dir")

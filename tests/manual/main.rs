@@ -18,7 +18,5 @@ mod advice;
 mod commands;
 mod links;
 mod page;
-#[path = "../common/ports.rs"]
-mod ports;
 mod reference;
 mod shell;

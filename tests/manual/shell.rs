@@ -7,10 +7,10 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
+use metcd_harness::free_ports;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::page::{read, repository};
-use crate::ports::free_ports;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_metcd");
 /// A page takes seconds. The limit stops a command that hangs.

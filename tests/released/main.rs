@@ -2,31 +2,16 @@
 //! a configuration, a continuous backup, a cluster with a witness, a log with exchanged journal halves and directories of etcd's
 //! command line. `tests/released/make` created them with the program of each release. They are never regenerated.
 
-#![allow(clippy::print_stdout, reason = "prints member logs when a test fails")]
 #![allow(clippy::disallowed_methods, reason = "processes are polled, with a deadline")]
-#![allow(dead_code, reason = "only part of the cluster harness is used")]
 
-#[path = "../cluster/harness.rs"]
-mod harness;
-#[path = "../common/ports.rs"]
-mod ports;
-#[path = "../common/program.rs"]
-mod program;
-#[path = "../cluster/proxy.rs"]
-mod proxy;
 mod relocation;
-#[path = "../cluster/secrets.rs"]
-mod secrets;
-#[path = "../cluster/small_disk.rs"]
-mod small_disk;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+use metcd_harness::{Cluster, SOON, Setup, eventually};
 use serde_json::{Value, json};
-
-use harness::{Cluster, SOON, Setup, eventually};
 
 /// The releases, oldest first.
 const RELEASES: &[&str] = &[
@@ -450,11 +435,11 @@ async fn opens_and_reverts(release: &str) {
     let dir = temporary.path().join("etcd");
     extract(release, "converted", &dir);
     let dir = dir.to_str().unwrap();
-    let [url, peer_url] = [(); 2].map(|()| format!("http://127.0.0.1:{}", ports::free_port()));
-    let mut serve = program::program(program::METCD);
+    let [url, peer_url] = [(); 2].map(|()| format!("http://127.0.0.1:{}", metcd_harness::free_port()));
+    let mut serve = metcd_harness::program(metcd_harness::metcd_path());
     serve.args(["etcd", "--data-dir", dir, "--listen-peer-urls", &peer_url, "--log-level", "error"]);
     serve.args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
-    let server = program::Running(serve.spawn().unwrap());
+    let server = metcd_harness::Running(serve.spawn().unwrap());
     let client = metcd::client::Client::new([&url]).unwrap();
     for (key, value) in [("before", "from etcd"), ("after", "from metcd")] {
         let found = eventually(key, SOON, async || client.get(key.as_bytes()).await.ok()).await;

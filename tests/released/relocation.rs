@@ -5,11 +5,10 @@ use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use metcd_harness::{FILLER, Running, SmallDisk, free_port, metcd_path, program, request, wait_for};
 use serde_json::Value;
 
-use crate::program::{METCD, Running, program, request, wait_for};
-use crate::small_disk::{FILLER, SmallDisk};
-use crate::{extract, fixture, ports, run};
+use crate::{extract, fixture, run};
 
 /// The last release that kept its files next to `member`.
 const RELEASE: &str = "5476724";
@@ -26,12 +25,12 @@ struct Member {
 impl Member {
     fn new() -> Member {
         let root = tempfile::tempdir().unwrap();
-        let (dir, port) = (root.path().join("etcd"), ports::free_port());
+        let (dir, port) = (root.path().join("etcd"), free_port());
         let flags = format!(
             "--data-dir={} --listen-client-urls=http://127.0.0.1:{port} --advertise-client-urls=http://127.0.0.1:{port} \
              --listen-peer-urls=http://127.0.0.1:{} --heartbeat-interval=10 --election-timeout=100",
             dir.display(),
-            ports::free_port()
+            free_port()
         );
         Member {
             root,
@@ -73,7 +72,7 @@ impl Member {
 
     #[track_caller]
     fn start(&self) -> Running {
-        let mut server = self.spawn(program(METCD).arg("etcd"));
+        let mut server = self.spawn(program(metcd_path()).arg("etcd"));
         assert_eq!(server.ready(self.port, "/readyz"), Ok(()), "{}", self.log());
         server
     }
@@ -162,12 +161,12 @@ fn the_state_of_member_before_the_upgrade_has_its_effect() {
     // A copy of the release has no data.
     let member = Member::of(NAME);
     member.shell("mkdir ../all; mv ./* ../all; cp -a ../all/member .");
-    member.fails(program(METCD).arg("etcd"), "needs the entire data directory");
+    member.fails(program(metcd_path()).arg("etcd"), "needs the entire data directory");
     member.shell("cp -a ../all/* .");
     member.has_all_keys(NAME);
 
     member.shell("mv member ../moved; cp -a ../all/* .; rm -r member; mv ../moved member");
-    member.fails(program(METCD).arg("etcd"), "contains two members");
+    member.fails(program(metcd_path()).arg("etcd"), "contains two members");
     member.shell("mv member ../moved; rm member.sealed");
     member.has_all_keys(NAME);
 }
@@ -177,22 +176,22 @@ fn a_rejected_start_moves_nothing() {
     let member = Member::of("etcd-flags-memory");
     let before = member.names();
     member.fails(
-        program(METCD).args(["etcd", "--initial-cluster-state=old"]),
+        program(metcd_path()).args(["etcd", "--initial-cluster-state=old"]),
         "is not new or existing",
     );
     assert_eq!(member.names(), before);
 
     let lock = std::fs::File::create(member.dir.join("LOCK")).unwrap();
     lock.lock().unwrap();
-    member.fails(program(METCD).arg("etcd"), "is in use");
+    member.fails(program(metcd_path()).arg("etcd"), "is in use");
     assert_eq!(member.names(), format!("LOCK {before}"));
 }
 
 #[test]
 fn an_unused_member_below_gives_way() {
     let mut member = Member::new();
-    let mut waiting = program(METCD);
-    let peer = |name: &str| format!("{name}=http://127.0.0.1:{}", ports::free_port());
+    let mut waiting = program(metcd_path());
+    let peer = |name: &str| format!("{name}=http://127.0.0.1:{}", free_port());
     let own = peer("default");
     waiting.args(["etcd", "--initial-advertise-peer-urls", own.split_once('=').unwrap().1]);
     let server = member.spawn(waiting.arg(format!("--initial-cluster={own},{}", peer("absent"))));
@@ -215,7 +214,7 @@ fn links_and_mount_points_keep_their_place() {
     // A link to a missing disk must not empty the member.
     let member = Member::of(NAME);
     member.shell("mv member ../saved; ln -s ../member .");
-    member.fails(program(METCD).arg("etcd"), "cannot move the files");
+    member.fails(program(metcd_path()).arg("etcd"), "cannot move the files");
     member.shell("mv ../saved ../member");
     member.has_all_keys(NAME);
 
@@ -226,7 +225,7 @@ fn links_and_mount_points_keep_their_place() {
     };
     volume.fill(1 << 20);
     let before = member.names();
-    member.fails(program(METCD).arg("etcd"), "is on another file system");
+    member.fails(program(metcd_path()).arg("etcd"), "is on another file system");
     assert_eq!(member.names(), format!("LOCK {before}"));
     volume.make_room();
     member.has_all_keys(NAME);
@@ -255,7 +254,7 @@ fn a_full_disk_needs_only_the_reserve_file() {
         disk.fill(0);
         if !has_reserve {
             // The release also fails without any space.
-            member.fails(program(METCD).arg("etcd"), "No space left");
+            member.fails(program(metcd_path()).arg("etcd"), "No space left");
             disk.make_room();
             disk.fill(16 << 20);
         }
@@ -292,7 +291,7 @@ fn kill_at_each_step(prepare: impl Fn(&mut Member), check: impl Fn(&Member)) {
         let mut member = Member::new();
         prepare(&mut member);
         let inject = format!("-einject=fsync:signal=KILL:when={number}");
-        member.fails(program("strace").args(["-o/dev/null", &inject, METCD, "etcd"]), "");
+        member.fails(program("strace").args(["-o/dev/null", &inject, metcd_path(), "etcd"]), "");
         let is_complete = !member.dir.join("identity.toml").exists();
         if has_etcd {
             member.fails(&mut program("etcd"), "member");
@@ -354,7 +353,7 @@ fn each_rename_is_durable_before_the_next_one() {
     let trace = member.root.path().join("trace");
     let mut strace = program("strace");
     strace.args(["-y", "-etrace=?rename,?renameat,?renameat2,fsync", "-o"]).arg(&trace);
-    run(strace.args([METCD, "etcd", "revert", "--data-dir"]).arg(&member.dir));
+    run(strace.args([metcd_path(), "etcd", "revert", "--data-dir"]).arg(&member.dir));
     let (mut pending, mut renames) = (Vec::<String>::new(), 0);
     for line in std::fs::read_to_string(trace).unwrap().lines() {
         if line.starts_with("fsync") {

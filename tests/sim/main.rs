@@ -9,15 +9,11 @@ mod aging;
 mod availability;
 mod calls;
 mod clients;
-#[path = "../common/mod.rs"]
-mod common;
 mod faults;
 mod impairments;
 mod machine;
 mod network;
 mod node;
-#[path = "../common/noise.rs"]
-mod noise;
 mod oracle;
 mod plan;
 mod report;

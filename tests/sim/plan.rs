@@ -5,7 +5,7 @@ use crate::rng::Rng;
 use crate::schedules::Schedule;
 
 /// Microseconds of virtual time.
-pub use crate::common::Micros;
+pub use metcd_harness::oracles::Micros;
 pub const MS: Micros = 1_000;
 pub const SECOND: Micros = 1_000_000;
 

@@ -1,6 +1,7 @@
 //! File systems on which the log must not exchange the name of a journal half.
 
-use crate::noise::noise;
+use metcd_harness::noise;
+
 use crate::traced::{Place, calls};
 
 /// Enough for the first exchange, which follows three full halves.

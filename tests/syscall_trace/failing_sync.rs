@@ -5,8 +5,9 @@
 
 use std::path::{Path, PathBuf};
 
+use metcd_harness::noise;
+
 use super::traced::{Call, Place, Traced, calls, wait_for};
-use crate::noise::noise;
 
 const SYNCS: [&str; 4] = ["fsync", "fdatasync", "sync_file_range", "msync"];
 

@@ -1,6 +1,7 @@
 //! Snapshots are flushed and deleted in small steps, so that appends to the log never wait for a large disk operation.
 
-use crate::noise::noise;
+use metcd_harness::noise;
+
 use crate::traced::{Place, calls, wait_for};
 
 #[test]

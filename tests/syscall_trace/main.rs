@@ -10,27 +10,13 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-#[path = "syscall_trace/durable_names.rs"]
 mod durable_names;
-#[path = "syscall_trace/exchange.rs"]
 mod exchange;
-#[path = "syscall_trace/failing_sync.rs"]
 mod failing_sync;
-#[path = "syscall_trace/gradual_snapshots.rs"]
 mod gradual_snapshots;
-#[path = "syscall_trace/kill_points.rs"]
 mod kill_points;
-#[path = "syscall_trace/killed_recovery.rs"]
 mod killed_recovery;
-#[path = "syscall_trace/killed_start.rs"]
 mod killed_start;
-#[path = "common/noise.rs"]
-mod noise;
-#[path = "common/ports.rs"]
-mod ports;
-#[path = "common/program.rs"]
-mod program;
-#[path = "syscall_trace/traced.rs"]
 mod traced;
 
 use traced::{Call, Line, Place, calls, parse};

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 
-use crate::ports::free_ports;
-use crate::program::{self, METCD, Running, serve_args};
-pub use crate::program::{SOON, wait_for};
+use metcd_harness::{Running, free_ports, metcd_path, serve_args};
+
+pub use metcd_harness::{SOON, wait_for};
 
 /// Directory and ports of a member, kept across restarts.
 pub struct Place {
@@ -57,7 +57,7 @@ impl Place {
             .args(strace.iter().any(|option| option == "trace=none").then_some("--seccomp-bpf"))
             .arg("-o")
             .arg(self.dir.path().join("trace"))
-            .arg(METCD)
+            .arg(metcd_path())
             .args(serve_args(self.client_port, self.peer_port))
             .args(serve)
             .arg("--data-dir")
@@ -108,7 +108,7 @@ impl Traced<'_> {
         let pid = self.strace.0.id();
         let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
         for child in children.split_whitespace() {
-            program::signal(child.parse().unwrap(), name);
+            metcd_harness::signal(child.parse().unwrap(), name);
         }
     }
 
@@ -119,7 +119,7 @@ impl Traced<'_> {
 
     /// Sends a request on a new connection and reads the complete response.
     pub fn request(&self, line: &str, body: &str) -> Option<String> {
-        program::request(self.place.client_port, line, body)
+        metcd_harness::request(self.place.client_port, line, body)
     }
 }
 

@@ -4,10 +4,11 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use metcd::replication::transport::{Identity, Peer, Transport};
 use metcd::tls::Security;
+use metcd_harness::nowhere;
 use raft::eraftpb::MessageType;
 use tokio::net::TcpListener;
 
-use crate::{harness::*, ports::nowhere};
+use crate::harness::*;
 
 #[tokio::test]
 async fn peers_that_change_their_address_get_new_streams() {

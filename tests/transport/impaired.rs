@@ -158,7 +158,7 @@ async fn append_in_flight_delays_no_heartbeat_or_renewal() {
 
 #[tokio::test]
 async fn entries_that_are_dropped_during_a_backoff_are_reported_as_lost() {
-    let url = crate::ports::nowhere();
+    let url = metcd_harness::nowhere();
     let (transport, events) = transport(1, long_timeouts(), vec![Peer { id: 2, url, boot: 0 }]);
     // The streams cannot run between the two counts, because this test has one thread.
     eventually("a report", || {

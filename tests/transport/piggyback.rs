@@ -3,13 +3,11 @@
 use std::time::Duration;
 
 use metcd::replication::transport::Peer;
+use metcd_harness::{free_ports, nowhere};
 use raft::eraftpb::MessageType;
 use tokio::net::TcpListener;
 
-use crate::{
-    harness::*,
-    ports::{self, nowhere},
-};
+use crate::harness::*;
 
 #[tokio::test]
 async fn raft_responses_are_piggybacked() {
@@ -42,7 +40,7 @@ async fn peer_reports_a_blocked_return_path_until_it_recovers() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let node = Node::answering(listener, 2, limits(), Some(back.clone()));
     let (there, events) = transport(1, limits(), vec![node.peer()]);
-    let [way_back] = ports::free_ports();
+    let [way_back] = free_ports();
     back.set_peers(vec![Peer {
         id: 1,
         url: format!("http://127.0.0.1:{way_back}"),

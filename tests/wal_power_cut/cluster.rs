@@ -14,7 +14,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Random, ports::free_ports};
+use metcd_harness::free_ports;
+
+use super::Random;
 
 const MEMBERS: usize = 3;
 const KEYS: u64 = 400;

@@ -4,14 +4,17 @@
 use std::error::Error;
 use std::io::Write as _;
 use std::path::Path;
+use std::sync::Arc;
 
 use metcd::config::{self, Sources};
 use metcd::datadir::DataDir;
 use metcd::recovery::{self, RecoveredMember};
 use metcd::snapshot::{files, write_file};
-use metcd::state::command::FEATURE_LEVEL;
-
-use super::support::{CLUSTER, Node, records_of};
+use metcd::state::command::{Body, Command, EntryPayload, FEATURE_LEVEL, MemberRecord, Put, Stamp};
+use metcd::state::{Record, State, level};
+use metcd::storage::store::MemoryStore;
+use prost::Message as _;
+use raft::eraftpb::Entry;
 
 pub const NAME: &str = "installation-rocksdb";
 /// Printed if the power failed between two steps.
@@ -19,13 +22,46 @@ pub const CONTINUES: &str = "the installation continues";
 
 /// Values of 1 MiB, which take four steps.
 const LARGE: u8 = 14;
+const CLUSTER: u64 = 77;
 
 /// Returns the state of a snapshot. All large values differ from those of the previous one.
-fn state(number: u64) -> Node {
-    let mut node = Node::at_level(FEATURE_LEVEL);
-    (0..LARGE).for_each(|key| drop(node.put(&[key], &vec![key.wrapping_add(number as u8); 1 << 20])));
-    (0..number).for_each(|count| drop(node.put(b"count", &count.to_le_bytes())));
-    node
+fn state(number: u64) -> State {
+    let mut state = State::open_as(Arc::new(MemoryStore::new()), FEATURE_LEVEL).unwrap();
+    let members = [1, 2, 3].map(|id| MemberRecord {
+        id,
+        peer_url: format!("http://127.0.0.1:{}", 2000 + id),
+        feature_level: FEATURE_LEVEL,
+        ..MemberRecord::default()
+    });
+    state.bootstrap(CLUSTER, &members).unwrap();
+    let large = (0..LARGE).map(|key| (vec![key], vec![key.wrapping_add(number as u8); 1 << 20]));
+    let counts = (0..number).map(|count| (b"count".to_vec(), count.to_le_bytes().to_vec()));
+    for (seq, (key, value)) in (1..).zip(large.chain(counts)) {
+        let mut put = Put::default();
+        (put.key, put.value) = (key.into(), value.into());
+        let commands = vec![Command {
+            seq,
+            body: Some(Body::Put(put)),
+            ..Command::default()
+        }];
+        let payload = EntryPayload {
+            feature_level: level::FIRST,
+            member: 1,
+            boot: 1,
+            low_water: seq,
+            commands,
+        };
+        let mut entry = Entry::default();
+        (entry.index, entry.term) = (state.applied().index + 1, 3);
+        (entry.data, entry.context) = (payload.encode_to_vec().into(), Stamp(1000 + 10 * seq).encode());
+        state.apply(&[entry]).unwrap();
+    }
+    state
+}
+
+fn records_of(state: &State) -> Vec<Record> {
+    let mut view = state.snapshot_view();
+    std::iter::from_fn(|| view.next_records(100).unwrap()).flatten().collect()
 }
 
 /// Starts the member, and returns the number of its state.
@@ -55,8 +91,8 @@ pub fn append(dir: &Path) {
     loop {
         let (data_dir, _member, number) = start(dir).unwrap();
         let (next, received) = (state(number + 1), data_dir.snapshot_dir().join("incoming"));
-        write_file(next.state.snapshot_view(), &received).unwrap();
-        files::adopt(&received, &data_dir.snapshot_dir(), next.state.applied().index).unwrap();
+        write_file(next.snapshot_view(), &received).unwrap();
+        files::adopt(&received, &data_dir.snapshot_dir(), next.applied().index).unwrap();
         if writeln!(std::io::stdout(), "\nacknowledged {}", number + 1).is_err() {
             return;
         }
@@ -72,7 +108,7 @@ pub fn verify(dir: &Path, acknowledged: u64) -> String {
     match start(dir) {
         Err(error) => format!("refused {error}"),
         Ok((_, _, number)) if number < acknowledged => format!("silent: snapshot {acknowledged} was received, the state is {number}"),
-        Ok((_, member, number)) if records_of(&member.state) != state(number).records() => format!("silent: state {number} differs"),
+        Ok((_, member, number)) if records_of(&member.state) != records_of(&state(number)) => format!("silent: state {number} differs"),
         Ok((_, _, number)) => format!("whole {number}"),
     }
 }

@@ -36,22 +36,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-#[path = "power_cut/cluster.rs"]
 mod cluster;
-#[path = "power_cut/disk.rs"]
 mod disk;
-#[path = "power_cut/failing.rs"]
 mod failing;
-#[path = "power_cut/installation.rs"]
 mod installation;
-#[path = "common/ports.rs"]
-mod ports;
-#[path = "power_cut/store.rs"]
 mod store;
-#[allow(dead_code, reason = "the installation needs only a node")]
-#[path = "state/support.rs"]
-mod support;
-#[path = "power_cut/workload.rs"]
 mod workload;
 
 use disk::{Disk, EXT4, Mounted};

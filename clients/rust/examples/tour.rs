@@ -7,10 +7,9 @@ use metcd_client::{Client, Compare, CompareOp, Op, Range, Txn};
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     // With the URL of each member, a failover delays requests instead of failing them.
-    tour(Client::new(["http://127.0.0.1:3379", "http://127.0.0.1:4379"])?).await
-}
+    let urls = std::env::var("METCD_ENDPOINTS").unwrap_or("http://127.0.0.1:3379,http://127.0.0.1:4379".into());
+    let client = Client::new(urls.split(','))?.with_timeout(Duration::from_secs(60));
 
-pub(crate) async fn tour(client: Client) -> Result<(), Box<dyn std::error::Error>> {
     let put = client.key("app/color").put("red").await?;
     assert_eq!(client.key("app/color").get().await?.map(|kv| kv.value), Some("red".into()));
 

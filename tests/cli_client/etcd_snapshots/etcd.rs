@@ -4,7 +4,8 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::program::program;
+use metcd_harness::program;
+
 use crate::support::{Done, Running, nowhere, run, until};
 
 pub fn is_installed(name: &str) -> bool {

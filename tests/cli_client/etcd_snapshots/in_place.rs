@@ -9,11 +9,11 @@ use std::process::{Command, Stdio};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use metcd_harness::{metcd_path, program, wait_for};
 use serde_json::{Value, json};
 
 use super::etcd::{has_etcd, is_installed, minor_release, offline, ok};
 use crate::launcher::{fetch, launch, url_flags};
-use crate::program::{METCD, program, wait_for};
 use crate::support::{Done, Running, metcd, nowhere, run, until};
 
 #[derive(Clone, Copy, PartialEq)]
@@ -69,7 +69,7 @@ impl Member {
     fn start(&mut self, which: Program) -> &mut Member {
         match which {
             Etcd => self.spawn(&mut program("etcd")),
-            Metcd => self.spawn(program(METCD).arg("etcd")),
+            Metcd => self.spawn(program(metcd_path()).arg("etcd")),
         }
     }
 
@@ -513,7 +513,7 @@ fn a_kill_at_each_change_of_the_owner_loses_no_write() {
                     .arg(a.dir.join(path))
                     .arg("-P")
                     .arg(a.own("member.converting/snap/db"));
-                if !is_killed(&mut a, strace.arg(METCD).args(arguments), arguments.len() > 1) {
+                if !is_killed(&mut a, strace.arg(metcd_path()).args(arguments), arguments.len() > 1) {
                     break;
                 }
                 let step = format!("{arguments:?} {fault} {path} {number}");
@@ -558,7 +558,7 @@ fn is_killed(member: &mut Member, strace: &mut Command, is_revert: bool) -> bool
     }
     // The member would outlive strace.
     let pid = std::fs::read_to_string(member.own("LOCK")).unwrap();
-    crate::program::signal(pid.trim().parse().unwrap(), "KILL");
+    metcd_harness::signal(pid.trim().parse().unwrap(), "KILL");
     member.process.as_mut().unwrap().end();
     false
 }

@@ -4,9 +4,10 @@ use std::io::Write as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Command, Stdio};
 
+use metcd_harness::{output_of, request, signal};
+
 use super::{Fault, TXN, enable_auth, port_of, prepare, proxy, revision_of, values};
 use crate::import::imports;
-use crate::program::{output_of, request, signal};
 use crate::support::{Done, Server, advised_commands, as_printed, run, succeeds, until};
 
 /// Returns 250 lines for the keys `K000` and up.

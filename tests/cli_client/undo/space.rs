@@ -1,8 +1,9 @@
 //! Restores that meet a limit of space. Each test follows the printed advice.
 
+use metcd_harness::request;
+
 use super::{Fault, Source, TXN, assert_result, command, enable_auth, port_of, prepare, proxy, restore, result_of, revision_of, values};
 use crate::import::imports;
-use crate::program::request;
 use crate::support::{Server, advised_commands, as_printed, free_port, is_one_error, metcd, run, succeeds, until};
 
 /// The state before an accident.

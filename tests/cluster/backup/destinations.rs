@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use metcd_harness::{Cluster, SOON, Setup, copy_dir, eventually};
 use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::bucket::Content;
 use super::store::Store;
 use super::{caught_up, check_revision, live_hash, put, status_where};
-use crate::harness::{Cluster, SOON, Setup, copy_dir, eventually};
 
 /// Waits until a field of the backup status of a member contains a text.
 async fn reports(cluster: &Cluster, id: u64, field: &str, text: &str) {

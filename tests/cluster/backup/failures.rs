@@ -3,16 +3,16 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
+use metcd_harness::load::Writers;
+use metcd_harness::{Cluster, SOON, Setup, copy_dir, eventually, noise};
 use reqwest::Method;
 use serde_json::json;
 
 use super::s3::S3Server;
 use super::store::{Fault, Store};
 use super::{caught_up, check_random_revisions, check_revision, live_hash, put, status_where};
-use crate::harness::{Cluster, SOON, Seed, Setup, copy_dir, eventually};
-use crate::load::Writers;
+use crate::Seed;
 use crate::membership::{remove, voters_are};
-use crate::noise::noise;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn directory_outages_delay_the_backup_or_cause_a_reported_gap() {

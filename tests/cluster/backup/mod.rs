@@ -10,10 +10,11 @@ mod simulation;
 pub mod store;
 mod successors;
 
+use metcd_harness::{Cluster, SOON, eventually};
 use serde_json::Value;
 
 use self::store::Store;
-use crate::harness::{Cluster, SOON, Seed, eventually};
+use crate::Seed;
 
 /// Returns the field `backup` of the member that uploads.
 async fn uploader_status(cluster: &Cluster) -> Option<Value> {

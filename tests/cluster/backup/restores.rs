@@ -1,12 +1,12 @@
 //! The commands that read a backup, and the status of a healthy backup.
 
+use metcd_harness::load::Writers;
+use metcd_harness::{Cluster, SOON, Setup, eventually};
 use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::store::Store;
 use super::{caught_up, check_revision, live_hash, put, status_where};
-use crate::harness::{Cluster, SOON, Setup, eventually};
-use crate::load::Writers;
 use crate::wrong_clock::WallClock;
 
 /// Returns the time at which a revision was created.
@@ -158,7 +158,7 @@ async fn all_members_report_a_verification_on_demand() {
         (&json!(live_hash(&cluster, None).await.1), &json!("running cluster"))
     );
     let error = store
-        .backup("verify", &["--endpoints", &crate::harness::nowhere()])
+        .backup("verify", &["--endpoints", &metcd_harness::nowhere()])
         .await
         .unwrap_err();
     assert!(error.contains("--offline"), "{error}");
@@ -261,7 +261,7 @@ async fn a_clock_jump_causes_one_full_backup_and_deletes_no_recent_one() {
 async fn low_disk_space_aborts_a_full_backup_before_writes_fail() {
     let store = Store::directory();
     let mut cluster = Cluster::prepare(store.configure(Setup::of(1)).set("backup.full_interval=1s")).await;
-    let Some(disk) = crate::small_disk::SmallDisk::mount(&mut cluster, 256) else {
+    let Some(disk) = metcd_harness::SmallDisk::mount(&mut cluster, 256) else {
         return;
     };
     cluster.node(1).start();

@@ -5,15 +5,14 @@ use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
+use metcd_harness::{Running, SOON, eventually, free_ports, program};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
 use super::store::Fault;
-use crate::harness::{SOON, Seed, eventually};
-use crate::ports::free_ports;
-use crate::program::{Running, program};
+use crate::Seed;
 
 pub const KEY_ID: &str = "metcd-test";
 pub const SECRET: &str = "metcd-test-secret";

@@ -6,13 +6,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use metcd_harness::{Cluster, SOON, Setup, copy_dir, eventually};
 use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::bucket::Content;
 use super::store::Store;
 use super::{live_hash, put};
-use crate::harness::{Cluster, SOON, Seed, Setup, copy_dir, eventually};
+use crate::Seed;
 
 const STEPS: usize = 6;
 /// Time in which the backup must have handled a fault.

@@ -6,6 +6,7 @@ use std::process::Output;
 use std::sync::Arc;
 
 use futures_util::TryStreamExt as _;
+use metcd_harness::{Setup, SmallDisk, binary, program};
 use object_store::aws::AmazonS3Builder;
 use object_store::local::LocalFileSystem;
 use object_store::prefix::PrefixStore;
@@ -14,9 +15,6 @@ use serde_json::Value;
 
 use super::bucket::{Bucket, Content};
 use super::s3::{FaultProxy, KEY_ID, S3Server, SECRET};
-use crate::harness::{Setup, binary};
-use crate::program::program;
-use crate::small_disk::SmallDisk;
 
 const CREDENTIALS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", KEY_ID), ("AWS_SECRET_ACCESS_KEY", SECRET)];
 
@@ -171,7 +169,7 @@ impl Store {
         match previous {
             Some(Fault::Unavailable) => {
                 // A write in flight can have created the directory again.
-                crate::program::until("the directory is back", || {
+                metcd_harness::until("the directory is back", || {
                     let _ = std::fs::remove_dir_all(path);
                     std::fs::rename(&away, path).is_ok()
                 });

@@ -1,8 +1,9 @@
 //! Later clusters in the destination of their predecessor.
 
+use metcd_harness::{Cluster, Setup};
+
 use super::store::Store;
 use super::{caught_up, live_hash, put, status_where};
-use crate::harness::{Cluster, Setup};
 use crate::identity::{back_up, metcd, recover, restore, wipe};
 
 /// A cluster, and the revision and the hash at the end of its backup.

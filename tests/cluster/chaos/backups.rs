@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use metcd_harness::load::Writers;
+use metcd_harness::{Cluster, Setup};
 use tokio::task::JoinHandle;
 
+use crate::Seed;
 use crate::backup::s3::S3Server;
 use crate::backup::store::Store;
 use crate::backup::{caught_up, check_random_revisions};
-use crate::harness::{Cluster, Seed, Setup};
-use crate::load::Writers;
 
 const MAX_LAG: Duration = Duration::from_secs(2);
 

@@ -1,17 +1,17 @@
-//! Records client responses and watch events for the oracles that the simulation also uses (`tests/common`).
+//! Records client responses and watch events for the oracles that the simulation also uses (`tests/harness`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
+use metcd_harness::oracles::Micros;
+use metcd_harness::oracles::floor::Floor;
+use metcd_harness::oracles::history::{History, KeyChange};
+use metcd_harness::oracles::linear::{Action, Checked, Expect, Linear};
 use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::asking::{Answer, Done};
-use crate::common::Micros;
-use crate::common::floor::Floor;
-use crate::common::history::{History, KeyChange};
-use crate::common::linear::{Action, Checked, Expect, Linear};
 
 /// Keys in use at a time.
 pub const SLOTS: u64 = 6;

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use metcd_harness::oracles::linear::Expect;
+use metcd_harness::{SOON, eventually};
 use reqwest::{Method, RequestBuilder};
 use serde_json::{Value, json};
 
 use super::asking::{Answer, ask};
 use super::book::{ACCOUNTS, Account, Book, DEPOSIT, SLOTS, account, text_of};
-use crate::common::linear::Expect;
-use crate::harness::{SOON, Seed, eventually};
+use crate::Seed;
 
 /// Time that a client waits beyond the server-side timeout before it records an unknown outcome.
 const TIMEOUT: Duration = Duration::from_secs(2);

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
+use metcd_harness::{Cluster, SmallDisk, eventually};
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
 use super::MAX_DESCRIPTORS;
-use crate::harness::{Cluster, Seed, eventually};
-use crate::small_disk::SmallDisk;
+use crate::Seed;
 
 /// Interval in steps at which three fault kinds are forced to overlap.
 const STORM_EVERY: u64 = 25;

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use metcd_harness::oracles::Micros;
 use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::asking::Answer;
 use super::clients::Client;
-use crate::common::Micros;
 
 /// A lease and the key that is attached to it.
 struct Lease {

@@ -9,15 +9,14 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use metcd_harness::{Cluster, Credentials, Running, SOON, Setup, binary, client_with, eventually, program};
 use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::task::{JoinSet, spawn_blocking};
 
 use super::{END_WITHIN, parameter};
-use crate::harness::{Cluster, SOON, Seed, Setup, binary, client_with, eventually};
-use crate::program::{Running, program};
-use crate::secrets::Credentials;
+use crate::Seed;
 
 /// All keys of this workload have this prefix.
 pub const PREFIX: &str = "lock/";
@@ -307,7 +306,9 @@ async fn contend_under_leader_crashes(acquisitions: u64, per_crash: u64, seed: u
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "special: scripts/chaos --locks"]
 async fn long_run() {
-    let setup = Setup::of(parameter("METCD_CHAOS_NODES", 3)).secured(parameter("METCD_CHAOS_SECURE", 0) > 0);
+    let setup = Setup::of(parameter("METCD_CHAOS_NODES", 3))
+        .peer_tls(crate::secured::peer_tls)
+        .secured(parameter("METCD_CHAOS_SECURE", 0) > 0);
     let (acquisitions, seed) = (parameter("METCD_CHAOS_LOCKS", 10_000), parameter("METCD_CHAOS_SEED", 1));
     contend_under_leader_crashes(acquisitions, (acquisitions / 4).clamp(1, 200), seed, setup).await;
 }

@@ -1,6 +1,6 @@
 //! Chaos test with seeded, overlapping faults: `scripts/chaos --seconds 300 --seed 1 --nodes 5`.
 //!
-//! Responses and watch events are checked with the simulation's oracles (`tests/common`). Each key must be linearizable. The revision
+//! Responses and watch events are checked with the simulation's oracles (`tests/harness`). Each key must be linearizable. The revision
 //! history must have no gaps, and must contain each acknowledged write once and no write that returned `not_applied`.
 
 mod asking;
@@ -16,13 +16,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use metcd_harness::load::{Record, Writers, check, value_of};
+use metcd_harness::{Cluster, FILLER, SOON, Setup, SmallDisk, client_with, eventually};
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::harness::{Cluster, SOON, Setup, client_with, eventually};
-use crate::load::{Record, Writers, check, value_of};
-use crate::small_disk::{FILLER, SmallDisk};
 use book::Book;
 use clients::Client;
 use faults::Faults;
@@ -130,7 +129,9 @@ async fn chaos() {
     let seconds = parameter("METCD_CHAOS_SECONDS", 60);
     let number = parameter("METCD_CHAOS_SEED", 1);
     let initial_members = parameter("METCD_CHAOS_NODES", 3);
-    let setup = Setup::of(initial_members).secured(parameter("METCD_CHAOS_SECURE", 0) > 0);
+    let setup = Setup::of(initial_members)
+        .peer_tls(crate::secured::peer_tls)
+        .secured(parameter("METCD_CHAOS_SECURE", 0) > 0);
     let store = std::env::var("METCD_CHAOS_STORE").map_or(setup.store, |store| store.leak());
     chaos_of(seconds, number, Setup { store, ..setup }, &[]).await;
 }

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use metcd_harness::oracles::history::KeyChange;
 use serde_json::Value;
 
 use super::book::Book;
-use crate::common::history::KeyChange;
 
 /// Maximum time before a watch switches to another member.
 const STREAM_FOR: Duration = Duration::from_secs(5);

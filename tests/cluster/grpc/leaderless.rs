@@ -1,8 +1,7 @@
 //! The error `no leader` of the lease calls, after which a holder can resign.
 
+use metcd_harness::{Cluster, SOON, Setup, eventually};
 use serde_json::json;
-
-use crate::harness::{Cluster, SOON, Setup, eventually};
 
 const NO_LEADER: &str = "etcdserver: no leader";
 
@@ -28,7 +27,11 @@ async fn start_with_lease(setup: Setup) -> Cluster {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lease_calls_on_an_isolated_member_report_no_leader() {
     for is_secured in [false, true] {
-        let setup = Setup::of(3).proxied().secured(is_secured).set("limits.request_timeout=2s");
+        let setup = Setup::of(3)
+            .proxied()
+            .secured(is_secured)
+            .peer_tls(crate::secured::peer_tls)
+            .set("limits.request_timeout=2s");
         let cluster = start_with_lease(setup).await;
         // Both the leader and its followers lose the quorum.
         cluster.links.isolate(1, &[2, 3]);

@@ -113,7 +113,7 @@ async fn one_client_cannot_hold_all_connections() {
     let watch = watcher.open(WATCH);
     watcher.send(watch, WATCH_A);
     watcher.expect_messages(watch, 1);
-    let request = crate::harness::client().get(format!("{}/v1/watch?prefix=", cluster.url(1)));
+    let request = metcd_harness::client().get(format!("{}/v1/watch?prefix=", cluster.url(1)));
     let mut http_watch = request.bearer_auth(&root).send().await.unwrap();
 
     let mut held = Vec::new();
@@ -140,7 +140,7 @@ async fn rule_31_an_open_stream_creates_no_watch_while_an_authentication_change_
     let stream = client.open(WATCH);
     client.send(stream, WATCH_A);
     client.expect_messages(stream, 1);
-    crate::harness::eventually("a change that member 1 cannot commit", crate::harness::SOON, async || {
+    metcd_harness::eventually("a change that member 1 cannot commit", metcd_harness::SOON, async || {
         cluster.node(2).resume();
         cluster.have_lead(1, 1).await;
         cluster.node(2).pause();
@@ -171,7 +171,7 @@ async fn alarm_list_has_the_alarms_of_each_member_that_responds() {
     cluster.all_ready().await;
     assert_eq!(cluster.put(1, "a", &"v".repeat(2000)).await.unwrap(), 201);
     cluster.node(3).pause();
-    crate::harness::eventually("member 1 to report the alarm of member 2", crate::harness::SOON, async || {
+    metcd_harness::eventually("member 1 to report the alarm of member 2", metcd_harness::SOON, async || {
         let (_, listed) = cluster.call(Method::POST, 1, "/v3/maintenance/alarm", Some(json!({}))).await;
         (listed["alarms"] == json!([{"memberID": "2", "alarm": "NOSPACE"}])).then_some(())
     })
@@ -189,7 +189,7 @@ async fn alarm_list_has_the_alarms_of_each_member_that_responds() {
             response.messages[0].ends_with(b"\x12\x04\x08\x02\x10\x01")
         };
         assert_eq!(has_alarm(true), id == 2);
-        crate::harness::eventually("the next list to be complete", crate::harness::SOON, async || {
+        metcd_harness::eventually("the next list to be complete", metcd_harness::SOON, async || {
             has_alarm(false).then_some(())
         })
         .await;

@@ -7,8 +7,9 @@ mod new_watches;
 mod pauses;
 mod requests;
 
+use metcd_harness::{Cluster, Setup};
+
 use self::client::Client;
-use crate::harness::{Cluster, Setup};
 
 const OK: Option<u8> = Some(0);
 const INVALID_ARGUMENT: Option<u8> = Some(3);

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use metcd_harness::{SOON, eventually};
 use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::client::*;
 use super::limits::{connect, enable_authentication};
 use super::*;
-use crate::harness::{SOON, eventually};
 
 const WATCH_B: &[u8] = b"\x0a\x03\x0a\x01b";
 /// Like [`WATCH_A`], from revision 1.
@@ -115,7 +115,7 @@ async fn new_watch_on_a_lagging_member_gets_no_event_after_a_revocation() {
     let mut messages = std::iter::repeat_with(|| next(&mut client, stream));
     assert_eq!(messages.find(|kind| *kind != "created"), Some("canceled"));
     let is_audit = |line: &str| line.contains("Watch/Watch") && line.contains("refused");
-    crate::harness::eventually("the audit record", crate::harness::SOON, async || {
+    metcd_harness::eventually("the audit record", metcd_harness::SOON, async || {
         cluster.node(1).log_text().lines().any(is_audit).then_some(())
     })
     .await;

@@ -2,9 +2,10 @@
 
 use std::io::Read as _;
 
+use metcd_harness::{SOON, eventually};
+
 use super::client::*;
 use super::*;
-use crate::harness::{SOON, eventually};
 
 fn put(value_bytes: usize) -> Vec<u8> {
     [KEY_A, &field(2, &vec![b'x'; value_bytes])].concat()
@@ -144,7 +145,7 @@ async fn json_streams_are_split_into_documents() {
         ("watch", "nonsense", 400, 1),
         ("watch", &too_large, 400, 1),
     ] {
-        let request = crate::harness::client().post(format!("{}/v3/{path}", cluster.url(1)));
+        let request = metcd_harness::client().post(format!("{}/v3/{path}", cluster.url(1)));
         let response = request.body(body.to_owned()).send().await.unwrap();
         assert_eq!(response.status(), status, "{body:.40}");
         let text = response.text().await.unwrap();

@@ -3,11 +3,10 @@
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use metcd_harness::{Cluster, Running, Setup, binary, program};
 use serde_json::Value;
 
 use super::{LEARNERS, Takeover, add_learners, planned_move, read_locally, takeover};
-use crate::harness::{Cluster, Setup, binary};
-use crate::program::{Running, program};
 
 const WRITES_PER_SECOND: f64 = 1000.0;
 /// Duration of each measurement of the latency.

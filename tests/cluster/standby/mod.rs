@@ -4,14 +4,13 @@ mod goals;
 
 use std::time::{Duration, Instant};
 
+use metcd_harness::load::{Record, Writers, check, value_of};
+use metcd_harness::{Cluster, SOON, Setup, binary, eventually, program};
 use reqwest::Method;
 use serde_json::json;
 
 use crate::figures::sample;
-use crate::harness::{Cluster, SOON, Setup, binary, eventually};
-use crate::load::{Record, Writers, check, value_of};
 use crate::membership::{remove, voters_are};
-use crate::program::program;
 
 const VOTERS: [u64; 3] = [1, 2, 3];
 const LEARNERS: [u64; 2] = [4, 5];

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::{WITNESS, start_pair, wait_for_standby};
-use crate::harness::{Cluster, Setup};
-use crate::load::Writers;
+use metcd_harness::load::Writers;
+use metcd_harness::{Cluster, Setup};
 
 /// Duration of each load. It includes one refresh of the witness.
 const PHASE: Duration = Duration::from_secs(65);

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use super::{WITNESS, start_pair, wait_for_standby};
-use crate::harness::Setup;
-use crate::load::{Writers, check};
+use metcd_harness::Setup;
+use metcd_harness::load::{Writers, check};
 
 /// Limit of the median pause in the long run.
 const MAX_MEDIAN_PAUSE: Duration = Duration::from_secs(2);

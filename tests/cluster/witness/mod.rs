@@ -4,14 +4,12 @@ mod costs;
 mod kills;
 mod roles;
 
+use metcd_harness::load::{Writers, check};
+use metcd_harness::{Cluster, SOON, Setup, eventually, metcd_path, noise, program};
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, SOON, Setup, eventually};
-use crate::load::{Writers, check};
 use crate::membership::voters_are;
-use crate::noise::noise;
-use crate::program::{METCD, program};
 
 const WITNESS: u64 = 3;
 const AS_WITNESS: [&str; 2] = ["--set", "node.witness=true"];
@@ -53,7 +51,11 @@ async fn wait_for_standby(cluster: &Cluster) {
 
 /// Runs a client command against a member, and returns its stdout and stderr.
 fn command(cluster: &Cluster, id: u64, args: &[&str]) -> (String, String) {
-    let output = program(METCD).args(["--endpoints", &cluster.url(id)]).args(args).output().unwrap();
+    let output = program(metcd_path())
+        .args(["--endpoints", &cluster.url(id)])
+        .args(args)
+        .output()
+        .unwrap();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     (text(&output.stdout), text(&output.stderr))
 }
@@ -154,7 +156,7 @@ async fn joining_witness_gets_no_keys_and_serves_no_data() {
         let bytes = std::fs::read(file.unwrap().path()).unwrap();
         assert!(!String::from_utf8_lossy(&bytes).contains("confidential"));
     }
-    let mut recover = program(METCD);
+    let mut recover = program(metcd_path());
     recover.args(["recover", "--force-new-cluster", "--data-dir"]).arg(&node.data_dir);
     let output = recover.output().unwrap();
     let error = String::from_utf8_lossy(&output.stderr);
@@ -235,7 +237,7 @@ async fn removed_data_member_can_be_recovered() {
     cluster.node(2).ended(SOON).await;
     cluster.nodes.iter_mut().for_each(|node| node.kill());
     let node = cluster.node(2);
-    let mut recover = program(METCD);
+    let mut recover = program(metcd_path());
     recover.args(["recover", "--force-new-cluster", "--data-dir"]).arg(&node.data_dir);
     let output = recover.output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

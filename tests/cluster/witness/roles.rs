@@ -1,13 +1,11 @@
 //! Membership changes, commands and the disk check respect the role of a witness.
 
+use metcd_harness::{Cluster, SOON, Setup, SmallDisk, eventually, metcd_path, program};
 use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::{AS_WITNESS, WITNESS, assert_error, command, start_pair, wait_for_log};
-use crate::harness::{Cluster, SOON, Setup, eventually};
 use crate::membership::voters_are;
-use crate::program::{METCD, program};
-use crate::small_disk::SmallDisk;
 
 /// Changes the keys of a prefix, and reverts the changes with `metcd restore` through the members `ids`.
 async fn assert_online_restore(cluster: &Cluster, ids: &[u64]) {
@@ -16,7 +14,7 @@ async fn assert_online_restore(cluster: &Cluster, ids: &[u64]) {
     client.put(b"app/changed", "new").await.unwrap();
     client.put(b"app/created", "new").await.unwrap();
     let endpoints = Vec::from_iter(ids.iter().map(|&id| cluster.url(id))).join(",");
-    let mut restore = program(METCD);
+    let mut restore = program(metcd_path());
     restore.args(["--endpoints", &endpoints, "restore", "--revision", &revision]);
     let output = restore.args(["--prefix=app/", "--delete-new", "--timeout=60s"]).output().unwrap();
     assert!(output.status.success(), "{ids:?}: {}", String::from_utf8_lossy(&output.stderr));

@@ -16,7 +16,7 @@ pub fn fields(value: &Value, name: &str, found: &mut Vec<String>) {
 
 /// Returns the dashboard queries with sample values for the Grafana variables.
 pub fn dashboard() -> Vec<String> {
-    let dashboard: Value = serde_json::from_str(include_str!("../../config/grafana/metcd.json")).expect("the dashboard is JSON");
+    let dashboard: Value = serde_json::from_str(include_str!("../../../config/grafana/metcd.json")).expect("the dashboard is JSON");
     let mut found = Vec::new();
     fields(&dashboard, "expr", &mut found);
     assert!(found.len() > 20, "{found:?}");

@@ -8,8 +8,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
-use crate::harness::{Cluster, client_with};
-use crate::secrets::Credentials;
+use crate::{Cluster, Credentials, SOON, client_with, eventually};
 
 /// Outcomes of the writes to one key prefix.
 #[derive(Default)]
@@ -98,10 +97,7 @@ impl Writers {
     /// Waits for `more` further acknowledgements.
     pub async fn progress(&self, more: usize) {
         let goal = self.acknowledged() + more;
-        crate::harness::eventually("acknowledgements", crate::harness::SOON, async || {
-            (self.acknowledged() >= goal).then_some(())
-        })
-        .await;
+        eventually("acknowledgements", SOON, async || (self.acknowledged() >= goal).then_some(())).await;
     }
 
     pub async fn stop(mut self) -> Record {

@@ -1,7 +1,5 @@
 //! Ports for servers that a test starts.
 
-#![allow(dead_code, reason = "some tests need only a part")]
-
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU16, Ordering};

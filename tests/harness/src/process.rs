@@ -1,26 +1,36 @@
 //! The harness for tests that start the real program: processes, signals, readiness and waits with a deadline.
 
-#![allow(dead_code, reason = "some tests need only a part")]
-
 use std::ffi::OsStr;
 use std::io::{Read, Write as _};
 use std::net::{Ipv4Addr, TcpStream};
 use std::process::{Child, Command, ExitStatus, Output};
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Once};
+use std::sync::{Arc, LazyLock, Once};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 use signal_hook::low_level::signal_name;
 
-/// The program of this build.
-pub const METCD: &str = env!("CARGO_BIN_EXE_metcd");
 /// Deadline for conditions. It is generous because the machine may be busy.
 pub const SOON: Duration = Duration::from_secs(120);
 
+/// Returns the program of this build.
+pub fn metcd_path() -> &'static str {
+    static PATH: LazyLock<String> = LazyLock::new(|| {
+        // An older cargo sets the variable only while it compiles a suite. Suites are in `deps`, next to the program.
+        let next_to_deps = || Some(std::env::current_exe().ok()?.parent()?.with_file_name("metcd").to_str()?.to_owned());
+        let path = std::env::var("CARGO_BIN_EXE_metcd").ok().or_else(next_to_deps).unwrap();
+        assert!(
+            std::path::Path::new(&path).exists(),
+            "{path} does not exist: set CARGO_BIN_EXE_metcd to the program"
+        );
+        path
+    });
+    &PATH
+}
+
 /// Polls until the closure returns `Some`. Panics with `what` at the deadline.
 #[track_caller]
-#[allow(clippy::disallowed_methods, reason = "a poll with a deadline, in a process that does nothing else")]
 pub fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + SOON;
     loop {
@@ -129,7 +139,6 @@ impl Running {
 }
 
 /// Waits for a process to exit. Kills it and panics after the timeout.
-#[allow(clippy::disallowed_methods, reason = "a poll with a deadline, in a process that does nothing else")]
 pub fn end_of(child: &mut Child) -> ExitStatus {
     let deadline = Instant::now() + SOON;
     loop {

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use rustix::fs::{FallocateFlags, fallocate};
 
-use crate::harness::Cluster;
+use crate::Cluster;
 
 /// Name of the file that fills the disk.
 pub const FILLER: &str = "filler";

@@ -6,10 +6,10 @@ use metcd::replication::consensus::Role;
 use metcd::replication::replica::Event;
 use metcd::replication::replica::reconcile::sound_successor;
 use metcd::state::command::{Body, Put};
+use metcd_harness::noise;
 
 use super::{Client, Intent, write};
 use crate::machine::{Rates, time_for};
-use crate::noise::noise;
 use crate::plan::{MS, Micros, Plan, Proxies, SECOND, Settings};
 use crate::rng::Rng;
 use crate::world::World;

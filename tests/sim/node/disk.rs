@@ -11,6 +11,7 @@ use raft::eraftpb::{ConfChangeV2, ConfState, Entry};
 use super::start::{install, write_snapshot};
 use super::{Applying, Failure, File, Input, Process};
 use crate::machine::time_for;
+use crate::oracle::history::Auditor;
 use crate::oracle::raft::Written;
 use crate::plan::MS;
 use crate::world::{Event, World};
@@ -346,7 +347,7 @@ impl Process {
         if self.is_witness {
             return;
         }
-        if let Err(fault) = world.oracle.history.follow(&mut self.auditor, &self.reader) {
+        if let Err(fault) = Auditor::follow(&mut world.oracle.history, &mut self.auditor, &self.reader) {
             world.violation(format!("n{}: {fault}", self.id));
         }
     }

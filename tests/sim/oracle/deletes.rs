@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::common::history::History;
+use metcd_harness::oracles::history::History;
 
 /// Prefix of the keys that clients delete. Attached keys are deleted with their lease.
 const PREFIX: &str = "k";

@@ -9,8 +9,8 @@ use metcd::state::StateReader;
 use metcd::state::reader::ReadError;
 use metcd::state::watch::{Changes, EventKind, Watcher};
 
-pub use crate::common::history::{History, KeyChange};
 use crate::watching::everything;
+pub use metcd_harness::oracles::history::{History, KeyChange};
 
 /// Watches all changes of one process's state.
 pub struct Auditor {
@@ -25,11 +25,9 @@ impl Auditor {
         let watcher = reader.watch(everything(), after).ok()?;
         Some(Auditor { watcher, after })
     }
-}
 
-impl History {
     /// Records a member's changes since the last call. Reopens the watch if a snapshot replaced the state.
-    pub fn follow(&mut self, auditor: &mut Option<Auditor>, reader: &StateReader) -> Result<(), String> {
+    pub fn follow(history: &mut History, auditor: &mut Option<Auditor>, reader: &StateReader) -> Result<(), String> {
         let Some(Auditor { watcher, after }) = auditor else {
             *auditor = Auditor::open(reader);
             return Ok(());
@@ -43,7 +41,7 @@ impl History {
                             return Err(format!("revision {} is delivered again after {after}", change.revision));
                         }
                         *after = change.revision;
-                        self.take(change.revision, change.events.iter().map(key_change).collect())?;
+                        history.take(change.revision, change.events.iter().map(key_change).collect())?;
                     }
                 }
                 Poll::Ready(Err(ReadError::Compacted { .. })) => {

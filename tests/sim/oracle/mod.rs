@@ -9,9 +9,10 @@ pub mod state;
 
 use std::collections::BTreeSet;
 
-use crate::common::floor::Floor;
-pub use crate::common::linear;
+use metcd_harness::oracles::floor::Floor;
+
 use crate::plan::Micros;
+pub use metcd_harness::oracles::linear;
 
 /// All oracles of a run.
 #[derive(Default)]

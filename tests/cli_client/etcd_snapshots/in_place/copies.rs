@@ -34,7 +34,7 @@ fn a_repair_deletes_only_the_copies_of_earlier_repairs() {
     a.reports("deleted the copy of an earlier repair");
     assert_eq!(copies(&a), [2, 4, 5]);
 
-    a.spawn(program("env").args(["METCD__LIMITS__MIN_FREE_DISK=1000TiB", METCD, "etcd"]));
+    a.spawn(program("env").args(["METCD__LIMITS__MIN_FREE_DISK=1000TiB", metcd_path(), "etcd"]));
     a.reports("before-recovery-2, before-recovery-4, before-recovery-5");
     assert_eq!(copies(&a), [2, 4, 5]);
 }

@@ -1,9 +1,9 @@
 //! Runs real processes on free loopback ports with temporary directories. All processes are killed on drop. A panic prints the end of each
 //! member's log.
 
-#[path = "host.rs"]
 mod host;
-#[path = "warnings.rs"]
+mod proxy;
+mod secrets;
 mod warnings;
 
 use std::collections::BTreeMap;
@@ -18,17 +18,11 @@ use reqwest::StatusCode;
 use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-pub use crate::ports::free_port;
-#[allow(unused_imports, reason = "the tests of released data do not use it")]
-pub use crate::ports::nowhere;
-pub use crate::program::SOON;
-use crate::program::{METCD, Running, program, serve_args};
-use crate::proxy::Links;
-use crate::secrets::{Credentials, Secrets};
+use crate::{Running, SOON, free_port, metcd_path, program, serve_args};
 use host::HostMonitor;
-
-#[allow(unused_imports, reason = "not every user of the harness needs it")]
-pub use metcd::testing::random::Random as Seed;
+pub use proxy::{Link, Links, PeerTls};
+pub use secrets::Credentials;
+use secrets::Secrets;
 
 /// Default request timeout, long enough for repeated elections on a busy machine. `--set` overrides it.
 const REQUEST_TIMEOUT: (&str, &str) = ("METCD__LIMITS__REQUEST_TIMEOUT", "60s");
@@ -46,7 +40,7 @@ async fn turn(setup: &Setup) -> OwnedSemaphorePermit {
 
 /// Returns the binary under test: this build, or the path from `scripts/chaos --bin`.
 pub fn binary() -> OsString {
-    std::env::var_os("METCD_CHAOS_BIN").unwrap_or_else(|| METCD.into())
+    std::env::var_os("METCD_CHAOS_BIN").unwrap_or_else(|| metcd_path().into())
 }
 
 /// Configuration of a test cluster.
@@ -61,6 +55,8 @@ pub struct Setup {
     pub proxied: bool,
     /// Enables client TLS, peer TLS and authentication.
     pub secured: bool,
+    /// Reads the peer secret for the proxies of a secured cluster. Only the server has this code.
+    pub peer_tls: Option<fn(&Path) -> PeerTls>,
     /// No other cluster runs at the same time.
     pub is_alone: bool,
     /// The test fails if a member logs a warning that neither `warnings.rs` nor `permitted_warnings` permits.
@@ -79,6 +75,7 @@ impl Default for Setup {
             envs: Vec::new(),
             proxied: false,
             secured: false,
+            peer_tls: None,
             is_alone: false,
             is_routine: false,
             permitted_warnings: Vec::new(),
@@ -137,6 +134,11 @@ impl Setup {
 
     pub fn secured(mut self, secured: bool) -> Setup {
         self.secured = secured;
+        self
+    }
+
+    pub fn peer_tls(mut self, open: fn(&Path) -> PeerTls) -> Setup {
+        self.peer_tls = Some(open);
         self
     }
 }
@@ -427,12 +429,14 @@ impl Cluster {
         let dir = tempfile::tempdir().unwrap();
         let secrets = setup.secured.then(|| Secrets::create(dir.path(), &binary()));
         let credentials = secrets.as_ref().map(Secrets::root);
+        let peer_secret = secrets.as_ref().filter(|_| setup.proxied).map(Secrets::peer_secret);
+        let peer_tls = peer_secret.map(|file| setup.peer_tls.expect("secured proxies need Setup::peer_tls")(&file));
         let mut cluster = Cluster {
             nodes: Vec::new(),
             http: client_with(credentials.as_ref()),
             credentials,
             host: HostMonitor::start(dir.path()),
-            links: Links::new(secrets.as_ref().map(Secrets::keys)),
+            links: Links::new(peer_tls),
             dir,
             setup,
             secrets,
@@ -540,7 +544,6 @@ impl Cluster {
     }
 
     /// Gives a member the flags of etcd, with which a majority of the initial members creates the cluster.
-    #[allow(dead_code, reason = "not every user of the harness needs it")]
     pub fn use_etcds_flags(&mut self, id: u64) {
         let members: Vec<String> = self.nodes.iter().map(|node| format!("n{}={}", node.id, node.peer_url)).collect();
         let (wal, store) = (self.setup.wal, self.setup.store);
@@ -725,7 +728,7 @@ pub fn client() -> reqwest::Client {
 pub fn client_with(credentials: Option<&Credentials>) -> reqwest::Client {
     let builder = match credentials {
         Some(credentials) => credentials.add_to(reqwest::Client::builder()),
-        None => reqwest::Client::builder().tls_backend_preconfigured(metcd::tls::no_server_config()),
+        None => reqwest::Client::builder().tls_backend_preconfigured(metcd_client::tls::trust::no_server_config()),
     };
     builder
         .no_proxy()

@@ -6,7 +6,6 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
-use metcd::tls::PeerKeys;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, split};
 use tokio::net::{TcpListener, TcpStream};
@@ -14,6 +13,9 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+/// Both ends of peer TLS.
+pub type PeerTls = (TlsAcceptor, TlsConnector);
 
 /// (from, to)
 pub type Link = (u64, u64);
@@ -30,7 +32,7 @@ pub struct Links {
     /// The forwarded bytes of all links, during [`Links::record`].
     recording: Mutex<Option<Vec<u8>>>,
     ports: Mutex<HashMap<u64, u16>>,
-    tls: Option<(TlsAcceptor, TlsConnector)>,
+    tls: Option<PeerTls>,
 }
 
 trait Connection: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -38,8 +40,7 @@ trait Connection: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Connection for T {}
 
 impl Links {
-    pub fn new(keys: Option<Arc<PeerKeys>>) -> Arc<Links> {
-        let tls = keys.map(|keys| (keys.server_config().unwrap().into(), keys.client_config().unwrap().into()));
+    pub fn new(tls: Option<PeerTls>) -> Arc<Links> {
         Arc::new(Links {
             tls,
             cut: watch::Sender::new(HashSet::new()),
@@ -53,7 +54,7 @@ impl Links {
 
     /// Starts the proxy for member `id` and returns the URL to advertise.
     pub fn listen(self: &Arc<Links>, id: u64, target: u16) -> String {
-        let listener = std::net::TcpListener::bind(SocketAddrV4::new(Ipv4Addr::LOCALHOST, crate::harness::free_port())).unwrap();
+        let listener = std::net::TcpListener::bind(SocketAddrV4::new(Ipv4Addr::LOCALHOST, crate::free_port())).unwrap();
         listener.set_nonblocking(true).unwrap();
         let port = listener.local_addr().unwrap().port();
         self.ports.lock().insert(id, port);

@@ -2,14 +2,13 @@
 
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
-use metcd::tls::{PeerKeys, provider};
+use metcd_client::tls::provider;
 use reqwest::header::{AUTHORIZATION, HeaderMap};
 use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
-use crate::program::program;
+use crate::program;
 
 /// The files of `metcd cert new`.
 pub struct Secrets(PathBuf);
@@ -63,9 +62,8 @@ impl Secrets {
         ]
     }
 
-    /// Returns the peer keys, with which a proxy can terminate peer TLS.
-    pub fn keys(&self) -> Arc<PeerKeys> {
-        PeerKeys::open(&self.0.join("member1/peer.secret")).unwrap()
+    pub fn peer_secret(&self) -> PathBuf {
+        self.0.join("member1/peer.secret")
     }
 }
 

@@ -1,17 +1,14 @@
 //! Checks paths, configuration and users of the package and the image, and the files for Prometheus and Grafana.
 //! `scripts/package-test` tests a real installation.
 
-#![allow(clippy::disallowed_methods, reason = "a process is polled, with a deadline")]
-
 use std::collections::BTreeMap;
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::io::{BufRead as _, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
-use metcd_harness::{Running, free_ports, serve_args, until};
+use metcd_harness::{ServerProcess, free_ports, metcd_path, not_tested, serve_args, until};
 
 fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
@@ -95,11 +92,8 @@ fn image_health_check_detects_stopped_and_failing_members() {
         .args(serve_args(client, peer))
         .arg("--data-dir")
         .arg(dir.path().join("d"));
-    let mut member = Running(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("starts"));
-    until("the member is not healthy", || {
-        assert!(member.0.try_wait().expect("a state").is_none(), "the member exited");
-        is_healthy(client)
-    });
+    let mut member = ServerProcess::spawn(command);
+    member.until("the member is healthy", |_| is_healthy(client));
     drop(member);
     assert!(!is_healthy(client), "the port is closed");
 
@@ -144,18 +138,9 @@ fn a_secure_member_starts_as_the_service_and_in_the_image() {
         let member = format!("1=https://127.0.0.1:{}", peer);
         let made = metcd(&format!("cert new {} --member {member}", files.display())).status();
         assert!(made.expect("runs").success());
-        // The test harness shows these messages only after a failure.
-        let (log, output) = std::io::pipe().expect("a pipe");
-        let mut member = Running(metcd(&command).stderr(output).spawn().expect("starts"));
-        std::thread::spawn(|| {
-            BufReader::new(log)
-                .lines()
-                .map_while(Result::ok)
-                .for_each(|line| println!("{line}"))
-        });
+        let mut member = ServerProcess::spawn(&mut metcd(&command));
         let mut health = metcd(&format!("health --ready --local={INSTALLED}/metcd.toml"));
-        until(&format!("{command}: not ready"), || {
-            assert_eq!(member.0.try_wait().expect("a state"), None, "{command}: the member exited");
+        member.until(&format!("{command}: ready"), |_| {
             let checked = health.stderr(Stdio::piped()).output().expect("runs");
             print!("{}", String::from_utf8_lossy(&checked.stderr));
             checked.status.success()
@@ -184,10 +169,8 @@ fn a_secure_member_starts_as_the_service_and_in_the_image() {
         }
         assert!(elsewhere(&restore));
         assert_eq!(other.join("member1-data").exists(), is_new_machine);
-        let _member = Running(metcd(&command).spawn().expect("starts"));
-        until("the restored member is not ready", || {
-            health.output().expect("runs").status.success()
-        });
+        member.start(&mut metcd(&command));
+        member.until("the restored member is ready", |_| health.output().expect("runs").status.success());
         assert!(elsewhere(&format!("{local} get k")), "the member has the restored key");
     }
 }
@@ -202,14 +185,14 @@ fn only_a_restore_redirects_a_generated_file_of_an_earlier_release() {
     let metcd = |directory: &str, args: &str| {
         let directory = dir.path().join(directory);
         std::fs::create_dir_all(&directory).expect("a directory");
-        let mut command = metcd_harness::program(metcd_harness::metcd_path());
+        let mut command = metcd_harness::program(metcd_path());
         command.args(args.split(' ')).current_dir(directory).stderr(Stdio::null());
         command
     };
     let succeeds = |directory: &str, args: &str| metcd(directory, args).output().expect("runs").status.success();
     let ask = |args: &str| succeeds(".", &format!("--endpoints http://127.0.0.1:{client} --timeout 60s {args}"));
     let start = |directory: &str| {
-        let member = Running(metcd(directory, "serve --config ../metcd.toml").spawn().expect("starts"));
+        let member = ServerProcess::spawn(&mut metcd(directory, "serve --config ../metcd.toml"));
         until("the member is not ready", || ask("health --ready"));
         member
     };
@@ -238,7 +221,7 @@ fn image_health_check_follows_the_flags_of_the_member() {
     std::fs::write(&file, "").expect("a file");
     let [unused, peer] = free_ports();
     let metcd = |args: &str| {
-        let mut command = metcd_harness::program(metcd_harness::metcd_path());
+        let mut command = metcd_harness::program(metcd_path());
         command.args(args.split(' ')).current_dir(&dir).env("METCD_DEFAULT_CONFIG", &file);
         command.env("METCD__NODE__DATA_DIR", &volume);
         // Without the flags, this address is invalid, because it cannot be advertised.
@@ -247,11 +230,8 @@ fn image_health_check_follows_the_flags_of_the_member() {
     };
     let check = || metcd("health --live --local --timeout 60s").output().expect("runs");
     let flags = format!("--data-dir data/sub --listen-client 127.0.0.1:0 --advertise-client-url http://a:1 --listen-peer 127.0.0.1:{peer}");
-    let mut member = Running(metcd(&format!("serve {flags}")).stderr(Stdio::null()).spawn().expect("starts"));
-    until("the member is not healthy", || {
-        assert_eq!(member.0.try_wait().expect("a state"), None, "the member exited");
-        check().status.success()
-    });
+    let mut member = ServerProcess::spawn(&mut metcd(&format!("serve {flags}")));
+    member.until("the member is healthy", |_| check().status.success());
     // After a crash or a rollback, another program can have the recorded address.
     member.kill();
     assert!(volume.join("sub/local-address.toml").exists());
@@ -273,14 +253,14 @@ fn a_changed_setting_serves_the_existing_data_or_fails() {
         std::fs::write(&file, text).expect("a file");
         let [client, peer] = free_ports();
         let serve = |flags: &[&str], request: &str| {
-            let mut command = metcd_harness::program(metcd_harness::metcd_path());
+            let mut command = metcd_harness::program(metcd_path());
             command
                 .args(serve_args(client, peer))
                 .args(flags)
                 .current_dir(&volume)
                 .env("METCD_DEFAULT_CONFIG", &file);
-            let mut member = Running(command.stderr(Stdio::null()).spawn().expect("starts"));
-            member.ready(client, "/readyz").map_err(|status| status.code())?;
+            let mut member = ServerProcess::spawn(&mut command);
+            member.try_ready(client).map_err(|status| status.code())?;
             Ok(metcd_harness::request(client, request, "")
                 .expect("a response")
                 .split(' ')
@@ -308,18 +288,13 @@ fn group_of_the_service_can_use_the_documented_socket() {
     let socket = dir.path().join("metcd.sock");
     let [client, peer] = free_ports();
     let mut command = metcd_harness::program("sh");
-    command.args([
-        "-c",
-        &format!("umask {}; exec \"$@\"", keys["UMask"][0]),
-        "sh",
-        metcd_harness::metcd_path(),
-    ]);
+    command.args(["-c", &format!("umask {}; exec \"$@\"", keys["UMask"][0]), "sh", metcd_path()]);
     command
         .args(serve_args(client, peer))
         .arg(format!("--set=listen.sockets=unix://{}", socket.display()));
     command.current_dir(&dir).env("RUNTIME_DIRECTORY", dir.path());
-    let mut member = Running(command.stderr(Stdio::null()).spawn().expect("starts"));
-    member.ready(client, "/readyz").expect("ready");
+    let mut member = ServerProcess::spawn(&mut command);
+    member.ready(client, "/readyz");
     assert_eq!(socket.metadata().expect("a socket").mode() & 0o777, 0o770);
 }
 
@@ -403,11 +378,7 @@ fn systemd_rates_the_exposure_as_low() {
         .arg(root().join("packaging/metcd.service"))
         .output();
     let Ok(requested) = requested else {
-        // Bypasses the output capture of the test harness.
-        let _ = writeln!(
-            std::io::stderr(),
-            "!!! NOT TESTED: how systemd rates the unit. There is no systemd-analyze here (package systemd)"
-        );
+        not_tested("how systemd rates the unit. There is no systemd-analyze here (package systemd)");
         return;
     };
     let reported = [requested.stdout, requested.stderr].concat();
@@ -473,8 +444,7 @@ fn cargo_finds_one_program_to_install_in_the_repository() {
             .status()
     };
     if git(&["init", "-q"]).is_err() {
-        // Bypasses the output capture of the test harness.
-        let _ = writeln!(std::io::stderr(), "!!! NOT TESTED: `cargo install --git`. There is no git here");
+        not_tested("`cargo install --git`. There is no git here");
         return;
     }
     for args in [&["add", "--all", "--force"][..], &["commit", "-qm", "All"]] {
@@ -561,12 +531,8 @@ fn program_from_the_archive_serves_outside_the_checkout() {
     };
     let peer = format!("127.0.0.1:{peer}");
     let mut serve = metcd(&["serve", "--listen-client", &endpoint, "--listen-peer", &peer]);
-    let _member = Running(serve.stderr(Stdio::null()).spawn().expect("the program starts"));
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while !metcd(&["health"]).output().expect("runs").status.success() {
-        assert!(Instant::now() < deadline, "it does not serve");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    let mut member = ServerProcess::spawn(&mut serve);
+    member.until("the member serves", |_| metcd(&["health"]).output().expect("runs").status.success());
     assert!(
         metcd(&["put", "a", "1", "--timeout", "60s"])
             .output()
@@ -627,11 +593,7 @@ fn promtool_accepts_the_alerts_and_the_dashboard_queries() {
         .args([file.path(), &alerts])
         .output()
     else {
-        // Bypass the test harness, which hides the output of passing tests.
-        let _ = writeln!(
-            std::io::stderr(),
-            "!!! NOT TESTED: config/prometheus and config/grafana with promtool, which is not installed (package prometheus)"
-        );
+        not_tested("config/prometheus and config/grafana with promtool, which is not installed (package prometheus)");
         return;
     };
     let reported = [checked.stdout, checked.stderr].concat();

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Stdio;
 
-use metcd_harness::{Running, program, signal, until, wait_for};
+use metcd_harness::{Running, free_ports, program, signal, until, wait_for};
 
 /// The working directory of a finished script.
 struct Finished(tempfile::TempDir);
@@ -128,7 +128,7 @@ fn runner_selects_tests_by_their_marks() {
 #[test]
 fn cluster_script_tells_a_slow_start_from_an_exit() {
     let port = wait_for("two adjacent ports", || {
-        let [client, peer] = metcd_harness::free_ports();
+        let [client, peer] = free_ports();
         (peer == client + 1).then_some(client)
     });
     // The slow process never reaches its exec, and only the second probe succeeds.

@@ -3,7 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "processes are polled, with a deadline")]
 
 use metcd_harness::load::{Writers, check};
-use metcd_harness::{Cluster, SOON, Setup, eventually};
+use metcd_harness::{Cluster, SOON, Setup, eventually, metcd_path, program, succeeds};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_crash_of_the_leader_fails_and_loses_no_write() {
@@ -18,8 +18,7 @@ async fn a_crash_of_the_leader_fails_and_loses_no_write() {
     let record = writers.stop().await;
     assert!(record.refused.is_empty(), "{:?}", record.refused);
     assert!(record.unknown.is_empty(), "{:?}", record.unknown);
-    cluster.node(leader).start();
-    cluster.ready(leader).await;
+    cluster.start_member(leader).await;
     for id in cluster.ids() {
         check(&cluster, id, "w", &record).await;
     }
@@ -45,15 +44,7 @@ async fn a_restored_snapshot_is_another_cluster_with_the_same_keys() {
     assert!(cluster.put(1, "k", "v").await.unwrap().is_success());
     let before = cluster.status(1).await;
     let file = cluster.dir().join("backup");
-    let snapshot = |args: &[&str]| {
-        let output = metcd_harness::program(metcd_harness::metcd_path())
-            .arg("snapshot")
-            .args(args)
-            .arg(&file)
-            .output()
-            .unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    };
+    let snapshot = |args: &[&str]| succeeds(program(metcd_path()).arg("snapshot").args(args).arg(&file));
     snapshot(&["save", "--timeout", "60s", "--endpoints", &cluster.url(1)]);
     let node = cluster.node(1);
     node.kill();

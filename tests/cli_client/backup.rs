@@ -7,6 +7,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Stdio;
 
+use metcd_harness::member_flags;
+
 use crate::support::{Done, Running, Server, free_port, metcd, run, until};
 
 fn tool(args: &[&str]) -> Done {
@@ -64,10 +66,7 @@ fn backup_is_restored_as_a_cluster_of_three() {
     assert!(status.text().contains(&format!("keys      2, hash {hash}\n")), "{}", status.text());
 
     let ports: Vec<(u16, u16)> = (0..3).map(|_| (free_port(), free_port())).collect();
-    let members: Vec<String> = (1..)
-        .zip(&ports)
-        .map(|(id, (_, peer))| format!("--member={id}=http://127.0.0.1:{peer}"))
-        .collect();
+    let members = member_flags(ports.iter().map(|(_, peer)| *peer));
     let mut made = Vec::new();
     let mut servers = Vec::new();
     for (id, (client, peer)) in (1..).zip(&ports) {
@@ -243,15 +242,7 @@ fn a_backup_taken_under_load_is_the_same_content_on_three_fresh_members() {
         "--connections",
         "8",
     ];
-    let load = Running(
-        old[1]
-            .command()
-            .args(load)
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap(),
-    );
+    let load = Running::spawn(old[1].command().args(load).stdout(Stdio::null()).stderr(Stdio::null()));
     let revision = |server: &Server| server.json(&["ls", "--count"])["revision"].as_u64().unwrap();
     until("the load has begun", || revision(&old[0]) > 200);
     let file = dir.path().join("backup.snap").to_str().unwrap().to_owned();
@@ -260,26 +251,12 @@ fn a_backup_taken_under_load_is_the_same_content_on_three_fresh_members() {
     until("writes continue", || revision(&old[0]) > saved);
     drop(load);
 
-    let ports: Vec<(u16, u16)> = (0..3).map(|_| (free_port(), free_port())).collect();
-    let members: Vec<String> = (1..)
-        .zip(&ports)
-        .map(|(id, (_, peer))| format!("--member={id}=http://127.0.0.1:{peer}"))
-        .collect();
-    let new: Vec<Server> = (1..)
-        .zip(&ports)
-        .map(|(id, (client, peer))| {
-            let own = [
-                format!("--id={id}"),
-                format!("--data-dir={}", dir.path().join(format!("n{id}")).display()),
-            ];
-            let args: Vec<&str> = own.iter().chain(&members).map(String::as_str).collect();
-            let peer_port = format!("--listen-peer=127.0.0.1:{peer}");
-            let restored = tool(&[&["snapshot", "restore", &file, &peer_port][..], &args].concat());
-            assert_eq!(restored.code, 0, "{}", restored.stderr);
-            Server::with(*client, *peer, &args)
-        })
-        .collect();
-    new.iter().for_each(Server::ready);
+    let new_dir = tempfile::tempdir().unwrap();
+    let new = Server::cluster_in(new_dir.path(), 3, &[], |peer, args| {
+        let peer_port = format!("--listen-peer=127.0.0.1:{peer}");
+        let restored = tool(&[&["snapshot", "restore", &file, &peer_port][..], args].concat());
+        assert_eq!(restored.code, 0, "{}", restored.stderr);
+    });
     let hash = |server: &Server, revision: u64| {
         let revision = revision.to_string();
         server.json(&["hash", "--revision", &revision])["hash"].clone()
@@ -387,11 +364,7 @@ fn recover_creates_a_new_cluster_and_keeps_the_old_files() {
         // A former member can join again with its old ID.
         alone.ok(&["member", "update", "3", "--peer-url", &format!("http://127.0.0.1:{peer}")]);
         let again = dir.path().join("again");
-        let _again = Server::with(
-            free_port(),
-            free_port(),
-            &["--id=1", "--data-dir", again.to_str().unwrap(), "--join", &alone.url],
-        );
+        let _again = Server::spawn(&["--id=1", "--data-dir", again.to_str().unwrap(), "--join", &alone.url]);
         until("the old id is a voter again", || {
             let members = alone.json(&["member", "list"]);
             let mut members = members["members"].as_array().unwrap().iter();
@@ -409,7 +382,7 @@ fn recover_applies_writes_of_members_that_joined_after_the_last_snapshot() {
         let member = |id: u64, more: &[&str]| {
             let own = [format!("--id={id}"), format!("--data-dir={}", path(id)), format!("--store={store}")];
             let args: Vec<&str> = own.iter().map(String::as_str).chain(more.iter().copied()).collect();
-            let server = Server::with(free_port(), free_port(), &args);
+            let server = Server::spawn(&args);
             server.ready();
             server
         };
@@ -553,13 +526,12 @@ fn interrupted_backup_and_export_leave_no_files() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("file");
     for command in TO_A_FILE {
-        for (signal, number) in [("-INT", 2), ("-TERM", 15), ("-HUP", 1)] {
+        for (signal, number) in [("INT", 2), ("TERM", 15), ("HUP", 1)] {
             let mut child = metcd();
             child.args(["--endpoints", &url, "--timeout", "1h"]).args(command).arg(&file);
-            let mut child = Running(child.stdin(Stdio::null()).spawn().unwrap());
+            let mut child = Running::spawn(child.stdin(Stdio::null()));
             until("it is being written", || listed(dir.path()).len() == 1);
-            let pid = child.0.id().to_string();
-            assert!(std::process::Command::new("kill").args([signal, &pid]).status().unwrap().success());
+            child.signal(signal);
             assert_eq!(child.end().code(), Some(128 + number), "{command:?}");
             assert_eq!(listed(dir.path()), [""; 0], "{command:?} {signal}");
         }
@@ -573,7 +545,7 @@ fn recover_rejects_a_missing_or_locked_directory() {
     let name = data_dir.to_str().unwrap();
     let nothing = tool(&["recover", "--data-dir", name, "--force-new-cluster"]);
     assert_eq!((nothing.code, nothing.stderr.lines().count()), (1, 1), "{}", nothing.stderr);
-    let server = Server::with(free_port(), free_port(), &["--data-dir", name]);
+    let server = Server::spawn(&["--data-dir", name]);
     server.ready();
     let used = tool(&["recover", "--data-dir", name, "--force-new-cluster"]);
     assert_eq!((used.code, used.stderr.contains("in use")), (1, true), "{}", used.stderr);
@@ -583,11 +555,7 @@ fn recover_rejects_a_missing_or_locked_directory() {
 fn a_log_is_dumped_and_verified_without_being_changed(engine: &str, own_files: &[&str]) {
     let dir = tempfile::tempdir().unwrap();
     let data_dir = dir.path().join("d");
-    let mut server = Server::with(
-        free_port(),
-        free_port(),
-        &["--data-dir", data_dir.to_str().unwrap(), "--wal", engine],
-    );
+    let mut server = Server::spawn(&["--data-dir", data_dir.to_str().unwrap(), "--wal", engine]);
     server.ready();
     server.ok(&["put", "a", "1"]);
     let wal = data_dir.join("wal");

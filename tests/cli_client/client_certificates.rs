@@ -9,17 +9,17 @@ use hyper_util::client::legacy::{self, connect::HttpConnector};
 use hyper_util::rt::TokioExecutor;
 use metcd::client::{Client, Outcome};
 use metcd::tls::{Connector, Trust};
-use metcd_harness::program;
+use metcd_harness::{ServerProcess, free_ports, program};
 use prost_reflect::{DescriptorPool, Kind};
 
 use crate::launcher::launch;
-use crate::support::{Done, Running, SOON, TIMEOUT, free_port, metcd, run, until};
+use crate::support::{Done, Running, SOON, TIMEOUT, free_port, metcd, run, succeeds, until};
 
 /// The member that `metcd cert new` configures, with certificates for these users. The revocation list contains `revoked`.
 struct Member {
     url: String,
     root_token: String,
-    process: Running,
+    process: ServerProcess,
     dir: tempfile::TempDir,
 }
 
@@ -28,10 +28,9 @@ const USERS: [&str; 6] = ["root", "app", "monitor", "powerless", "unknown", "rev
 impl Member {
     fn start(settings: &[&str]) -> Member {
         let dir = tempfile::tempdir().unwrap();
-        let [port, peer] = metcd_harness::free_ports();
+        let [port, peer] = free_ports();
         let offline = |line: &str| {
-            let done = run(metcd().args(line.split(' ')).current_dir(&dir), b"");
-            assert_eq!(done.code, 0, "{line}: {}", done.stderr);
+            succeeds(metcd().args(line.split(' ')).current_dir(&dir));
         };
         offline(&format!(
             "cert new . --member 1=127.0.0.1:{peer} --client {}",
@@ -115,10 +114,6 @@ impl Member {
         let trust = Trust::only(&self.read("ca.pem")).unwrap().for_http2(identity).unwrap();
         let connector = Connector::new(HttpConnector::new(), trust);
         legacy::Client::builder(TokioExecutor::new()).http2_only(true).build(connector)
-    }
-
-    fn log(&self) -> String {
-        String::from_utf8_lossy(&self.read("log")).into_owned()
     }
 }
 
@@ -291,7 +286,7 @@ fn revocation_closes_open_connections_and_errors_name_the_cause() {
     member.fails("../other/clients/root", "", "put a/1 two", "not signed by the CA");
     member.fails("../member1", "", "put a/1 two", "client certificate");
     until("the audit log names the users", || {
-        let log = member.log();
+        let log = member.process.log_text();
         let has = |user: &str| log.lines().any(|line| line.contains(user) && line.contains("certificate=true"));
         has(" user=\"app\"") && has("claimed_user=\"unknown\"") && log.contains("client certificate is missing or invalid")
     });
@@ -309,12 +304,7 @@ fn revocation_closes_open_connections_and_errors_name_the_cause() {
         "clients/app/key.pem",
     ]);
     curl.arg(format!("{}/v1/watch?prefix=a", member.url)).current_dir(&member.dir);
-    let mut watch = Running(
-        curl.stdout(std::fs::File::create(&output).unwrap())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap(),
-    );
+    let mut watch = Running::spawn(curl.stdout(std::fs::File::create(&output).unwrap()).stderr(Stdio::null()));
     until("the watch is open", || output.metadata().unwrap().len() > 0);
     assert_eq!(
         run(
@@ -326,7 +316,7 @@ fn revocation_closes_open_connections_and_errors_name_the_cause() {
         .code,
         0
     );
-    rustix::process::kill_process(rustix::process::Pid::from_child(&member.process.0), rustix::process::Signal::HUP).unwrap();
+    member.process.signal("HUP");
     assert!(!watch.end().success());
     member.fails("app", "", "get a/1", "it was revoked");
     assert_eq!(member.run("root", "", "get a/1").text(), "one");

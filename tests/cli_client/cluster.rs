@@ -3,6 +3,8 @@
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 
+use metcd_harness::free_port;
+
 use crate::support::{Server, TIMEOUT, advised_commands, as_printed, metcd, nowhere, run, succeeds, until};
 
 #[test]
@@ -33,7 +35,7 @@ fn single_member_reports_its_status() {
 #[test]
 fn members_are_added_as_learners_and_removed() {
     let server = Server::start();
-    let peer = format!("http://127.0.0.1:{}", crate::support::free_port());
+    let peer = format!("http://127.0.0.1:{}", free_port());
     assert_eq!(
         server.ok(&["member", "add", &peer, "--id", "4", "--learner", "--name", "four"]),
         "member 4 added\n"

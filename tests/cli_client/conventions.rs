@@ -1,9 +1,9 @@
 //! Hints for the conventions of other tools, credentials from files, and messages of blocked locks.
 
-use std::io::{BufRead as _, BufReader, Read, Write as _};
+use std::io::{BufRead as _, BufReader, Read};
 use std::process::Stdio;
 
-use metcd_harness::{metcd_path, program, signal};
+use metcd_harness::{metcd_path, not_tested, program, signal};
 use serde_json::Value;
 
 use crate::support::{Running, Server, free_port, metcd, run};
@@ -13,15 +13,7 @@ fn first_line(pipe: &mut Option<impl Read>) -> String {
 }
 
 fn spawn(server: &Server, args: &[&str]) -> Running {
-    Running(
-        server
-            .command()
-            .args(args)
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap(),
-    )
+    Running::spawn(server.command().args(args).stdout(Stdio::piped()).stderr(Stdio::piped()))
 }
 
 #[test]
@@ -313,7 +305,7 @@ fn lock_without_proc_names_its_host_and_respects_nohup() {
     };
     let host = run(without_proc("uname").arg("-n"), b"");
     if host.code != 0 {
-        let _ = writeln!(std::io::stderr(), "!!! NOT TESTED: a lock without /proc. It needs `unshare -rm`");
+        not_tested("a lock without /proc. It needs `unshare -rm`");
         return;
     }
     let server = Server::start();
@@ -322,7 +314,7 @@ fn lock_without_proc_names_its_host_and_respects_nohup() {
         let mut command = without_proc(launcher);
         command.args([metcd_path(), "--timeout=60s", "lock", "l", "--ttl", "1h"]);
         command.env("METCD_ENDPOINTS", &server.url).stdin(Stdio::null());
-        let mut holder = Running(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
+        let mut holder = Running::spawn(command.stdout(Stdio::piped()).stderr(Stdio::null()));
         first_line(&mut holder.0.stdout);
         let error = server.fails(3, &["lock", "l", "--wait", "0s", "--", "true"]);
         assert!(error.contains(&format!("on host {} since", host.text().trim())), "{error}");

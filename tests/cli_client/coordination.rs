@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 use metcd::client::watch::{Message, WatchOptions};
 use metcd::client::{Client, Range};
-use metcd_harness::output_of;
+use metcd_harness::{free_port, output_of, program, request};
 
 use crate::support::{Running, SOON, Server, TIMEOUT, metcd, until};
 
@@ -74,7 +74,7 @@ fn a_watch_runs_a_command_for_each_change() {
 fn a_watch_starts_with_the_current_values_and_bridges_a_compaction() {
     let dir = tempfile::tempdir().unwrap();
     let data_dir = dir.path().join("data").to_str().unwrap().to_owned();
-    let (client, peer) = (crate::support::free_port(), crate::support::free_port());
+    let (client, peer) = (free_port(), free_port());
     let start = || {
         let server = Server::with(client, peer, &["--data-dir", &data_dir]);
         server.ready();
@@ -91,7 +91,7 @@ fn a_watch_starts_with_the_current_values_and_bridges_a_compaction() {
     let script = "echo $METCD_EVENT $METCD_KEY $(cat)";
     let mut watch = server.command();
     watch.args(["watch", "--prefix", "c/", "--initial", "--", "sh", "-c", script]);
-    let mut watch = Running(watch.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap());
+    let mut watch = Running::spawn(watch.stdin(Stdio::null()).stdout(Stdio::piped()));
     let mut lines = BufReader::new(watch.0.stdout.take().unwrap()).lines().map(Result::unwrap);
     let mut expect = |expected: &[&str]| assert_eq!(Vec::from_iter(lines.by_ref().take(expected.len())), expected);
     expect(&["put c/kept 1", "put c/deleted 1", "put c/changed 1", "put c/changed2 1"]);
@@ -115,7 +115,7 @@ fn a_watch_that_is_interrupted_stops_its_command() {
     let server = Server::start();
     let dir = tempfile::tempdir().unwrap();
     server.ok(&["put", "a", "1"]);
-    for (signal, number) in [("-INT", 2), ("-TERM", 15), ("-HUP", 1), ("-QUIT", 3)] {
+    for (signal, number) in [("INT", 2), ("TERM", 15), ("HUP", 1), ("QUIT", 3)] {
         let script = format!(
             "cd {} && rm -f began stopped && trap 'touch stopped; exit' TERM && touch began && while :; do sleep 0.05; done",
             dir.path().display()
@@ -125,10 +125,9 @@ fn a_watch_that_is_interrupted_stops_its_command() {
             .args(["watch", "a", "--from-revision", "2", "--", "sh", "-c", &script])
             .stdin(Stdio::null())
             .stderr(Stdio::null());
-        let mut watch = Running(watch.spawn().unwrap());
+        let mut watch = Running::spawn(&mut watch);
         until("the command runs", || dir.path().join("began").exists());
-        let pid = watch.0.id().to_string();
-        assert!(std::process::Command::new("kill").args([signal, &pid]).status().unwrap().success());
+        watch.signal(signal);
         assert_eq!(watch.end().code(), Some(128 + number), "128 plus the signal number");
         assert!(dir.path().join("stopped").exists(), "the command must get SIGTERM first");
         std::fs::remove_file(dir.path().join("began")).unwrap();
@@ -139,7 +138,7 @@ fn a_watch_that_is_interrupted_stops_its_command() {
 fn watch_resumes_after_a_restart_and_fails_at_a_compacted_revision() {
     let dir = tempfile::tempdir().unwrap();
     let data_dir = dir.path().join("data").to_str().unwrap().to_owned();
-    let (client, peer) = (crate::support::free_port(), crate::support::free_port());
+    let (client, peer) = (free_port(), free_port());
     let mut server = Server::with(client, peer, &["--data-dir", &data_dir]);
     server.ready();
     let (_watch, mut line) = watch(&server, &["a"]);
@@ -158,18 +157,18 @@ fn watch_resumes_after_a_restart_and_fails_at_a_compacted_revision() {
 fn a_candidate_and_a_keepalive_survive_an_outage() {
     let dir = tempfile::tempdir().unwrap();
     let data_dir = dir.path().join("data").to_str().unwrap().to_owned();
-    let (client, peer) = (crate::support::free_port(), crate::support::free_port());
+    let (client, peer) = (free_port(), free_port());
     let mut server = Server::with(client, peer, &["--data-dir", &data_dir]);
     server.ready();
     let start = |args: &[&str]| {
         let mut command = server.command();
-        Running(command.args(args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap())
+        Running::spawn(command.args(args).stdout(Stdio::piped()).stderr(Stdio::piped()))
     };
     let lease = server.ok(&["lease", "grant", "45s"]).trim().to_owned();
     let mut keepalive = start(&["lease", "keepalive", &lease, "--forever", "--timeout", "5s"]);
     let mut renewals = BufReader::new(keepalive.0.stdout.take().unwrap()).lines();
     renewals.next().unwrap().unwrap();
-    let held = metcd_harness::request(client, "POST /v1/locks/e?ttl=1h", "").unwrap();
+    let held = request(client, "POST /v1/locks/e?ttl=1h", "").unwrap();
     assert!(held.starts_with("HTTP/1.1 200"), "{held}");
     let holder = server.json(&["elect", "e"])["key"].as_str().unwrap().to_owned();
     // The candidate reports the outage after 90 % of its TTL, when a renewal of the keepalive has failed too.
@@ -233,7 +232,7 @@ fn a_lock_runs_one_command_at_a_time_with_growing_tokens_and_passes_exit_codes_o
         dir.path().display()
     );
     let mut children: Vec<Running> = (0..4)
-        .map(|_| Running(server.command().args(["lock", "l", "--", "sh", "-c", &script]).spawn().unwrap()))
+        .map(|_| Running::spawn(server.command().args(["lock", "l", "--", "sh", "-c", &script])))
         .collect();
     for child in &mut children {
         assert!(child.end().success(), "concurrent commands fail in `mkdir held`");
@@ -252,12 +251,12 @@ fn a_signal_is_passed_on_to_the_command_and_its_exit_code_back() {
     let dir = tempfile::tempdir().unwrap();
     let began = dir.path().join("began");
     let cases = [
-        ("-TERM", "trap 'exit 5' TERM", 5),
-        ("-INT", "trap 'exit 6' INT; trap 'exit 9' TERM", 6),
-        ("-HUP", "trap 'exit 7' HUP; trap 'exit 9' TERM", 7),
-        ("-TERM", "trap 'exit 0' TERM", 0),
-        ("-TERM", "true", 128 + 15),
-        ("-HUP", "trap 'exit 9' TERM", 128 + 1),
+        ("TERM", "trap 'exit 5' TERM", 5),
+        ("INT", "trap 'exit 6' INT; trap 'exit 9' TERM", 6),
+        ("HUP", "trap 'exit 7' HUP; trap 'exit 9' TERM", 7),
+        ("TERM", "trap 'exit 0' TERM", 0),
+        ("TERM", "true", 128 + 15),
+        ("HUP", "trap 'exit 9' TERM", 128 + 1),
     ];
     for hold in [&["lock", "l"][..], &["elect", "l", "me"]] {
         for (signal, trap, code) in cases {
@@ -265,10 +264,9 @@ fn a_signal_is_passed_on_to_the_command_and_its_exit_code_back() {
             let mut holder = server.command();
             holder.args(hold).args(["--ttl", "1h", "--", "sh", "-c", &script]);
             holder.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
-            let mut holder = Running(holder.spawn().unwrap());
+            let mut holder = Running::spawn(&mut holder);
             until("the command runs", || began.exists());
-            let pid = holder.0.id().to_string();
-            assert!(std::process::Command::new("kill").args([signal, &pid]).status().unwrap().success());
+            holder.signal(signal);
             assert_eq!(holder.end().code(), Some(code), "{hold:?} {signal} {trap}");
             let stderr = std::io::read_to_string(holder.0.stderr.take().unwrap()).unwrap();
             let reported = stderr.lines().filter(|line| line.starts_with("metcd: ")).count();
@@ -290,7 +288,7 @@ fn a_command_reloads_on_sighup_and_has_the_grace_time_to_exit() {
         leader.args([
             "elect", "e", "me", "--ttl", "1h", "--grace", "1h", "--", "sh", "-c", script, shutdown,
         ]);
-        let mut leader = Running(leader.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap());
+        let mut leader = Running::spawn(leader.stdin(Stdio::null()).stdout(Stdio::piped()));
         let mut lines = BufReader::new(leader.0.stdout.take().unwrap()).lines().map(Result::unwrap);
         assert_eq!(lines.next().unwrap(), "began");
         for (signal, line) in [("HUP", "reload"), ("HUP", "reload"), ("TERM", "stopping")] {
@@ -307,8 +305,8 @@ fn a_command_reloads_on_sighup_and_has_the_grace_time_to_exit() {
 #[test]
 fn held_lock_is_exit_code_3_and_a_signal_releases_it() {
     let server = Server::start();
-    for signal in ["-TERM", "-HUP"] {
-        let mut holder = Running(server.command().args(["lock", "l"]).stdout(Stdio::piped()).spawn().unwrap());
+    for signal in ["TERM", "HUP"] {
+        let mut holder = Running::spawn(server.command().args(["lock", "l"]).stdout(Stdio::piped()));
         // Wait for the output, because the key exists before the holder knows that it has the lock.
         let mut lines = BufReader::new(holder.0.stdout.take().unwrap()).lines();
         assert!(lines.next().unwrap().unwrap().starts_with("acquired, "));
@@ -322,8 +320,7 @@ fn held_lock_is_exit_code_3_and_a_signal_releases_it() {
             "1\n",
             "a timed-out candidate must leave the queue"
         );
-        let pid = holder.0.id().to_string();
-        assert!(std::process::Command::new("kill").args([signal, &pid]).status().unwrap().success());
+        holder.signal(signal);
         assert!(holder.end().success());
         server.ok(&["lock", "l", "--wait", "60s", "--", "true"]);
     }
@@ -343,7 +340,7 @@ fn stopped_when_it_is_taken_away(hold: &[&str], take: impl FnOnce(&mut Server, &
         .args(["--", "sh", "-c", &script])
         .stdin(Stdio::null())
         .stderr(Stdio::piped());
-    let mut holder = Running(holder.spawn().unwrap());
+    let mut holder = Running::spawn(&mut holder);
     let began = dir.path().join("began");
     until("the command runs", || began.exists());
     take(&mut server, &std::fs::read_to_string(began).unwrap());
@@ -549,7 +546,7 @@ fn locks_with_a_slash_in_their_names_are_locks_of_their_own() {
     let server = Server::start();
     let inner = server.ok(&["lock", "a/b", "--", "sh", "-c", "echo $METCD_LOCK_KEY"]);
     assert!(inner.starts_with("a/b/"), "{inner}");
-    let mut holder = Running(server.command().args(["lock", "a/b"]).stdout(Stdio::piped()).spawn().unwrap());
+    let mut holder = Running::spawn(server.command().args(["lock", "a/b"]).stdout(Stdio::piped()));
     let mut lines = BufReader::new(holder.0.stdout.take().unwrap()).lines();
     assert!(lines.next().unwrap().unwrap().starts_with("acquired, "));
     assert_eq!(server.ok(&["lock", "a", "--wait", "60s", "--", "echo", "got"]), "got\n");
@@ -569,7 +566,7 @@ fn locks_with_a_slash_in_their_names_are_locks_of_their_own() {
 fn the_command_line_shares_locks_and_elections_with_the_other_apis() {
     let server = Server::start();
     let port = server.url.rsplit(':').next().unwrap().parse().unwrap();
-    let post = |path: &str, body: &str| metcd_harness::request(port, &format!("POST {path}"), body).unwrap();
+    let post = |path: &str, body: &str| request(port, &format!("POST {path}"), body).unwrap();
     let printed = server.ok(&["lock", "l", "--", "printenv", "METCD_LOCK_KEY", "METCD_LEASE_ID"]);
     let (key, lease) = printed.trim_end().split_once('\n').unwrap();
     assert_eq!(key, format!("l/{:x}", lease.parse::<u64>().unwrap()));
@@ -587,7 +584,7 @@ fn the_command_line_shares_locks_and_elections_with_the_other_apis() {
 
     let mut observer = server.command();
     observer.args(["elect", "--prefix", "app/", "e", "--observe"]);
-    let mut observer = Running(observer.stdout(Stdio::piped()).spawn().unwrap());
+    let mut observer = Running::spawn(observer.stdout(Stdio::piped()));
     let mut lines = BufReader::new(observer.0.stdout.take().unwrap()).lines();
     assert_eq!(lines.next().unwrap().unwrap(), "");
     post("/v1/elections/app/e", "node-7");
@@ -605,11 +602,11 @@ fn etcdctl_and_the_command_line_wait_for_each_other() {
     let server = Server::start();
     let contenders = |count: &str| until("the contenders", || server.ok(&["ls", "job/", "--count"]).trim() == count);
     let mut first = server.command();
-    let mut first = Running(first.args(["lock", "job"]).stdout(Stdio::null()).spawn().unwrap());
+    let mut first = Running::spawn(first.args(["lock", "job"]).stdout(Stdio::null()));
     contenders("1");
-    let mut etcdctl = metcd_harness::program("etcdctl");
+    let mut etcdctl = program("etcdctl");
     etcdctl.args(["--endpoints", &server.url, "--dial-timeout=60s", "lock", "job"]);
-    let mut etcdctl = Running(etcdctl.stdout(Stdio::piped()).spawn().unwrap());
+    let mut etcdctl = Running::spawn(etcdctl.stdout(Stdio::piped()));
     contenders("2");
     let try_once = ["lock", "job", "--wait", "0s", "--", "true"];
     assert!(server.fails(3, &try_once).contains("held by process"));
@@ -623,9 +620,9 @@ fn etcdctl_and_the_command_line_wait_for_each_other() {
 fn election_has_one_observable_leader() {
     let server = Server::start();
     assert!(server.fails(3, &["elect", "e"]).contains("no leader"));
-    let leader = Running(server.command().args(["elect", "e", "one"]).stdout(Stdio::null()).spawn().unwrap());
+    let leader = Running::spawn(server.command().args(["elect", "e", "one"]).stdout(Stdio::null()));
     until("one leads", || server.metcd(&["elect", "e"]).stdout == b"one");
-    let _second = Running(server.command().args(["elect", "e", "two"]).stdout(Stdio::null()).spawn().unwrap());
+    let _second = Running::spawn(server.command().args(["elect", "e", "two"]).stdout(Stdio::null()));
     until("two candidates", || server.ok(&["ls", "e/", "--count"]) == "2\n");
     assert_eq!(server.ok(&["elect", "e"]), "one");
     // The killed leader cannot resign, so its lease must expire.

@@ -1,13 +1,12 @@
 //! Probes, metrics, host names and logs under the name `etcd`.
 
-use std::fs::{self, File};
-use std::io::Write as _;
+use std::fs::{self};
 
-use metcd_harness::{free_ports, metcd_path, program};
+use metcd_harness::{REQUEST_TIMEOUT, ServerProcess, free_ports, metcd_path, not_tested, program};
 use serde_json::{Value, json};
 
-use crate::launcher::{launch, url_flags};
-use crate::support::{Running, Server, metcd, run, until};
+use crate::launcher::url_flags;
+use crate::support::{Server, metcd, run, succeeds, until};
 
 struct Member {
     dir: tempfile::TempDir,
@@ -23,21 +22,21 @@ impl Member {
     }
 
     /// Later flags override the defaults.
-    fn start(&self, flags: &[&str]) -> Running {
+    fn start(&self, flags: &[&str]) -> ServerProcess {
         let [client, peer] = [self.client, self.peer].map(|port| format!("http://127.0.0.1:{port}"));
         let mut command = program(metcd_path());
         command
             .args(["etcd", "--unsafe-no-fsync"])
             .args(url_flags(&client, &peer))
             .args(flags);
-        let stdout = File::create(self.dir.path().join("stdout")).unwrap();
-        launch(
-            command.env_clear().current_dir(&self.dir).stdout(stdout),
-            &self.dir.path().join("stderr"),
-        )
+        let mut server = ServerProcess::new(self.dir.path().join("stderr"));
+        fs::write(&server.log, "").unwrap();
+        server.stdout = Some(self.dir.path().join("stdout"));
+        server.start(command.env_clear().envs([REQUEST_TIMEOUT]).current_dir(&self.dir));
+        server
     }
 
-    fn serve(&self, flags: &[&str]) -> Running {
+    fn serve(&self, flags: &[&str]) -> ServerProcess {
         let running = self.start(flags);
         self.wait_until_ready();
         running
@@ -171,8 +170,7 @@ fn log_has_the_fields_of_etcd_in_each_output_and_rotates() {
     until("readiness is logged", || {
         member.read("etcd.out").contains("serving client traffic insecurely")
     });
-    running.signal("TERM");
-    assert!(running.end().success());
+    assert!(running.stop().success());
     let log = member.read("etcd.out");
     // Concurrent lines can have another order in each output.
     let sorted = |text: &str| {
@@ -292,10 +290,7 @@ fn wildcard_listener_accepts_ipv6_and_any_host_on_the_routes_of_etcd() {
         run(command.current_dir(&dir), b"")
     };
     if !isolated("ip link set lo up && ip address").text().contains("::1") {
-        let _ = writeln!(
-            std::io::stderr(),
-            "!!! NOT TESTED: wildcard listeners. They need ip and a network namespace with IPv6"
-        );
+        not_tested("wildcard listeners. They need ip and a network namespace with IPv6");
         return;
     }
     let done = isolated(SCRIPT);
@@ -394,11 +389,7 @@ fn negative_lease_id_works_in_each_api_and_survives_a_snapshot() {
         assert_eq!(status, 200, "{path}: {response}");
         response
     };
-    let cli = |args: &[&str]| {
-        let done = run(metcd().args(["--endpoints", &url]).args(args).current_dir(&member.dir), b"");
-        assert_eq!(done.code, 0, "{args:?}: {}", done.stderr);
-        done.text()
-    };
+    let cli = |args: &[&str]| succeeds(metcd().args(["--endpoints", &url]).args(args).current_dir(&member.dir)).text();
     for number in [-1, -4_611_686_018_427_387_905, i64::MIN] {
         let (id, unsigned) = (number.to_string(), number.cast_unsigned().to_string());
         assert_eq!(call("lease/grant", json!({"ID": id, "TTL": 600}))["ID"], id);
@@ -438,8 +429,7 @@ fn negative_lease_id_works_in_each_api_and_survives_a_snapshot() {
     )
     .unwrap();
     let restore = ["snapshot", "restore", "etcd.db", "--data-dir", "restored"];
-    let done = run(metcd().args(restore).current_dir(&member.dir), b"");
-    assert_eq!(done.code, 0, "{}", done.stderr);
+    succeeds(metcd().args(restore).current_dir(&member.dir));
     let [client, peer] = free_ports();
     let restored = Server::with(client, peer, &["--data-dir", member.dir.path().join("restored").to_str().unwrap()]);
     restored.ready();

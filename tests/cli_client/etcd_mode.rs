@@ -7,12 +7,15 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use metcd::tls::{Authority, Issued, Trust};
-use metcd_harness::{free_ports, program};
+use metcd_harness::{REQUEST_TIMEOUT, ServerProcess, free_port, free_ports, program};
 use serde_json::{Value, json};
 use tokio_rustls::rustls::{ClientConnection, StreamOwned};
 
 use crate::launcher::{fetch, launch};
-use crate::support::{Running, SOON, run, until};
+use crate::support::{SOON, run, succeeds, until};
+
+/// The flags of curl and metcd for the client certificate.
+const CLIENT_FILES: [&str; 6] = ["--cacert", "ca.crt", "--cert", "client.crt", "--key", "client.key"];
 
 struct Node {
     name: String,
@@ -57,11 +60,11 @@ impl Node {
     fn command(&self, dir: &Path) -> std::process::Command {
         let mut command = program(dir.join("etcd"));
         command.args(&self.flags).env_clear().current_dir(dir);
-        command.env("METCD__LIMITS__REQUEST_TIMEOUT", "60s");
+        command.envs([REQUEST_TIMEOUT]);
         command
     }
 
-    fn start(&self, dir: &Path) -> Running {
+    fn start(&self, dir: &Path) -> ServerProcess {
         let log = dir.join(format!("{}.log", self.name));
         launch(self.command(dir).env("NOTIFY_SOCKET", dir.join("notify")), &log)
     }
@@ -75,7 +78,7 @@ impl Node {
     /// Calls the JSON gateway with the client certificate.
     fn call(&self, dir: &Path, path: &str, body: &Value) -> Option<Value> {
         let url = format!("{}/v3/{path}", self.client_url);
-        let text = curl(dir, &["--cert", "client.crt", "--key", "client.key", "-d", &body.to_string(), &url])?;
+        let text = fetch(dir, &[&CLIENT_FILES[..], &["-d", &body.to_string(), &url]].concat())?;
         Some(serde_json::from_str(&text).unwrap())
     }
 }
@@ -106,7 +109,7 @@ fn members_join_as_with_kubeadm_and_restart_with_their_first_flags() {
     let dir = dir.path();
     let manager = UnixDatagram::bind(dir.join("notify")).unwrap();
     manager.set_read_timeout(Some(SOON)).unwrap();
-    let (mut nodes, mut running): (Vec<Node>, Vec<Running>) = Default::default();
+    let (mut nodes, mut running): (Vec<Node>, Vec<ServerProcess>) = Default::default();
     for number in 1..=3 {
         nodes.push(Node::new(number));
         let list: Vec<String> = nodes.iter().map(|node| format!("{}={}", node.name, node.peer_url)).collect();
@@ -170,19 +173,9 @@ fn restore_without_a_member_list_accepts_no_write_under_the_unchanged_list() {
     let running = node.start(dir);
     node.wait_until_ready(dir);
     let metcd = |args: &[&str]| {
-        let done = run(program(env!("CARGO_BIN_EXE_metcd")).args(args).env_clear().current_dir(dir), b"");
-        assert_eq!(done.code, 0, "{}", done.stderr);
+        succeeds(program(env!("CARGO_BIN_EXE_metcd")).args(args).env_clear().current_dir(dir));
     };
-    let access = [
-        "--endpoints",
-        &node.client_url,
-        "--cacert",
-        "ca.crt",
-        "--cert",
-        "client.crt",
-        "--key",
-        "client.key",
-    ];
+    let access = [&["--endpoints", &node.client_url][..], &CLIENT_FILES].concat();
     metcd(&[&["snapshot", "save", "backup"], &access[..]].concat());
     drop(running);
     std::fs::remove_dir_all(dir.join("node1")).unwrap();
@@ -199,7 +192,7 @@ fn restore_without_a_member_list_accepts_no_write_under_the_unchanged_list() {
 }
 
 /// Starts two initial members that have `flags` instead of the TLS flags for peers, and waits until they are ready.
-fn start_pair(dir: &Path, flags: &str) -> ([Node; 2], [Running; 2]) {
+fn start_pair(dir: &Path, flags: &str) -> ([Node; 2], [ServerProcess; 2]) {
     let nodes = [1, 2].map(Node::new);
     let flags = format!("{flags} --initial-cluster=node1={},node2={}", nodes[0].peer_url, nodes[1].peer_url);
     let nodes = nodes.map(|node| node.with(&["--peer-"], &flags));
@@ -322,7 +315,7 @@ fn version_and_exit_codes_match_etcd() {
     assert!(etcd(&["--help"]).text().contains("--peer-trusted-ca-file"));
     assert_eq!(etcd(&["--no-such-flag"]).code, 2);
     assert_eq!(etcd(&["--discovery-srv=example.invalid"]).code, 1);
-    let url = format!("https://127.0.0.1:{}", crate::support::free_port());
+    let url = format!("https://127.0.0.1:{}", free_port());
     let urls = ["--listen-client-urls", &url, "--advertise-client-urls", &url];
     let unreadable = etcd(&[&urls[..], &["--cert-file=absent.crt", "--key-file=member.key"]].concat());
     assert!(
@@ -397,7 +390,7 @@ fn member_without_its_peers_serves_http_and_delays_the_handshake_of_grpc() {
 /// Three initial members with certificates for peers, whose peer URLs can change.
 struct Trio {
     nodes: [Node; 3],
-    running: [Option<Running>; 3],
+    running: [Option<ServerProcess>; 3],
     dir: tempfile::TempDir,
 }
 
@@ -465,19 +458,14 @@ impl Trio {
     fn change(&self, method: &str, body: &serde_json::Value) -> String {
         let body = body.to_string();
         let url = format!("{}/v3/cluster/member/{method}", self.nodes[0].client_url);
-        let args = [
-            "-s",
-            "--cacert",
-            "ca.crt",
-            "--cert",
-            "client.crt",
-            "--key",
-            "client.key",
-            "-d",
-            &body,
-            &url,
-        ];
-        run(program("curl").args(args).current_dir(&self.dir), b"").text()
+        run(
+            program("curl")
+                .args(CLIENT_FILES)
+                .args(["-s", "-d", &body, &url])
+                .current_dir(&self.dir),
+            b"",
+        )
+        .text()
     }
 }
 

@@ -23,7 +23,7 @@ fn path(dir: &Path, name: &str) -> String {
 
 /// Starts a single member and waits for the feature level that has bcrypt hashes.
 fn start(data_dir: &str, args: &[&str]) -> Server {
-    let server = Server::with(free_port(), free_port(), &[&["--data-dir", data_dir], args].concat());
+    let server = Server::spawn(&[&["--data-dir", data_dir], args].concat());
     server.ready();
     // Calls of the etcd API wait for the feature level.
     post(&server.url, "auth/status", "", json!({}));

@@ -1,12 +1,11 @@
 //! Certificates and revocation lists as OpenSSL and other tools write them, on both ports.
 
 use std::io::Write as _;
-use std::process::Stdio;
 
-use metcd_harness::{free_ports, program, serve_args};
+use metcd_harness::{ServerProcess, free_ports, member_flags, not_tested, program, serve_args};
 
 use crate::launcher::url_flags;
-use crate::support::{Done, Running, metcd, run, until};
+use crate::support::{Done, metcd, run, succeeds, until};
 
 const P256: &str = "prime256v1";
 const LEAF: &str = "basicConstraints=critical,CA:FALSE\nextendedKeyUsage=clientAuth,serverAuth\nsubjectAltName=IP:127.0.0.1\n";
@@ -19,7 +18,7 @@ impl Files {
     fn new() -> Option<Files> {
         let files = Files(tempfile::tempdir().unwrap());
         if program("openssl").arg("version").output().is_err() {
-            let _ = writeln!(std::io::stderr(), "!!! NOT TESTED: certificates of other tools. They need openssl");
+            not_tested("certificates of other tools. They need openssl");
             return None;
         }
         files.write("leaf.ext", LEAF);
@@ -31,8 +30,7 @@ impl Files {
     }
 
     fn sh(&self, script: &str) {
-        let done = run(program("sh").args(["-ec", script]).current_dir(&self.0), b"");
-        assert_eq!(done.code, 0, "{script}: {}", done.stderr);
+        succeeds(program("sh").args(["-ec", script]).current_dir(&self.0));
     }
 
     fn request(name: &str, subject: &str, curve: &str) -> String {
@@ -109,24 +107,20 @@ impl Files {
     }
 
     /// Starts a cluster and waits until it is ready. Returns the processes, and the ports of the first member.
-    fn serve(&self, count: usize) -> (Vec<Running>, [u16; 2]) {
+    fn serve(&self, count: usize) -> (Vec<ServerProcess>, [u16; 2]) {
         let (running, ports) = self.start(count);
         until("the cluster is ready", || self.curl(ports[0], "/readyz", &["-f"]).is_some());
         (running, ports)
     }
 
-    fn start(&self, count: usize) -> (Vec<Running>, [u16; 2]) {
+    fn start(&self, count: usize) -> (Vec<ServerProcess>, [u16; 2]) {
         let ports: Vec<[u16; 2]> = (0..count).map(|_| free_ports()).collect();
-        let members = (1..)
-            .zip(&ports)
-            .map(|(id, [_, peer])| format!("--member={id}=http://127.0.0.1:{peer}"));
-        let members: Vec<String> = members.collect();
+        let members = member_flags(ports.iter().map(|[_, peer]| *peer));
         let start = |(id, &[client, peer]): (u32, &[u16; 2])| {
             let mut command = metcd();
             command.args(serve_args(client, peer)).args(&members).current_dir(&self.0);
             command.args(["--config=c.toml", &format!("--id={id}"), &format!("--data-dir=d{client}")]);
-            let log = std::fs::File::create(self.0.path().join("log")).unwrap();
-            Running(command.stdout(Stdio::null()).stderr(log).spawn().unwrap())
+            ServerProcess::spawn_with_log(&mut command, &self.0.path().join("log"))
         };
         let running = (1..).zip(&ports).map(start).collect();
         (running, ports[0])

@@ -1,7 +1,7 @@
 //! `import --from-etcd`, with the etcd API of a second metcd as the source. `tests/compat/moving` uses a real etcd.
 
 use std::io::{BufRead as _, BufReader, Read as _};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -58,11 +58,7 @@ impl Import {
 
     /// Sends SIGINT and waits for the import to finish.
     fn switch(mut self) -> Done {
-        let sent = Command::new("kill")
-            .args(["-INT", &self.process.0.id().to_string()])
-            .status()
-            .unwrap();
-        assert!(sent.success());
+        self.process.signal("INT");
         let code = self.process.end().code().unwrap_or(-1);
         let mut stdout = Vec::new();
         self.process.0.stdout.take().unwrap().read_to_end(&mut stdout).unwrap();
@@ -302,11 +298,7 @@ fn oversized_key_is_reported_and_skipped() {
     let source = Server::start();
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data").to_str().unwrap().to_owned();
-    let target = Server::with(
-        free_port(),
-        free_port(),
-        &["--data-dir", &data, "--set", "limits.max_value_bytes=100"],
-    );
+    let target = Server::spawn(&["--data-dir", &data, "--set", "limits.max_value_bytes=100"]);
     target.ready();
     source.ok(&["put", "a", "1"]);
     source.ok(&["put", "big", &"v".repeat(101)]);

@@ -84,11 +84,7 @@ fn timeout_above_the_server_limit_is_accepted() {
     let dir = tempfile::tempdir().unwrap();
     let data_dir = dir.path().join("data").to_str().unwrap().to_owned();
     let times = ["--set", "limits.max_timeout=1s", "--set", "limits.request_timeout=1s"];
-    let server = Server::with(
-        crate::support::free_port(),
-        crate::support::free_port(),
-        &[&["--data-dir", &data_dir], &times[..]].concat(),
-    );
+    let server = Server::spawn(&[&["--data-dir", &data_dir], &times[..]].concat());
     server.ready();
     assert_eq!(server.ok(&["put", "a", "1"]), "revision 2\n");
     assert_eq!(server.ok(&["get", "a", "--timeout", "20s"]), "1");
@@ -277,7 +273,7 @@ fn watch_exits_successfully_when_stdout_is_closed() {
     let server = Server::start();
     let mut watch = server.command();
     watch.args(["watch", "--prefix", "x/"]).stdout(std::process::Stdio::piped());
-    let mut watch = Running(watch.spawn().unwrap());
+    let mut watch = Running::spawn(&mut watch);
     let mut reader = std::io::BufReader::new(watch.0.stdout.take().unwrap());
     let (line_tx, line_rx) = std::sync::mpsc::sync_channel(1);
     std::thread::spawn(move || {

@@ -1,10 +1,9 @@
 //! Starts members whose log a test reads, and sends requests to them with curl.
 
-use std::fs::File;
 use std::path::Path;
 use std::process::Command;
 
-use metcd_harness::{Running, program};
+use metcd_harness::{REQUEST_TIMEOUT, ServerProcess, program};
 
 use crate::support::run;
 
@@ -18,10 +17,9 @@ pub fn url_flags(client: &str, peer: &str) -> Vec<String> {
     ]
 }
 
-/// Starts a member that writes its standard error to `log`. Its request timeout outlasts a busy machine.
-pub fn launch(command: &mut Command, log: &Path) -> Running {
-    command.env("METCD__LIMITS__REQUEST_TIMEOUT", "60s");
-    Running(command.stderr(File::create(log).unwrap()).spawn().unwrap())
+/// Starts a member that writes its output to `log`. Its request timeout outlasts a busy machine.
+pub fn launch(command: &mut Command, log: &Path) -> ServerProcess {
+    ServerProcess::spawn_with_log(command.envs([REQUEST_TIMEOUT]), log)
 }
 
 /// Returns the body of a successful response. Paths in `args` are relative to `dir`.

@@ -1,12 +1,11 @@
 //! The typed methods of the crate `metcd-client`, and the first example of its documentation.
 
-use std::io::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
 use metcd_client::CompareOp::{Equal, Greater, Less, NotEqual};
 use metcd_client::{Client, ClientError, Compare, Health, KeyValue, ListOptions, Op, OpResponse, RaftRole, Range, Txn};
-use metcd_harness::{metcd_path, program};
+use metcd_harness::{metcd_path, not_tested, program};
 
 use crate::support::{SOON, Server, succeeds};
 
@@ -29,10 +28,7 @@ fn first_example_runs_while_the_first_member_is_down() {
     let example = Path::new(metcd_path()).with_file_name("examples/tour");
     let modified = |path: &Path| path.metadata().and_then(|file| file.modified()).ok();
     if modified(&example) < modified(Path::new("clients/rust/examples/tour.rs")) {
-        let _ = writeln!(
-            std::io::stderr(),
-            "!!! NOT TESTED: the first example of the client. Run cargo build --example tour"
-        );
+        not_tested("the first example of the client. Run cargo build --example tour");
         return;
     }
     let (mut servers, _dir) = Server::cluster(3);

@@ -7,10 +7,10 @@ use std::process::{Command, Output, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use metcd_harness::output_of;
+use metcd_harness::{not_tested, output_of, signal};
 use serde_json::Value;
 
-use crate::support::{Server, TIMEOUT, free_port, metcd, nowhere, run, until};
+use crate::support::{Server, TIMEOUT, metcd, nowhere, run, until};
 
 fn report(server: &Server, args: &[&str]) -> Value {
     server.json(&[&["bench"], args].concat())
@@ -199,7 +199,7 @@ fn import_and_bench_use_no_idempotency_keys() {
         "--set=idempotency.max_entries=1",
         "--set=wal.sync=false",
     ];
-    let server = Server::with(free_port(), free_port(), &settings);
+    let server = Server::spawn(&settings);
     server.ready();
     let line = |n| {
         format!(
@@ -295,8 +295,7 @@ fn interrupted(server: &Server, args: &[&str]) -> (Option<i32>, String, String) 
     let before = revision();
     // 300 exceeds the number of requests in flight, so some requests have completed.
     until("the benchmark is running", || revision() > before + 300);
-    let sent = Command::new("kill").args(["-INT", &load.id().to_string()]).status().unwrap();
-    assert!(sent.success());
+    assert!(signal(load.id(), "INT"));
     let Output { status, stdout, stderr } = output_of(load);
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (status.code(), text(stdout), text(stderr))
@@ -369,11 +368,7 @@ fn is_installed(shell: &str) -> bool {
     let started = Command::new(shell).args(["-c", "true"]).status();
     let is_there = started.is_ok_and(|status| status.success());
     if !is_there {
-        // Bypass the output capture of the test harness.
-        let _ = writeln!(
-            std::io::stderr(),
-            "!!! NOT TESTED: the completions of {shell}. There is no {shell} here"
-        );
+        not_tested(&format!("the completions of {shell}. There is no {shell} here"));
     }
     is_there
 }

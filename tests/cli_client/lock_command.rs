@@ -14,7 +14,7 @@ fn assert_no_overlap(servers: &mut [Server], hold: &[&str], launcher: &str, dist
     let script = format!("trap '' TERM; exec 9>held; flock 9; {launcher} sh -c '{work}' & until [ -e began ]; do sleep 0.1; done; {work}");
     let mut holder = servers[0].command();
     holder.args(hold).args(["--ttl", "2s", "--", "sh", "-c", &script]).current_dir(&dir);
-    let holder = Running(holder.stdin(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+    let holder = Running::spawn(holder.stdin(Stdio::null()).stderr(Stdio::null()));
     until("the command runs", || dir.path().join("began").exists());
     disturb(&holder, &mut servers[0]);
     let held = dir.path().join("held");
@@ -75,7 +75,7 @@ fn a_failover_does_not_stop_the_command() {
         "-c",
         "touch began; sleep 11",
     ]);
-    let mut holder = Running(holder.current_dir(&dir).stdin(Stdio::null()).spawn().unwrap());
+    let mut holder = Running::spawn(holder.current_dir(&dir).stdin(Stdio::null()));
     until("the command runs", || dir.path().join("began").exists());
     servers[0].kill();
     assert!(holder.end().success());

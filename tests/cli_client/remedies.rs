@@ -1,42 +1,39 @@
 //! Follows advice that removes members or their data, and checks the keys and the service. `tests/advice.md` lists all such advice.
 
-use std::fs::{self, File};
+use std::fs::{self};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use metcd_harness::{request, serve_args};
+use metcd_harness::{ServerProcess, member_flags, request, serve_args};
 use serde_json::{Value, json};
 
-use crate::support::{Done, Running, TIMEOUT, advised_commands, as_printed, free_port, metcd, nowhere, run, succeeds, until};
+use crate::support::{Done, TIMEOUT, advised_commands, as_printed, free_port, metcd, nowhere, run, succeeds, until};
 
 /// A host whose addresses and paths outlast its members.
 struct Machine {
+    process: ServerProcess,
     dir: tempfile::TempDir,
     client: u16,
     peer: u16,
     flags: Vec<String>,
-    process: Option<Running>,
 }
 
 impl Machine {
     fn new() -> Machine {
+        let dir = tempfile::tempdir().unwrap();
         Machine {
-            dir: tempfile::tempdir().unwrap(),
+            process: ServerProcess::new(dir.path().join("log")),
+            dir,
             client: free_port(),
             peer: free_port(),
             flags: Vec::new(),
-            process: None,
         }
     }
 
     /// Starts the members 1 to `N`, and writes the key `kept`.
     fn cluster<const N: usize>(flags: &[&str]) -> [Machine; N] {
         let mut machines: [Machine; N] = std::array::from_fn(|_| Machine::new());
-        let members = Vec::from_iter(
-            (1..)
-                .zip(&machines)
-                .map(|(id, machine)| format!("--member={id}={}", machine.peer_url())),
-        );
+        let members = member_flags(machines.iter().map(|machine| machine.peer));
         for (id, machine) in (1..).zip(&mut machines) {
             machine.flags = vec![format!("--id={id}")];
             machine
@@ -70,37 +67,18 @@ impl Machine {
 
     fn start(&mut self) {
         let mut serve = metcd();
-        serve
-            .args(serve_args(self.client, self.peer))
-            .arg("--data-dir=data")
-            .args(&self.flags);
-        serve
-            .current_dir(&self.dir)
-            .stdout(Stdio::null())
-            .stderr(File::create(self.path("log")).unwrap());
-        self.process = Some(Running(serve.spawn().unwrap()));
-    }
-
-    fn stop(&mut self) {
-        let mut process = self.process.take().unwrap();
-        process.signal("TERM");
-        process.end();
-    }
-
-    fn log(&self) -> String {
-        fs::read_to_string(self.path("log")).unwrap()
+        serve.args(serve_args(self.client, self.peer)).arg("--data-dir=data");
+        self.process.start(serve.args(&self.flags).current_dir(&self.dir));
     }
 
     fn ready(&mut self) {
-        let ready = self.process.as_mut().unwrap().ready(self.client, "/readyz");
-        assert!(ready.is_ok(), "{}", self.log());
+        self.process.ready(self.client, "/readyz");
     }
 
     #[track_caller]
     fn fails_to_start(&mut self, advice: &str) {
         self.start();
-        let status = self.process.take().unwrap().end();
-        assert!(!status.success() && self.log().contains(advice), "{advice}: {}", self.log());
+        self.process.fails_with(advice);
     }
 
     fn metcd(&self, line: &str) -> Done {
@@ -137,7 +115,7 @@ impl Machine {
     }
 
     fn empty_directory(&mut self) {
-        self.process = None;
+        self.process.kill();
         fs::remove_dir_all(self.path("data")).unwrap();
     }
 
@@ -180,11 +158,11 @@ fn a_member_with_unusable_data_is_removed_and_joins_again() {
         ("rm -r data", "bound to another data directory"),
     ];
     for (id, (fault, advice)) in (3..).zip(faults) {
-        third.stop();
+        third.process.stop();
         shell(third.dir.path(), "rm -rf older; cp -a data older");
         third.start();
         third.serves();
-        third.stop();
+        third.process.stop();
         shell(third.dir.path(), fault);
         third.fails_to_start(advice);
         first.remove_member(id);
@@ -198,7 +176,7 @@ fn a_member_with_unusable_data_is_removed_and_joins_again() {
 fn the_only_member_with_unusable_data_is_restored_from_a_snapshot() {
     let [mut only] = Machine::cluster(&[]);
     only.ok("snapshot save backup.snap");
-    only.stop();
+    only.process.stop();
     shell(only.dir.path(), "rm -r data/wal");
     only.fails_to_start("if it is the only member, restore a snapshot");
     shell(only.dir.path(), "mv data unusable");
@@ -213,7 +191,7 @@ fn the_only_member_with_unusable_data_is_restored_from_a_snapshot() {
 #[test]
 fn the_last_voter_is_removed_after_a_member_with_another_engine_has_joined() {
     let [mut old] = Machine::cluster(&[]);
-    old.stop();
+    old.process.stop();
     old.flags.push("--wal=raft-engine".to_owned());
     old.fails_to_start("add a new member with an empty directory and remove this member");
     old.flags.pop();
@@ -230,7 +208,7 @@ fn the_last_voter_is_removed_after_a_member_with_another_engine_has_joined() {
 #[test]
 fn the_advice_after_a_quorum_loss_keeps_the_newest_writes() {
     let [mut stale, mut newest, mut lost] = Machine::cluster(&[]);
-    stale.stop();
+    stale.process.stop();
     newest.ok("put late 1");
     lost.empty_directory();
     let error = newest.metcd("member remove 3 --force --timeout=1s").stderr;
@@ -240,7 +218,7 @@ fn the_advice_after_a_quorum_loss_keeps_the_newest_writes() {
     };
     let table = run(as_printed(status, newest.dir.path()).env("METCD_ENDPOINTS", newest.url()), b"").text();
     assert!(table.contains("APPLIED") && table.contains(&newest.url()), "{table}");
-    newest.stop();
+    newest.process.stop();
     let recovered = succeeds(&mut as_printed(&recover.replace("DIR", "data"), newest.dir.path()));
     assert!(
         recovered.stderr.contains("move their data directories away"),
@@ -320,13 +298,13 @@ fn a_restore_reports_members_that_differ_from_the_snapshot() {
 fn the_log_of_a_start_names_the_web_ui_if_it_is_enabled() {
     let [mut only] = Machine::cluster(&[]);
     let line = format!("the web UI is at {}/ui", only.url());
-    until(&line, || only.log().contains(&line));
+    until(&line, || only.process.last_log().contains(&line));
     only.responds("GET /ui", &json!({}), "200 OK");
-    only.stop();
+    only.process.stop();
     only.flags.push("--set=http.ui=off".to_owned());
     only.start();
-    until("the start", || only.log().contains("ready to serve"));
-    assert!(!only.log().contains("web UI"), "{}", only.log());
+    until("the start", || only.process.last_log().contains("ready to serve"));
+    assert!(!only.process.last_log().contains("web UI"), "{}", only.process.last_log());
 }
 
 #[test]
@@ -376,7 +354,7 @@ fn each_error_of_a_replacement_names_the_next_command() {
     assert_eq!(advised_commands(&error), ["metcd member remove 3"], "{error}");
     third.flags = vec!["--id=4".to_owned(), format!("--join={}", first.url())];
     third.fails_to_start("If that member is lost");
-    follow(&first, &third.log());
+    follow(&first, &third.process.last_log());
     third.join(&first, 4, &[]);
 
     // The next machine has another address, and the old ID.
@@ -384,8 +362,8 @@ fn each_error_of_a_replacement_names_the_next_command() {
     let mut fourth = Machine::new();
     fourth.flags = third.flags.clone();
     fourth.fails_to_start("Give the new member an unused ID");
-    assert!(fourth.log().contains("start it with the ID that this command assigns"));
-    let replace = advised_commands(&fourth.log())[0].to_owned();
+    assert!(fourth.process.last_log().contains("start it with the ID that this command assigns"));
+    let replace = advised_commands(&fourth.process.last_log())[0].to_owned();
     follow(&first, &format!("`{replace} --timeout=15s`"));
     let error = first.metcd(&format!("member replace 4 {}", nowhere())).stderr;
     assert_eq!(advised_commands(&error), ["metcd member remove 5"], "{error}");

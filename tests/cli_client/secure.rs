@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::Stdio;
 
-use metcd_harness::{free_ports, program};
+use metcd_harness::{ServerProcess, free_ports, program};
 
 use crate::support::{Done, Running, Server, TIMEOUT, metcd, nowhere, run, until};
 
@@ -15,21 +15,14 @@ fn free_pair() -> u16 {
 }
 
 /// Starts a member with the configuration file from `Procfile.secure`.
-fn serve(dir: &Path, id: u64) -> Running {
+fn serve(dir: &Path, id: u64) -> ServerProcess {
     let procfile = include_str!("../../Procfile.secure");
     let first = procfile
         .lines()
         .find_map(|line| line.strip_prefix("node1: exec scripts/cluster run 1 "));
     let file = first.unwrap().replace("member1", &format!("member{id}"));
-    let child = metcd()
-        .args(["serve", "--config", &file])
-        .args(["--set", "log.level=warn", "--set", "limits.request_timeout=60s"])
-        .current_dir(dir)
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
-        .unwrap();
-    Running(child)
+    let settings = ["--set", "log.level=warn", "--set", "limits.request_timeout=60s"];
+    ServerProcess::spawn(metcd().args(["serve", "--config", &file]).args(settings).current_dir(dir))
 }
 
 #[test]
@@ -92,7 +85,7 @@ fn a_secure_cluster_is_set_up_in_a_minute() {
     let flags = initial.iter().flat_map(|member| ["--member", member.as_str()]);
     let reported = ok(here(&["cert", "new", "secure"].into_iter().chain(flags).collect::<Vec<_>>()));
     assert!(reported.contains("metcd serve --config member1/metcd.toml"), "{reported}");
-    let _running: Vec<Running> = (1..=3).map(|id| serve(dir, id)).collect();
+    let _running: Vec<ServerProcess> = (1..=3).map(|id| serve(dir, id)).collect();
 
     let token = std::fs::read_to_string(dir.join("secure/root.token")).unwrap();
     let secure = |command: &[&str]| {

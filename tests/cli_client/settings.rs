@@ -71,7 +71,7 @@ fn a_pipe_of_settings_is_read_to_its_end_before_the_first_write() {
     let (server, log) = (Server::start(), tempfile::NamedTempFile::new().unwrap());
     let mut command = server.command();
     command.args(["import", "--format=env"]).stdin(Stdio::piped()).stdout(Stdio::null());
-    let mut import = Running(command.stderr(log.reopen().unwrap()).spawn().unwrap());
+    let mut import = Running::spawn(command.stderr(log.reopen().unwrap()));
     let mut pipe = import.0.stdin.take().unwrap();
     writeln!(pipe, "DEBUG=true").unwrap();
     (0..2000).for_each(|number| writeln!(pipe, "K{number}=v").unwrap());

@@ -1,7 +1,7 @@
 //! The shell, from a pipe and at a terminal.
 
 use std::io::Write as _;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use crate::support::{Running, Server, until};
 use crate::terminal::Terminal;
@@ -80,12 +80,11 @@ fn signal_stops_a_script_during_a_command_or_while_reading() {
     ] {
         let mut shell = server.command();
         shell.arg("shell").stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
-        let mut shell = Running(shell.spawn().unwrap());
+        let mut shell = Running::spawn(&mut shell);
         let mut keyboard = shell.0.stdin.take().unwrap();
         keyboard.write_all(line.as_bytes()).unwrap();
         until("the line is executed", || dir.path().join("began").exists());
-        let pid = shell.0.id().to_string();
-        assert!(Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
+        shell.signal("TERM");
         assert_eq!(shell.end().code(), Some(143));
         std::fs::remove_file(dir.path().join("began")).unwrap();
     }

@@ -1,11 +1,11 @@
 //! Unix sockets for clients, in the server and in the command line.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use metcd_harness::program;
+use metcd_harness::{ServerProcess, program};
 
-use crate::support::{Done, Running, TIMEOUT, free_port, metcd, run, until};
+use crate::support::{Done, TIMEOUT, free_port, metcd, run, until};
 
 fn command(dir: &Path, line: &str) -> Command {
     let mut command = metcd();
@@ -23,8 +23,8 @@ fn ok(dir: &Path, line: &str) -> String {
     done.text()
 }
 
-fn start(dir: &Path, line: &str, access: &str) -> Running {
-    let running = Running(command(dir, line).stderr(Stdio::null()).spawn().unwrap());
+fn start(dir: &Path, line: &str, access: &str) -> ServerProcess {
+    let running = ServerProcess::spawn(&mut command(dir, line));
     let probe = format!("health --timeout 1s {access}");
     until("the member is healthy", || run(&mut command(dir, &probe), b"").code == 0);
     running
@@ -67,8 +67,7 @@ fn socket_replaces_the_port_and_only_the_file_of_a_crashed_member() {
     assert!(socket.exists());
     let mut running = start(dir, &first, &access);
     assert_eq!(ok(dir, &format!("get k {access}")), "v");
-    running.signal("TERM");
-    assert!(running.end().success() && !socket.exists());
+    assert!(running.stop().success() && !socket.exists());
 }
 
 /// Also lists one port with both schemes.

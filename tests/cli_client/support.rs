@@ -1,11 +1,10 @@
 //! Helpers for running servers and commands. Processes are killed when their handles are dropped.
 
-use std::io::Write as _;
-use std::process::{Command, Output, Stdio};
+use std::process::Command;
 
-use metcd_harness::{metcd_path, output_of, program, serve_args};
+use metcd_harness::{REQUEST_TIMEOUT, ServerProcess, free_ports, member_flags, metcd_path, program, serve_args};
 
-pub use metcd_harness::{Running, SOON, until};
+pub use metcd_harness::{Done, Running, SOON, run, succeeds, until};
 pub use metcd_harness::{free_port, nowhere};
 
 /// Replaces the default of 5 s, which is too short on a busy machine. A later `--timeout` overrides it.
@@ -32,7 +31,7 @@ pub fn metcd() -> Command {
 /// One member.
 pub struct Server {
     pub url: String,
-    process: Option<Running>,
+    process: ServerProcess,
     _dir: Option<tempfile::TempDir>,
 }
 
@@ -52,20 +51,17 @@ impl Server {
         server
     }
 
+    /// Starts a member without waiting for it.
+    pub fn spawn(args: &[&str]) -> Server {
+        Server::with(free_port(), free_port(), args)
+    }
+
     pub fn with(client: u16, peer: u16, args: &[&str]) -> Server {
-        let child = metcd()
-            .args(serve_args(client, peer))
-            .args(["--set", "log.level=warn"])
-            .args(args)
-            // Applies to requests without a timeout.
-            .env("METCD__LIMITS__REQUEST_TIMEOUT", "60s")
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap();
+        let mut command = metcd();
+        command.args(serve_args(client, peer)).args(["--set", "log.level=warn"]).args(args);
         Server {
             url: format!("http://127.0.0.1:{client}"),
-            process: Some(Running(child)),
+            process: ServerProcess::spawn(command.envs([REQUEST_TIMEOUT])),
             _dir: None,
         }
     }
@@ -77,24 +73,22 @@ impl Server {
 
     pub fn cluster_with(count: u16, more: &[&str]) -> (Vec<Server>, tempfile::TempDir) {
         let dir = tempfile::tempdir().unwrap();
-        let ports: Vec<(u16, u16)> = (0..count).map(|_| (free_port(), free_port())).collect();
-        let members: Vec<String> = (1..)
-            .zip(&ports)
-            .map(|(id, (_, peer))| format!("--member={id}=http://127.0.0.1:{peer}"))
-            .collect();
-        let servers: Vec<Server> = (1..)
-            .zip(&ports)
-            .map(|(id, (client, peer))| {
-                let own = [
-                    format!("--id={id}"),
-                    format!("--data-dir={}", dir.path().join(format!("d{id}")).display()),
-                ];
-                let args: Vec<&str> = own.iter().chain(&members).map(String::as_str).chain(more.iter().copied()).collect();
-                Server::with(*client, *peer, &args)
-            })
-            .collect();
+        (Server::cluster_in(dir.path(), count, more, |_, _| {}), dir)
+    }
+
+    /// Calls `prepare` with the peer port and the flags of each member, before its start.
+    pub fn cluster_in(dir: &std::path::Path, count: u16, more: &[&str], prepare: impl Fn(u16, &[&str])) -> Vec<Server> {
+        let ports = Vec::from_iter((0..count).map(|_| free_ports()));
+        let members = member_flags(ports.iter().map(|[_, peer]| *peer));
+        let start = |(id, [client, peer]): (u16, [u16; 2])| {
+            let own = [format!("--id={id}"), format!("--data-dir={}/d{id}", dir.display())];
+            let args: Vec<&str> = own.iter().chain(&members).map(String::as_str).chain(more.iter().copied()).collect();
+            prepare(peer, &args);
+            Server::with(client, peer, &args)
+        };
+        let servers = Vec::from_iter((1..).zip(ports).map(start));
         servers.iter().for_each(Server::ready);
-        (servers, dir)
+        servers
     }
 
     pub fn ready(&self) {
@@ -103,7 +97,7 @@ impl Server {
 
     /// kill -9
     pub fn kill(&mut self) {
-        self.process = None;
+        self.process.kill();
     }
 
     /// Returns a client command for this server.
@@ -154,41 +148,6 @@ impl Server {
     }
 }
 
-/// The result of a command.
-pub struct Done {
-    pub code: i32,
-    pub stdout: Vec<u8>,
-    pub stderr: String,
-}
-
-impl Done {
-    pub fn text(&self) -> String {
-        String::from_utf8(self.stdout.clone()).unwrap()
-    }
-}
-
-pub fn run(command: &mut Command, input: &[u8]) -> Done {
-    let mut child = command
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let mut stdin = child.stdin.take().unwrap();
-    let input = input.to_vec();
-    let feeder = std::thread::spawn(move || {
-        // A command that does not read its input is fine.
-        let _ = stdin.write_all(&input);
-    });
-    let Output { status, stdout, stderr } = output_of(child);
-    feeder.join().unwrap();
-    Done {
-        code: status.code().unwrap_or(-1),
-        stdout,
-        stderr: String::from_utf8_lossy(&stderr).into_owned(),
-    }
-}
-
 /// Returns the commands that a message advises.
 pub fn advised_commands(message: &str) -> Vec<&str> {
     message.split('`').filter(|span| span.starts_with("metcd ")).collect()
@@ -208,12 +167,4 @@ pub fn as_printed(line: &str, dir: &std::path::Path) -> Command {
     let mut shell = program("/bin/sh");
     shell.env_clear().args(["-c", &script, metcd_path()]).current_dir(dir);
     shell
-}
-
-/// Asserts that a command succeeds.
-#[track_caller]
-pub fn succeeds(command: &mut Command) -> Done {
-    let done = run(command, b"");
-    assert_eq!(done.code, 0, "{command:?}: {}", done.stderr);
-    done
 }

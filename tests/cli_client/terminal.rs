@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use metcd_harness::{noise, program};
+use metcd_harness::{noise, not_tested, program};
 
 use crate::support::{Running, Server, TIMEOUT, until};
 
@@ -43,11 +43,7 @@ impl Terminal {
             .env_remove("NO_COLOR")
             .envs(environment.iter().copied());
         if !is_here {
-            // Bypass the output capture of the test harness.
-            let _ = writeln!(
-                std::io::stderr(),
-                "!!! NOT TESTED: `{line}` at a terminal. There is no `script` here (package bsdutils)"
-            );
+            not_tested(&format!("`{line}` at a terminal. There is no `script` here (package bsdutils)"));
             return None;
         }
         let mut child = command

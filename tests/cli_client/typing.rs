@@ -2,7 +2,7 @@
 
 use metcd_harness::program;
 
-use crate::support::{Server, TIMEOUT, metcd, nowhere, run};
+use crate::support::{Server, TIMEOUT, metcd, nowhere, run, succeeds};
 use crate::terminal::Terminal;
 
 const PRIVATE_KEY: &str = "-----BEGIN PRIVATE KEY-----\nMC4CAQAwBQYDK2VwBCIEIHunter2\n-----END PRIVATE KEY-----\n";
@@ -109,8 +109,7 @@ fn pasted_endpoints_are_accepted() {
         assert_eq!(by_environment.text(), "1", "{endpoints:?}: {}", by_environment.stderr);
     }
     let load = ["bench", "put", "-n", "10", "--warm-up", "0s", "-c", "1", "--endpoints"];
-    let bench = run(metcd().args(load).arg(format!("'{address}/',")), b"");
-    assert_eq!(bench.code, 0, "{}", bench.stderr);
+    succeeds(metcd().args(load).arg(format!("'{address}/',")));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use metcd_harness::{Cluster, Node, SOON, Setup, eventually, free_port, nowhere};
+use metcd_harness::{Cluster, Node, SOON, Setup, eventually, free_port, nowhere, soon};
 use reqwest::Method;
 use serde_json::json;
 
@@ -21,11 +21,6 @@ fn set_peer_flags(node: &mut Node, listen_port: u16, advertised: Option<&str>, m
         node.add_args(&["--member", member]);
     }
     node.peer_port = listen_port;
-}
-
-async fn stop(cluster: &mut Cluster, id: u64) {
-    cluster.node(id).terminate();
-    assert!(cluster.node(id).ended(SOON).await.success());
 }
 
 async fn registered(cluster: &Cluster, requested: u64, id: u64) -> Option<String> {
@@ -48,36 +43,34 @@ async fn joining_member_is_promoted_only_once_it_reaches_the_leader() {
     let mut cluster = Cluster::prepare(Setup::of(1)).await;
     let port = cluster.node(1).peer_port;
     set_peer_flags(cluster.node(1), port, Some(&nowhere()), &[]);
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
     cluster.joiner(Some(2)).start();
-    eventually("a warning with the remedy", SOON, async || {
+    soon("a warning with the remedy", async || {
         let log = cluster.node(1).log_text();
-        (log.contains("cannot reach this member") && log.contains("--advertise-peer-url")).then_some(())
+        log.contains("cannot reach this member") && log.contains("--advertise-peer-url")
     })
     .await;
     // At first, the error can be that the member lags or has not responded yet.
-    eventually("reachability to be the only obstacle", SOON, async || {
+    soon("reachability to be the only obstacle", async || {
         let (status, response) = cluster.call(Method::POST, 1, "/members/2/promote", None).await;
         assert_eq!((status, response["code"].as_str()), (409, Some("unsafe_change")), "{response}");
         let detail = response["detail"].as_str().unwrap();
         let reason = "cannot reach the leader, member 1, at http://127.0.0.1:";
-        detail.contains(reason).then_some(())
+        detail.contains(reason)
     })
     .await;
     let body = json!({ "remove": 1, "add": { "id": 2, "peer_url": cluster.node(2).peer_url } });
-    let (status, response) = cluster.call(Method::POST, 1, "/members/replace?timeout=1s", Some(body)).await;
+    let (status, response) = cluster.post(1, "/members/replace?timeout=1s", body).await;
     assert_ne!(status, 200, "{response}");
     let table = cluster.get_json(1, "/members").await.unwrap();
     assert_eq!(table["members"][1]["role"], "learner", "{table}");
     assert!(cluster.put(1, "k", "v").await.unwrap().is_success());
 
     // A sole voter registers its new address immediately at startup.
-    stop(&mut cluster, 1).await;
+    cluster.stop(1).await;
     let right = format!("http://127.0.0.1:{port}");
     set_peer_flags(cluster.node(1), port, None, &[]);
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
     voters_are(&cluster, 1, &[1, 2]).await;
     assert_eq!(registered(&cluster, 1, 1).await.as_ref(), Some(&right));
     assert!(cluster.put(2, "k", "w").await.unwrap().is_success());
@@ -90,15 +83,14 @@ async fn unreachable_joining_member_warns_and_joins_after_its_address_is_fixed()
     let (port, url) = (cluster.joiner(Some(2)).peer_port, cluster.node(2).peer_url.clone());
     set_peer_flags(cluster.node(2), port, Some(&nowhere()), &[]);
     cluster.node(2).start();
-    eventually("a warning with the remedy", SOON, async || {
+    soon("a warning with the remedy", async || {
         let log = cluster.node(2).log_text();
-        (log.contains("no leader has reached this member") && log.contains("--advertise-peer-url")).then_some(())
+        log.contains("no leader has reached this member") && log.contains("--advertise-peer-url")
     })
     .await;
-    stop(&mut cluster, 2).await;
+    cluster.stop(2).await;
     set_peer_flags(cluster.node(2), port, Some(&url), &[]);
-    cluster.node(2).start();
-    cluster.ready(2).await;
+    cluster.start_member(2).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -108,8 +100,7 @@ async fn member_killed_right_after_startup_advertises_its_new_client_url() {
     node.kill();
     node.client_port = free_port();
     let listen = format!("127.0.0.1:{}", node.client_port);
-    node.drop_args("--listen-client");
-    node.add_args(&["--listen-client", &listen]);
+    node.set_arg("--listen-client", &listen);
     node.start();
     cluster.ready(1).await;
     let url = cluster.url(1);
@@ -124,12 +115,11 @@ async fn member_killed_right_after_startup_advertises_its_new_client_url() {
 async fn sole_member_updates_its_address_at_startup() {
     let mut cluster = Cluster::start(Setup::of(1)).await;
     let first = cluster.node(1).peer_url.clone();
-    stop(&mut cluster, 1).await;
+    cluster.stop(1).await;
     let port = free_port();
     let second = format!("http://127.0.0.1:{port}");
     set_peer_flags(cluster.node(1), port, None, &[]);
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
     registered_becomes(&cluster, 1, 1, &second).await;
     let advertised = cluster.node(1).data_dir.join("advertised.toml");
     eventually("advertised.toml to be updated", SOON, async || {
@@ -140,9 +130,8 @@ async fn sole_member_updates_its_address_at_startup() {
         .call(Method::PATCH, 1, "/members/1", Some(json!({ "peer_url": first })))
         .await;
     assert_eq!(status, 200, "{response}");
-    stop(&mut cluster, 1).await;
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.stop(1).await;
+    cluster.start_member(1).await;
     // Once another member has joined, any startup update of member 1 has been applied.
     cluster.joiner(Some(2)).start();
     eventually("another member", SOON, async || registered(&cluster, 1, 2).await).await;
@@ -156,9 +145,9 @@ async fn two_voters_of_whom_one_does_not_reach_the_other() -> (Cluster, Vec<Stri
     cluster.nodes.iter_mut().for_each(|node| node.kill());
     set_peer_flags(cluster.node(1), free_port(), None, &members);
     cluster.nodes.iter_mut().for_each(|node| node.start());
-    eventually("a warning with the remedy", SOON, async || {
+    soon("a warning with the remedy", async || {
         let log = cluster.node(1).log_text();
-        (log.contains("cannot reach this member") && log.contains("--advertise-peer-url")).then_some(())
+        log.contains("cannot reach this member") && log.contains("--advertise-peer-url")
     })
     .await;
     (cluster, members)
@@ -167,10 +156,7 @@ async fn two_voters_of_whom_one_does_not_reach_the_other() -> (Cluster, Vec<Stri
 async fn both_write(cluster: &mut Cluster) {
     for id in [1, 2] {
         cluster.ready(id).await;
-        eventually("a write", SOON, async || {
-            cluster.put(id, "k", "v").await.ok()?.is_success().then_some(())
-        })
-        .await;
+        cluster.put_soon(id, "k", "v").await;
     }
 }
 
@@ -190,9 +176,9 @@ async fn unreachable_voter_recovers_after_a_restart_with_the_correct_address() {
 async fn unreachable_voter_becomes_leader_so_its_address_can_be_corrected() {
     let (mut cluster, _) = two_voters_of_whom_one_does_not_reach_the_other().await;
     let right = format!("http://127.0.0.1:{}", cluster.node(1).peer_port);
-    eventually("the correction", SOON, async || {
+    soon("the correction", async || {
         let body = Some(json!({ "peer_url": right }));
-        (cluster.call(Method::PATCH, 1, "/members/1", body).await.0 == 200).then_some(())
+        cluster.call(Method::PATCH, 1, "/members/1", body).await.0 == 200
     })
     .await;
     both_write(&mut cluster).await;
@@ -264,7 +250,7 @@ async fn members_can_swap_addresses_and_move_one_at_a_time() {
     let ports = [before[1], before[2], before[0]];
     let members: Vec<String> = (1..).zip(ports).map(|(id, port)| format!("{id}=http://127.0.0.1:{port}")).collect();
     for id in cluster.ids() {
-        stop(&mut cluster, id).await;
+        cluster.stop(id).await;
     }
     for (id, port) in (1..).zip(ports) {
         set_peer_flags(cluster.node(id), port, None, &members);
@@ -276,12 +262,11 @@ async fn members_can_swap_addresses_and_move_one_at_a_time() {
     }
     // Move one member at a time while the cluster has a leader, changing only that member's address.
     for id in cluster.ids() {
-        stop(&mut cluster, id).await;
+        cluster.stop(id).await;
         let port = free_port();
         let url = format!("http://127.0.0.1:{port}");
         set_peer_flags(cluster.node(id), port, Some(&url), &members);
-        cluster.node(id).start();
-        cluster.ready(id).await;
+        cluster.start_member(id).await;
         registered_becomes(&cluster, id % 3 + 1, id, &url).await;
         assert!(cluster.put(id, "k", "v").await.unwrap().is_success());
     }
@@ -297,9 +282,8 @@ async fn outdated_member_list_does_not_revert_an_address_update() {
         .call(Method::PATCH, 1, "/members/2", Some(json!({ "peer_url": direct })))
         .await;
     assert_eq!(status, 200, "{response}");
-    stop(&mut cluster, 2).await;
-    cluster.node(2).start();
-    cluster.ready(2).await;
+    cluster.stop(2).await;
+    cluster.start_member(2).await;
     let until = Instant::now() + Duration::from_secs(6);
     while Instant::now() < until {
         assert_eq!(registered(&cluster, 1, 2).await.as_ref(), Some(&direct));
@@ -315,10 +299,9 @@ async fn member_advertises_its_entry_in_the_member_list_at_every_start() {
     let named = format!("http://localhost:{port}");
     set_peer_flags(cluster.node(1), port, None, &[format!("1={named}")]);
     for _ in 0..3 {
-        cluster.node(1).start();
-        cluster.ready(1).await;
+        cluster.start_member(1).await;
         assert_eq!(registered(&cluster, 1, 1).await.as_ref(), Some(&named));
-        stop(&mut cluster, 1).await;
+        cluster.stop(1).await;
     }
     let log = cluster.node(1).log_text();
     assert_eq!(log.matches(&format!("peer={named}")).count(), 3, "{log}");

@@ -164,14 +164,12 @@ async fn new_leader_resets_the_ttl_and_the_lease_then_expires_on_every_member() 
     let (mut begun, path, revision) = eventually("a lease with two keys", SOON, async || {
         // No leader can start the TTL before this time.
         let begun = Instant::now();
-        let (status, lease) = cluster
-            .call(Method::POST, other, "/v1/leases", Some(json!({ "ttl": LEASE.as_secs() })))
-            .await;
+        let (status, lease) = cluster.post(other, "/v1/leases", json!({ "ttl": LEASE.as_secs() })).await;
         assert_eq!(status, 201, "{lease}");
         let lease = lease["id"].as_str().unwrap();
         let put = |key: &str| json!({ "put": { "key": key, "value": "v", "lease": lease } });
         let body = json!({ "then": [put("held/a"), put("held/b")] });
-        let (status, response) = cluster.call(Method::POST, third, "/v1/txn", Some(body)).await;
+        let (status, response) = cluster.post(third, "/v1/txn", body).await;
         assert!(status == 200 || response["code"] == "lease_not_found", "{status} {response}");
         Some((begun, format!("/v1/leases/{lease}"), response["revision"].as_u64()?))
     })
@@ -276,10 +274,7 @@ async fn rule_14_every_mutation_replays_its_response_after_all_members_were_kill
     for node in &mut cluster.nodes {
         node.kill();
     }
-    for node in &mut cluster.nodes {
-        node.start();
-    }
-    cluster.all_ready().await;
+    cluster.start_all().await;
     for (n, (mutation, _)) in mutations.iter().enumerate() {
         let (requested, key) = ((n as u64 + 1) % 3 + 1, format!("once-{n}"));
         let again = answer_to(&cluster, requested, mutation, &key).await;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use metcd_harness::{Cluster, SOON, Setup, eventually};
+use metcd_harness::{Cluster, SOON, Setup, soon};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -33,11 +33,11 @@ async fn assert_rejected_after_crash(cluster: &mut Cluster, credentials: &str, e
         ("GET /metrics", Value::Null),
         ("PUT /debug/log", json!("debug")),
     ];
-    eventually("member 1 to finish its start", SOON, async || {
+    soon("member 1 to finish its start", async || {
         let (status, body) = ask(cluster, 1, credentials, READ, &Value::Null).await;
         assert_ne!(status, 200);
         // A later entry may have made the commit index durable.
-        (status == expected || body.to_string().contains("authentication change")).then_some(())
+        status == expected || body.to_string().contains("authentication change")
     })
     .await;
     let range = cluster.http.post(format!("{}/v3/kv/range", cluster.url(1)));
@@ -99,10 +99,10 @@ async fn a_member_that_was_stopped_during_a_change_catches_up_before_it_serves()
     cluster.node(3).add_args(&["--set", "raft.election_ticks=1000"]);
     cluster.node(3).start();
     for code in ["no_leader", "unauthenticated"] {
-        eventually(code, SOON, async || {
+        soon(code, async || {
             let (status, body) = ask(&cluster, 3, "", &format!("{READ}&timeout=100ms"), &Value::Null).await;
             assert_ne!(status, 200);
-            (body["code"] == code).then_some(())
+            body["code"] == code
         })
         .await;
         cluster.links.heal();

@@ -119,8 +119,7 @@ async fn assert_transparent(cluster: &mut Cluster, gateway: &Gateway) {
         Some(())
     })
     .await;
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

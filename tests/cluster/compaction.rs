@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use metcd_harness::{Cluster, SOON, Setup, eventually, noise};
+use metcd_harness::{Cluster, SOON, Setup, eventually, noise, soon};
 use serde_json::{Value, json};
 
 /// Writes one key once per value, rotating through the members.
@@ -15,12 +15,12 @@ async fn write(cluster: &Cluster, ids: &[u64], values: std::ops::Range<usize>) {
 
 /// Waits until each member is compacted exactly at `revision`, then checks reads before and at that revision.
 async fn is_compacted_at(cluster: &Cluster, ids: &[u64], revision: u64, value: &str) {
-    eventually(&format!("compaction at revision {revision}"), SOON, async || {
+    soon(&format!("compaction at revision {revision}"), async || {
         let mut compacted = Vec::new();
         for &id in ids {
             compacted.push(cluster.status(id).await["compacted_revision"].as_u64());
         }
-        compacted.iter().all(|at| *at == Some(revision)).then_some(())
+        compacted.iter().all(|at| *at == Some(revision))
     })
     .await;
     for &id in ids {
@@ -48,8 +48,7 @@ async fn history_is_compacted_by_count_on_every_member_and_after_failover() {
     cluster.leader_of(&rest).await;
     write(&cluster, &rest, 50..70).await;
     is_compacted_at(&cluster, &rest, 61, "v59").await;
-    cluster.node(leader).start();
-    cluster.ready(leader).await;
+    cluster.start_member(leader).await;
     is_compacted_at(&cluster, &all, 61, "v59").await;
     cluster.same_content(&all).await;
 }
@@ -70,16 +69,11 @@ async fn delete_and_compaction_free_disk_space() {
     for key in 0..KEYS {
         assert!(cluster.put(1, &format!("k{key}"), &value).await.unwrap().is_success());
     }
-    eventually("a snapshot with most of the data", SOON, async || {
-        (snapshot_bytes(&dir) > 17_500_000).then_some(())
-    })
-    .await;
+    soon("a snapshot with most of the data", async || snapshot_bytes(&dir) > 17_500_000).await;
     let (status, _) = cluster.call(reqwest::Method::DELETE, 1, "/v1/kv?prefix=k", None).await;
     assert_eq!(status, 200);
     let revision = cluster.status(1).await["revision"].clone();
-    let (status, _) = cluster
-        .call(reqwest::Method::POST, 1, "/v1/compact", Some(json!({ "revision": revision })))
-        .await;
+    let (status, _) = cluster.post(1, "/v1/compact", json!({ "revision": revision })).await;
     assert_eq!(status, 200);
     // The minimum checkpoint interval depends on the duration of the last checkpoint.
     eventually("the snapshot to shrink", 4 * SOON, async || {

@@ -1,11 +1,10 @@
 //! Compressed values, combined with upgrades, crashes, snapshot transfers, restores and each store.
 
 use metcd_harness::{Cluster, SOON, Setup, eventually};
-use reqwest::Method;
 use serde_json::json;
 
 use crate::engines::stores_or;
-use crate::identity::{back_up, restore, start_with, wipe};
+use crate::identity::{back_up, restore, start_with};
 
 const VALUE_BYTES: usize = 120_000;
 
@@ -58,15 +57,14 @@ async fn compressed_values_survive_an_upgrade_a_crash_a_snapshot_transfer_and_a_
             "compare": [{"key": "put", "target": "value", "op": "=", "value": value("put")}],
             "then": [{"put": {"key": "txn", "value": value("txn")}}, {"get": {"key": "txn"}}],
         });
-        let (_, response) = cluster.call(Method::POST, 2, "/v1/txn", Some(txn)).await;
+        let (_, response) = cluster.post(2, "/v1/txn", txn).await;
         assert!(response["responses"][1]["get"]["kvs"][0]["value"] == value("txn"));
         eventually("the leader to compact its log", SOON, async || {
             cluster.put(leader, "filler", "").await.ok()?;
             (cluster.status(leader).await["wal"]["first_index"].as_u64()? > known + 5).then_some(())
         })
         .await;
-        cluster.node(3).start();
-        cluster.ready(3).await;
+        cluster.start_member(3).await;
         write(&cluster, 3, "replayed").await;
         for id in cluster.ids() {
             cluster.node(id).kill();
@@ -83,8 +81,8 @@ async fn compressed_values_survive_an_upgrade_a_crash_a_snapshot_transfer_and_a_
         let whole_values = std::fs::read(&file).unwrap().len() / VALUE_BYTES;
         assert_eq!(whole_values, 1, "only the value from before the upgrade has its original size");
         let ids = cluster.ids();
-        wipe(&mut cluster, 2);
-        wipe(&mut cluster, 3);
+        cluster.wipe(2);
+        cluster.wipe(3);
         for &id in &ids {
             restore(&mut cluster, id, &file, &ids);
             start_with(&mut cluster, id, &ids);

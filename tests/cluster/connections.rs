@@ -3,7 +3,7 @@
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::time::{Duration, Instant};
 
-use metcd_harness::{Cluster, SOON, Setup, eventually, noise};
+use metcd_harness::{Cluster, SOON, Setup, eventually, noise, not_tested, soon};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -32,9 +32,9 @@ async fn write_much(cluster: &Cluster, round: &str) {
     let value = noise(20_000);
     for n in 0..400 {
         let key = format!("{round}/{n}");
-        eventually(&key, SOON, async || {
+        soon(&key, async || {
             let written = cluster.put(1, &key, &value).await;
-            written.is_ok_and(|status| status.is_success()).then_some(())
+            written.is_ok_and(|status| status.is_success())
         })
         .await;
     }
@@ -81,9 +81,9 @@ async fn connections_cannot_exhaust_the_descriptors_of_the_log() {
         });
         assert!(backup.await.len() > 20_000);
         drop(open);
-        eventually("a new connection to be accepted", SOON, async || {
+        soon("a new connection to be accepted", async || {
             let (_, response) = ask(client_port, "GET /livez HTTP/1.1\r\nhost: localhost\r\n\r\n").await;
-            response.starts_with("HTTP/1.1 200 ").then_some(())
+            response.starts_with("HTTP/1.1 200 ")
         })
         .await;
         assert!(cluster.node(1).is_running());
@@ -154,13 +154,11 @@ async fn draining_member_is_not_ready_but_still_serves() {
         "a second signal exits immediately"
     );
 
-    cluster.node(1).drop_args("--set");
-    cluster.node(1).add_args(&["--set", "server.drain=500ms"]);
+    cluster.node(1).set_arg("--set", "server.drain=500ms");
     cluster.node(1).start();
     cluster.all_ready().await;
     let told = Instant::now();
-    cluster.node(1).terminate();
-    assert!(cluster.node(1).ended(SOON).await.success());
+    cluster.stop(1).await;
     assert!(told.elapsed() >= Duration::from_millis(500), "{:?}", told.elapsed());
 }
 
@@ -171,10 +169,7 @@ async fn data_directory_on_tmpfs_logs_a_warning_at_every_start() {
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let is_tmpfs = mounts.lines().any(|line| line.contains(" /dev/shm ") && line.contains(" - tmpfs "));
     let (true, Ok(directory)) = (is_tmpfs, tempfile::tempdir_in(memory)) else {
-        let _ = writeln!(
-            std::io::stderr(),
-            "!!! NOT TESTED: a data directory in memory. It needs a writable tmpfs at /dev/shm"
-        );
+        not_tested("a data directory in memory. It needs a writable tmpfs at /dev/shm");
         return;
     };
     let data_dir = directory.path().join("data").display().to_string();
@@ -185,8 +180,7 @@ async fn data_directory_on_tmpfs_logs_a_warning_at_every_start() {
         cluster.node(1).log_text()
     );
     cluster.node(1).kill();
-    cluster.node(1).drop_args("--data-dir");
-    cluster.node(1).add_args(&["--data-dir", &data_dir]);
+    cluster.node(1).set_arg("--data-dir", &data_dir);
     for start in 1..=2 {
         cluster.node(1).start();
         cluster.all_ready().await;

@@ -13,8 +13,7 @@ async fn rule_9_initial_member_without_its_data_does_not_start() {
     }
     let wiped = cluster.leader().await;
     bound(&cluster).await;
-    cluster.node(wiped).kill();
-    std::fs::remove_dir_all(&cluster.node(wiped).data_dir).unwrap();
+    cluster.wipe(wiped);
     cluster.node(wiped).start();
     assert_eq!(cluster.node(wiped).ended(SOON).await.code(), Some(1));
     let log = cluster.node(wiped).log_text();
@@ -40,14 +39,9 @@ async fn rule_9_empty_members_form_no_second_cluster_after_a_recovery() {
     for id in 1..=3 {
         cluster.node(id).kill();
     }
-    let mut recover = std::process::Command::new(env!("CARGO_BIN_EXE_metcd"));
-    recover
-        .args(["recover", "--force-new-cluster", "--data-dir"])
-        .arg(&cluster.node(1).data_dir);
-    let recovered = recover.output().unwrap();
-    assert!(recovered.status.success(), "{recovered:?}");
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    let recovered = cluster.node(1).recover();
+    assert_eq!(recovered.code, 0, "{}", recovered.stderr);
+    cluster.start_member(1).await;
     for id in [2, 3] {
         std::fs::remove_dir_all(&cluster.node(id).data_dir).unwrap();
         cluster.node(id).start();
@@ -83,8 +77,7 @@ async fn rule_9_joined_member_without_its_data_is_rejected() {
     cluster.ready(3).await;
     voters_are(&cluster, 1, &[1, 2, 3]).await;
     bound(&cluster).await;
-    cluster.node(3).kill();
-    std::fs::remove_dir_all(&cluster.node(3).data_dir).unwrap();
+    cluster.wipe(3);
     cluster.node(3).start();
     assert_eq!(cluster.node(3).ended(SOON).await.code(), Some(1));
     let log = cluster.node(3).log_text();
@@ -104,8 +97,7 @@ async fn a_copied_directory_is_not_a_second_member() {
     let members: Vec<String> = cluster.nodes.iter().map(|node| format!("{}={}", node.id, node.peer_url)).collect();
     let copy = cluster.joiner(Some(9));
     copy.drop_args("--join");
-    copy.drop_args("--data-dir");
-    copy.add_args(&["--data-dir", &to.display().to_string()]);
+    copy.set_arg("--data-dir", &to.display().to_string());
     for member in &members {
         copy.add_args(&["--member", member]);
     }
@@ -114,8 +106,7 @@ async fn a_copied_directory_is_not_a_second_member() {
     assert!(matches!(code, Some(1 | 2)), "{code:?} {}", copy.log_text());
     let log = copy.log_text();
     assert!(!log.contains("serving"), "{log}");
-    cluster.node(2).start();
-    cluster.ready(2).await;
+    cluster.start_member(2).await;
 }
 
 /// The copy lacks acknowledged entries and must not count for a quorum.
@@ -129,8 +120,7 @@ async fn rule_9_member_on_an_older_copy_exits_with_the_remedy() {
     cluster.node(member).terminate();
     cluster.node(member).ended(SOON).await;
     copy_dir(&own, &copy);
-    cluster.node(member).start();
-    cluster.ready(member).await;
+    cluster.start_member(member).await;
     for number in 0..20 {
         assert!(cluster.put(member, &format!("k{number}"), "v").await.unwrap().is_success());
     }
@@ -163,8 +153,7 @@ async fn rule_9_older_copy_is_detected_by_its_boot_id_after_a_leader_change() {
     // Each term starts with an empty entry.
     let entries_of_members = |status: &Value| Some(status["applied_index"].as_u64()? - status["term"].as_u64()?);
     let before = entries_of_members(&cluster.status(successor).await).unwrap();
-    cluster.node(member).start();
-    cluster.ready(member).await;
+    cluster.start_member(member).await;
     eventually("the boot ID to be published", SOON, async || {
         (entries_of_members(&cluster.status(successor).await)? > before).then_some(())
     })

@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use metcd_harness::{Cluster, SOON, Setup, SmallDisk, eventually};
+use metcd_harness::{Cluster, SOON, Setup, SmallDisk, eventually, soon};
 use reqwest::Method;
 
 use crate::full_disk::{keeps_its_keys_after_a_crash, status_of_put};
@@ -13,8 +13,7 @@ const WAIT: &str = "a write waits for space";
 async fn start_on(file_system: &str, megabytes: u64, setup: Setup) -> Option<(Cluster, SmallDisk)> {
     let mut cluster = Cluster::prepare(setup).await;
     let disk = SmallDisk::mount_as(file_system, &mut cluster, megabytes)?;
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
     assert_eq!(status_of_put(&cluster, "stays").await, Some(201));
     Some((cluster, disk))
 }
@@ -92,13 +91,12 @@ async fn start_releases_the_reserve_if_a_quota_is_exceeded() {
     let used_bytes = groups.split_whitespace().skip_while(|word| *word != "0/5").nth(1).unwrap();
     btrfs(&["qgroup", "limit", used_bytes]);
 
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
     assert_eq!(cluster.call(Method::DELETE, 1, "/stays", None).await.0, 204);
     let reserve = data_dir.join("reserve");
     assert!(!reserve.exists());
     btrfs(&["qgroup", "limit", "none"]);
-    eventually("the new reserve", SOON, async || reserve.exists().then_some(())).await;
+    soon("the new reserve", async || reserve.exists()).await;
     cluster.node(1).kill();
 }
 
@@ -120,9 +118,9 @@ mod rocksdb {
         let trace = cluster.dir().join("trace");
         let node = cluster.node(1);
         let _strace = node.trace_thread("rocksdb:high", "fdatasync", "error=ENOSPC:when=1", &trace).await;
-        eventually("the failed flush", SOON, async || {
+        soon("the failed flush", async || {
             work(cluster).await;
-            std::fs::read_to_string(&trace).unwrap().contains("INJECTED").then_some(())
+            std::fs::read_to_string(&trace).unwrap().contains("INJECTED")
         })
         .await;
     }
@@ -161,7 +159,7 @@ mod rocksdb {
         let mut cluster = start_with_short_logs("rocksdb").await;
         isolate_beyond_the_log(&cluster).await;
         // The replaced database would flush its memtable first.
-        crate::stores::stop(&mut cluster, 1).await;
+        crate::stores::cluster.stop(1).await;
         cluster.node(1).start();
         eventually("the start", SOON, async || cluster.status(1).await["applied_index"].as_u64()).await;
         fail_one_flush(&mut cluster, async |cluster| cluster.links.heal()).await;
@@ -183,19 +181,22 @@ mod rocksdb {
         let waits = cluster.node(1).log_text().matches(WAIT).count();
         // Only an opening for writes needs the lock file.
         let trace = cluster.dir().join("trace of the lock");
-        let strace = Command::new("strace")
-            .args(["-f", "-e", "trace=openat", "-e", "inject=openat:error=ENOSPC", "-P"])
-            .arg(database(&mut cluster).join("LOCK"))
-            .args(["-p", &cluster.node(1).pid().to_string()])
-            .stderr(std::fs::File::create(&trace).unwrap())
-            .spawn();
-        let strace = Running(strace.expect("strace"));
+        let lock = database(&mut cluster).join("LOCK");
+        let options = [
+            "-f",
+            "-e",
+            "trace=openat",
+            "-e",
+            "inject=openat:error=ENOSPC",
+            "-P",
+            lock.to_str().unwrap(),
+        ];
+        let strace = attach_strace(&options, &cluster.node(1).pid().to_string(), &trace).await;
         let has_traced = |text| std::fs::read_to_string(&trace).unwrap().contains(text);
-        eventually("strace", SOON, async || has_traced("attached").then_some(())).await;
         disk.fill(56 << 20);
-        eventually("the wait", SOON, async || {
+        soon("the wait", async || {
             assert!(cluster.node(1).is_running(), "{}", cluster.node(1).log_text());
-            (has_traced("INJECTED") && cluster.node(1).log_text().matches(WAIT).count() > waits).then_some(())
+            has_traced("INJECTED") && cluster.node(1).log_text().matches(WAIT).count() > waits
         })
         .await;
         let (status, list) = cluster.get(1, "v1/kv?prefix=&consistency=serializable").await;

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use metcd_harness::load::{Record, Writers, check};
-use metcd_harness::{Cluster, SOON, Setup, eventually};
+use metcd_harness::{Cluster, SOON, Setup, eventually, soon};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -121,8 +121,7 @@ async fn kill_of_the_leader_under_load_fails_no_request_and_loses_no_acknowledge
         for &id in &ids {
             check(&cluster, id, "w", &record).await;
         }
-        cluster.node(leader).start();
-        cluster.ready(leader).await;
+        cluster.start_member(leader).await;
         check(&cluster, leader, "w", &record).await;
         cluster.same_content(&cluster.ids()).await;
         record
@@ -286,8 +285,7 @@ async fn follower_crash_does_not_affect_clients_of_other_members() {
         writers.progress(500).await;
         cluster.node(follower).kill();
         writers.progress(500).await;
-        cluster.node(follower).start();
-        cluster.ready(follower).await;
+        cluster.start_member(follower).await;
         writers.progress(200).await;
         let record = writers.stop().await;
         check(&cluster, follower, "w", &record).await;
@@ -310,10 +308,7 @@ async fn acknowledged_writes_survive_a_crash_of_all_members() {
         }
         let record = writers.stop().await;
         let begun = Instant::now();
-        for node in &mut cluster.nodes {
-            node.start();
-        }
-        cluster.all_ready().await;
+        cluster.start_all().await;
         println!("all killed: ready again after {:?}", begun.elapsed());
         records.push((prefix, record));
         for (prefix, record) in &records {
@@ -380,7 +375,7 @@ async fn simultaneous_shutdown_is_graceful_within_ten_seconds() {
         let begun = Instant::now();
         for node in &cluster.nodes {
             match round {
-                2 => node.interrupt(),
+                2 => node.signal("INT"),
                 _ => node.terminate(),
             }
         }
@@ -389,10 +384,7 @@ async fn simultaneous_shutdown_is_graceful_within_ten_seconds() {
             println!("simultaneous shutdown: member {id} exited after {:?}", begun.elapsed());
         }
         let record = writers.stop().await;
-        for node in &mut cluster.nodes {
-            node.start();
-        }
-        cluster.all_ready().await;
+        cluster.start_all().await;
         check(&cluster, 1 + round % 3, &prefix, &record).await;
     }
 }
@@ -426,8 +418,8 @@ async fn the_last_member_stops_with_a_proposal() -> bool {
     };
     // The first write is proposed before the leader detects the quorum loss. The second arrives after it steps down and is never proposed.
     let proposed = put("early");
-    eventually("the leader of a minority to step down", SOON, async || {
-        cluster.status(leader).await["leader"].is_null().then_some(())
+    soon("the leader of a minority to step down", async || {
+        cluster.status(leader).await["leader"].is_null()
     })
     .await;
     let pending = cluster.status(leader).await["proposals_pending"].as_u64();
@@ -435,8 +427,8 @@ async fn the_last_member_stops_with_a_proposal() -> bool {
     let read = cluster.http.get(format!("{}/late?timeout=60s", cluster.url(leader)));
     // The read can arrive after the listener has closed.
     let read = tokio::spawn(async move { read.send().await.map_or(503, |response| response.status().as_u16()) });
-    eventually("the second write to wait", SOON, async || {
-        (cluster.status(leader).await["proposals_pending"].as_u64() > pending).then_some(())
+    soon("the second write to wait", async || {
+        cluster.status(leader).await["proposals_pending"].as_u64() > pending
     })
     .await;
 
@@ -469,9 +461,9 @@ async fn sigterm_closes_watches_and_long_polls_with_shutting_down() {
     let events = get("/v1/watch?prefix=", "text/event-stream");
     let lines = get("/v1/watch?prefix=", "application/x-ndjson");
     let wait = get("/k?wait=20s", "*/*");
-    eventually("all three watchers to be registered", SOON, async || {
+    soon("all three watchers to be registered", async || {
         let metrics = cluster.get(1, "metrics").await.1;
-        metrics.lines().any(|line| line == "metcd_watchers 3").then_some(())
+        metrics.lines().any(|line| line == "metcd_watchers 3")
     })
     .await;
     cluster.node(1).terminate();
@@ -511,10 +503,7 @@ async fn second_sigterm_aborts_a_blocked_shutdown() {
 
     cluster.node(1).terminate();
     // Two simultaneous signals can be coalesced.
-    eventually("the first signal to be handled", SOON, async || {
-        cluster.node(1).log_text().contains("shutting down gracefully").then_some(())
-    })
-    .await;
+    cluster.logs(1, "shutting down gracefully").await;
     assert!(cluster.node(1).is_running(), "shutdown waits for the request");
     cluster.node(1).terminate();
     let status = cluster.node(1).ended(SOON).await;
@@ -522,8 +511,7 @@ async fn second_sigterm_aborts_a_blocked_shutdown() {
     held.await.unwrap();
     let log = cluster.node(1).log_text();
     assert!(!log.contains("shutdown timed out"), "{log}");
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
     assert_eq!(cluster.get(1, "k").await.0, 404);
 }
 
@@ -583,7 +571,7 @@ async fn transfer_to_a_member_that_has_just_hung_fails_before_its_deadline_in_ea
         let (target, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
         cluster.node(target).pause();
         let body = serde_json::json!({field: target});
-        let (status, response) = cluster.call(reqwest::Method::POST, leader, path, Some(body)).await;
+        let (status, response) = cluster.post(leader, path, body).await;
         assert!(
             status == expected.0 && response.to_string().contains(expected.1),
             "{status} {response}"

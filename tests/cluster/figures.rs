@@ -56,8 +56,7 @@ async fn metrics_report_lag_and_snapshot_catch_up() {
         (cluster.status(leader).await["wal"]["first_index"].as_u64()? > applied).then_some(())
     })
     .await;
-    cluster.node(away).start();
-    cluster.ready(away).await;
+    cluster.start_member(away).await;
     eventually("the installation to be counted", SOON, async || {
         (sample(&cluster, away, INSTALLED).await? >= 1.0).then_some(())
     })

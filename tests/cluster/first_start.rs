@@ -1,12 +1,9 @@
 //! The first start of an empty or restored directory, in each start order: at most one cluster acknowledges writes.
 
-use metcd_harness::{Cluster, Running, SOON, Setup, eventually, metcd_path, nowhere, program};
-use reqwest::Method;
+use metcd_harness::{Cluster, SOON, ServerProcess, Setup, eventually, metcd_path, nowhere, program, soon};
 use serde_json::{Value, json};
 
-use crate::identity::{
-    back_up, is_blocked, join, logs, metcd, recover, restore, serves_with_a_warning, standalone, start_with, waits, wipe,
-};
+use crate::identity::{back_up, is_blocked, join, metcd, recover, restore, serves_with_a_warning, standalone, start_with, waits};
 use crate::membership::voters_are;
 
 const REPLACE: &str = "cluster.replace_lost_members=true";
@@ -16,8 +13,8 @@ async fn cluster_id(cluster: &Cluster, id: u64) -> String {
 }
 
 async fn has_value(cluster: &Cluster, id: u64, value: &str) {
-    eventually(&format!("k={value} on member {id}"), SOON, async || {
-        (cluster.get(id, "k?timeout=1s").await == (200, value.to_owned())).then_some(())
+    soon(&format!("k={value} on member {id}"), async || {
+        cluster.get(id, "k?timeout=1s").await == (200, value.to_owned())
     })
     .await;
 }
@@ -62,7 +59,7 @@ fn require_own_secret(cluster: &mut Cluster, id: u64) {
 
 async fn add_member(cluster: &mut Cluster, id: u64) -> Value {
     let body = json!({"id": id, "peer_url": cluster.node(id).peer_url});
-    let (status, added) = cluster.call(Method::POST, 1, "/members", Some(body)).await;
+    let (status, added) = cluster.post(1, "/members", body).await;
     assert_eq!(status, 201, "{added}");
     added
 }
@@ -97,8 +94,7 @@ async fn response_to_an_addition_has_a_command_that_works_with_peer_tls_and_user
                 cluster.node(1).add_args(&["--set", &format!("{key}={}", dir.join(file).display())]);
             }
         }
-        cluster.node(1).start();
-        cluster.ready(1).await;
+        cluster.start_member(1).await;
         let new = cluster.joiner(Some(2));
         let body = json!({"peer_url": new.peer_url, "client_url": new.url(), "name": "it's $HOME"});
         let request = cluster.http.post(format!("{url}/members")).json(&body);
@@ -108,18 +104,8 @@ async fn response_to_an_addition_has_a_command_that_works_with_peer_tls_and_user
             .as_str()
             .unwrap()
             .replacen("metcd", &format!("exec {}", metcd_path()), 1);
-        let _new = Running(
-            program("sh")
-                .args(["-c", &command])
-                .current_dir(&dir)
-                .stderr(std::fs::File::create(&cluster.node(2).log).unwrap())
-                .spawn()
-                .unwrap(),
-        );
-        eventually("the new member to be ready", SOON, async || {
-            (cluster.get(2, "readyz").await.0 == 200).then_some(())
-        })
-        .await;
+        let _new = ServerProcess::spawn_with_log(program("sh").args(["-c", &command]).current_dir(&dir), &cluster.node(2).log);
+        soon("the new member to be ready", async || cluster.get(2, "readyz").await.0 == 200).await;
         assert_eq!(cluster.get(2, "missing").await.0, if is_secure { 401 } else { 404 }, "{command}");
     }
 }
@@ -127,7 +113,7 @@ async fn response_to_an_addition_has_a_command_that_works_with_peer_tls_and_user
 #[tokio::test]
 async fn first_member_of_a_grown_cluster_is_replaced_in_both_start_orders() {
     let mut cluster = grown(Setup::of(3).set(REPLACE)).await;
-    wipe(&mut cluster, 1);
+    cluster.wipe(1);
     cluster.node(1).start();
     voters_are(&cluster, 2, &[2, 3, 4]).await;
     has_value(&cluster, 1, "v").await;
@@ -136,9 +122,8 @@ async fn first_member_of_a_grown_cluster_is_replaced_in_both_start_orders() {
         voters_are(&cluster, id, &[2, 3, 4]).await;
     }
     cluster.nodes.iter_mut().for_each(|node| node.kill());
-    wipe(&mut cluster, 1);
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.wipe(1);
+    cluster.start_member(1).await;
     for id in [2, 3] {
         cluster.node(id).start();
     }
@@ -151,7 +136,7 @@ async fn new_cluster_with_keys_stops_until_the_operator_decides() {
     let mut cluster = grown(Setup::of(3)).await;
     let old = cluster_id(&cluster, 1).await;
     cluster.nodes.iter_mut().for_each(|node| node.kill());
-    wipe(&mut cluster, 1);
+    cluster.wipe(1);
     standalone(&mut cluster, 1, "new").await;
     assert_ne!(cluster_id(&cluster, 1).await, old);
     for id in [2, 3] {
@@ -160,7 +145,7 @@ async fn new_cluster_with_keys_stops_until_the_operator_decides() {
     is_blocked(&mut cluster, 1, "lists the address of member 1").await;
     has_value(&cluster, 2, "v").await;
     let claim = cluster.node(1).data_dir.join("listed-by.toml");
-    eventually("the durable claim", SOON, async || claim.exists().then_some(())).await;
+    soon("the durable claim", async || claim.exists()).await;
 
     // Neither a restart nor the absence of the older cluster ends the conflict.
     cluster.nodes.iter_mut().for_each(|node| node.kill());
@@ -194,7 +179,7 @@ async fn two_empty_members_wait_for_the_member_with_the_data() {
     cluster.node(3).terminate();
     cluster.node(3).ended(SOON).await;
     for id in [1, 2] {
-        wipe(&mut cluster, id);
+        cluster.wipe(id);
     }
     for id in [1, 2] {
         cluster.node(id).start();
@@ -205,7 +190,7 @@ async fn two_empty_members_wait_for_the_member_with_the_data() {
     cluster.node(3).start();
     for id in [1, 2] {
         assert_eq!(cluster.node(id).ended(SOON).await.code(), Some(1));
-        logs(&mut cluster, id, "run `metcd recover`").await;
+        cluster.logs(id, "run `metcd recover`").await;
     }
     recover(&mut cluster, 3);
     start_with(&mut cluster, 3, &[]);
@@ -236,11 +221,11 @@ async fn majority_of_empty_members_yields_to_the_member_with_the_data() {
     all_registered(&mut cluster).await;
     let old = cluster_id(&cluster, 3).await;
     for id in [1, 2] {
-        wipe(&mut cluster, id);
+        cluster.wipe(id);
     }
     cluster.node(1).start();
     assert_eq!(cluster.node(1).ended(SOON).await.code(), Some(1));
-    logs(&mut cluster, 1, "knows member 1 with another data directory").await;
+    cluster.logs(1, "knows member 1 with another data directory").await;
 
     cluster.node(3).kill();
     for id in [1, 2] {
@@ -259,7 +244,7 @@ async fn majority_of_empty_members_yields_to_the_member_with_the_data() {
     cluster.all_ready().await;
 
     // The operator gives up the old data.
-    wipe(&mut cluster, 3);
+    cluster.wipe(3);
     cluster.node(3).start();
     cluster.all_ready().await;
 }
@@ -273,7 +258,7 @@ async fn survivor_without_a_quorum_does_not_stop_a_cluster_with_writes_and_keeps
     cluster.node(3).terminate();
     cluster.node(3).ended(SOON).await;
     for id in [1, 2] {
-        wipe(&mut cluster, id);
+        cluster.wipe(id);
     }
     for id in [1, 2] {
         cluster.node(id).start();
@@ -284,29 +269,29 @@ async fn survivor_without_a_quorum_does_not_stop_a_cluster_with_writes_and_keeps
 
     cluster.node(3).start();
     for id in [1, 2] {
-        logs(&mut cluster, id, "sends requests to this member").await;
+        cluster.logs(id, "sends requests to this member").await;
     }
-    logs(&mut cluster, 3, "found a different cluster").await;
-    logs(&mut cluster, 3, "cluster ID mismatch").await;
+    cluster.logs(3, "found a different cluster").await;
+    cluster.logs(3, "cluster ID mismatch").await;
     for id in [1, 2] {
-        logs(&mut cluster, id, "at the address of member 3").await;
+        cluster.logs(id, "at the address of member 3").await;
         assert!(cluster.put(id, "other", "v").await.unwrap().is_success());
         // After this line, Bitnami's script deletes the data directory.
         assert!(!cluster.node(id).log_text().contains("cluster ID mismatch"));
-        eventually("the conflict in the metrics", SOON, async || {
-            (cluster.get(id, "metrics").await.1.contains("\nmetcd_cluster_conflict 1\n")).then_some(())
+        soon("the conflict in the metrics", async || {
+            cluster.get(id, "metrics").await.1.contains("\nmetcd_cluster_conflict 1\n")
         })
         .await;
         assert!(!cluster.node(id).log_text().contains("rejecting requests"));
     }
-    eventually("the data of the survivor", SOON, async || {
-        (cluster.get(3, "k?consistency=serializable").await == (200, "old".to_owned())).then_some(())
+    soon("the data of the survivor", async || {
+        cluster.get(3, "k?consistency=serializable").await == (200, "old".to_owned())
     })
     .await;
 
     cluster.node(3).kill();
-    eventually("the end of the conflict", SOON, async || {
-        (cluster.get(1, "metrics").await.1.contains("\nmetcd_cluster_conflict 0\n")).then_some(())
+    soon("the end of the conflict", async || {
+        cluster.get(1, "metrics").await.1.contains("\nmetcd_cluster_conflict 0\n")
     })
     .await;
 }
@@ -322,7 +307,7 @@ async fn cluster_that_can_write_stops_all_members_once_it_reaches_a_majority() {
     standalone(&mut cluster, 4, "other").await;
     for id in [1, 2] {
         let body = json!({"id": id, "peer_url": cluster.node(id).peer_url, "role": "learner"});
-        let (status, added) = cluster.call(Method::POST, 4, "/members", Some(body)).await;
+        let (status, added) = cluster.post(4, "/members", body).await;
         assert_eq!(status, 201, "{added}");
         if id == 1 {
             serves_with_a_warning(&mut cluster, 1).await;
@@ -348,10 +333,10 @@ async fn added_address_or_unauthenticated_cluster_stops_no_other_cluster() {
     }
     // Cluster 1 adds the address of cluster 2 by mistake, and lacks the secret of cluster 3.
     let typo = json!({"id": 9, "peer_url": cluster.node(2).peer_url});
-    assert_eq!(cluster.call(Method::POST, 1, "/members", Some(typo)).await.0, 201);
+    assert_eq!(cluster.post(1, "/members", typo).await.0, 201);
     add_member(&mut cluster, 3).await;
-    logs(&mut cluster, 2, "cluster_mismatch").await;
-    logs(&mut cluster, 1, "peer is unreachable").await;
+    cluster.logs(2, "cluster_mismatch").await;
+    cluster.logs(1, "peer is unreachable").await;
     for id in [2, 3] {
         assert!(cluster.put(id, "k", "w").await.unwrap().is_success());
         assert!(!cluster.node(id).log_text().contains("rejecting requests"));
@@ -364,7 +349,7 @@ async fn empty_initial_member_that_starts_first_waits_and_is_replaced() {
     assert!(cluster.put(1, "k", "v").await.unwrap().is_success());
     all_registered(&mut cluster).await;
     cluster.nodes.iter_mut().for_each(|node| node.kill());
-    wipe(&mut cluster, 2);
+    cluster.wipe(2);
     cluster.node(2).start();
     waits(&mut cluster, 2, "Missing members: 1, 3").await;
     assert!(metcd(&["status", "-o", "json", "--endpoints", &cluster.url(2)]).contains("Missing members"));
@@ -411,7 +396,7 @@ async fn unidentified_server_at_a_listed_address_prevents_the_creation() {
         )
         .await;
     }
-    wipe(&mut cluster, 1);
+    cluster.wipe(1);
     cluster.node(1).drop_args("--set");
     start_with(&mut cluster, 1, &[1, 2, 3]);
     cluster.all_ready().await;
@@ -449,7 +434,7 @@ async fn member_with_future_peers_creates_a_cluster_only_if_all_are_empty() {
     voters_are(&cluster, 2, &[1, 2]).await;
 
     for id in [1, 2] {
-        wipe(&mut cluster, id);
+        cluster.wipe(id);
     }
     cluster.node(2).drop_args("--join");
     standalone(&mut cluster, 2, "v").await;
@@ -483,7 +468,7 @@ async fn each_restore_of_one_backup_is_another_cluster_and_its_witness_has_no_va
                 cluster.node(id).start();
                 waits(&mut cluster, id, "has a restored member").await;
             }
-            wipe(&mut cluster, 2);
+            cluster.wipe(2);
         }
         restore(&mut cluster, 2, &file, &[1, 2, 3]);
         cluster.node(2).start();
@@ -496,7 +481,7 @@ async fn each_restore_of_one_backup_is_another_cluster_and_its_witness_has_no_va
         last_revision = first_revision + 1;
         cluster.node(1).kill();
         has_value(&cluster, 2, VALUE).await;
-        (1..=3).for_each(|id| wipe(&mut cluster, id));
+        (1..=3).for_each(|id| cluster.wipe(id));
     }
     assert!(ids[0] != ids[1] && ids[1] != ids[2] && ids[0] != ids[2], "{ids:?}");
 }
@@ -508,19 +493,16 @@ async fn restored_member_yields_to_its_old_cluster_only_if_that_can_write() {
     all_registered(&mut cluster).await;
     let file = back_up(&mut cluster, "backup");
     cluster.node(2).kill();
-    eventually("the quorum loss", SOON, async || {
-        cluster.status(3).await["leader"].is_null().then_some(())
-    })
-    .await;
+    soon("the quorum loss", async || cluster.status(3).await["leader"].is_null()).await;
     restore(&mut cluster, 1, &file, &[]);
     start_with(&mut cluster, 1, &[]);
-    logs(&mut cluster, 1, "cluster_mismatch").await;
+    cluster.logs(1, "cluster_mismatch").await;
     has_value(&cluster, 1, "v").await;
     cluster.node(2).start();
     is_blocked(&mut cluster, 1, "lists the address of member 1").await;
 
     for id in [2, 3] {
-        wipe(&mut cluster, id);
+        cluster.wipe(id);
     }
     for id in [2, 3] {
         join(&mut cluster, id, 1);
@@ -576,7 +558,7 @@ async fn stored_claims_of_earlier_releases_stop_no_member() {
         let file = cluster.node(id).data_dir.join("listed-by.toml");
         cluster.node(id).start();
         has_value(&cluster, id, "v").await;
-        eventually("the deletion of the file", SOON, async || (!file.exists()).then_some(())).await;
+        soon("the deletion of the file", async || !file.exists()).await;
     }
     for id in 1..=3 {
         assert!(!cluster.node(id).log_text().contains("rejecting requests"));

@@ -2,13 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use metcd_harness::{Cluster, SOON, Setup, SmallDisk, copy_dir, eventually, noise};
+use metcd_harness::{Cluster, SOON, Setup, SmallDisk, attach_strace, copy_dir, eventually, noise, soon};
 use reqwest::Method;
 use serde_json::json;
 
 use crate::engines::{STORES, built, is_sampled, stores_on_disk};
 use crate::figures::sample;
-use crate::stores::stop;
 
 pub async fn status_of_put(cluster: &Cluster, key: &str) -> Option<u16> {
     Some(cluster.put(1, key, "v").await.ok()?.as_u16())
@@ -36,8 +35,7 @@ async fn lives_through_a_full_disk(file_system: &str, wal: &'static str, store: 
     let Some(disk) = SmallDisk::mount_as(file_system, &mut cluster, 512) else {
         return;
     };
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
     for key in ["k", "stays"] {
         assert_eq!(status_of_put(&cluster, key).await, Some(201));
     }
@@ -52,7 +50,7 @@ async fn lives_through_a_full_disk(file_system: &str, wal: &'static str, store: 
     assert_eq!(cluster.get(1, "k").await.0, 200);
     let deleted = cluster.http.delete(format!("{}/k", cluster.url(1))).send().await.unwrap();
     assert_eq!(deleted.status(), 204);
-    let (status, response) = cluster.call(Method::POST, 1, "/v1/compact", Some(json!({ "revision": 3 }))).await;
+    let (status, response) = cluster.post(1, "/v1/compact", json!({ "revision": 3 })).await;
     assert_eq!(status, 200, "{response}");
     disk.make_room();
     eventually("writes to resume", SOON, async || {
@@ -68,8 +66,7 @@ async fn lives_through_a_full_disk(file_system: &str, wal: &'static str, store: 
 
     cluster.node(1).kill();
     disk.fill(0);
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
     assert_eq!(cluster.get(1, "stays").await, (200, "v".to_owned()));
     assert_eq!(cluster.get(1, "k").await.0, 404);
     eventually("writes to be rejected", SOON, async || {
@@ -104,9 +101,7 @@ async fn deletes_make_room(cluster: &Cluster, disk: &SmallDisk) {
     let (status, deleted) = cluster.call(Method::DELETE, 1, "/v1/kv?prefix=bulk/", None).await;
     assert_eq!((status, &deleted["deleted"]), (200, &BULK.into()), "{deleted}");
     let revision = &deleted["revision"];
-    let (status, response) = cluster
-        .call(Method::POST, 1, "/v1/compact", Some(json!({ "revision": revision })))
-        .await;
+    let (status, response) = cluster.post(1, "/v1/compact", json!({ "revision": revision })).await;
     assert_eq!(status, 200, "{response}");
     eventually("writes to resume", SOON, async || {
         (status_of_put(cluster, "k3").await? == 204).then_some(())
@@ -145,22 +140,19 @@ async fn deletes_work_on_a_completely_full_xfs_after_a_restart_and_after_a_copy(
         return;
     };
     let data_dir = cluster.node(1).data_dir.clone();
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
     let value = noise(1_000_000);
     for n in 0..VALUES {
         assert_eq!(put_large(&cluster, &format!("k{n}"), &value).await, 201);
     }
     for (is_copied, keys) in [(false, 0..VALUES / 2), (true, VALUES / 2..VALUES)] {
-        cluster.node(1).terminate();
-        assert!(cluster.node(1).ended(SOON).await.success());
+        cluster.stop(1).await;
         if is_copied {
             let mut copy = std::process::Command::new("cp");
             copy.current_dir(&data_dir).args(["-r", "--reflink=always", "wal", "copy"]);
             assert!(copy.status().unwrap().success());
         }
-        cluster.node(1).start();
-        cluster.ready(1).await;
+        cluster.start_member(1).await;
         disk.fill(0);
         for n in keys {
             let (status, response) = cluster.call(Method::DELETE, 1, &format!("/k{n}"), None).await;
@@ -191,8 +183,7 @@ async fn starts_without_room(wal: &'static str, store: &'static str, step: usize
     const KEYS: usize = 50;
     let mut cluster = Cluster::prepare(Setup::of(1).engines(wal, store).set("limits.min_free_disk=0")).await;
     let Some(disk) = SmallDisk::mount(&mut cluster, 128) else { return };
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
     for n in 0..KEYS {
         assert_eq!(status_of_put(&cluster, &format!("k{n}")).await, Some(201));
     }
@@ -223,8 +214,7 @@ async fn starts_without_room(wal: &'static str, store: &'static str, step: usize
         length = cluster.node(1).log_text().len();
         disk.make_room();
     }
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
     assert_eq!(cluster.all(1, "k").await.len(), KEYS);
     println!("{wal}, {store}: {failed} starts failed for lack of space");
     cluster.node(1).kill();
@@ -248,8 +238,7 @@ async fn takes_writes_again_when_all_is_deleted(wal: &'static str, store: &'stat
     let setup = Setup::of(1).engines(wal, store).set("limits.min_free_disk=96MiB");
     let mut cluster = Cluster::prepare(setup).await;
     let Some(disk) = SmallDisk::mount(&mut cluster, 256) else { return };
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
     let mut seed = crate::Seed(6);
     let mut written = 0;
     loop {
@@ -264,7 +253,7 @@ async fn takes_writes_again_when_all_is_deleted(wal: &'static str, store: &'stat
     let (status, deleted) = cluster.call(Method::DELETE, 1, "/v1/kv?prefix=bulk/", None).await;
     assert_eq!((status, &deleted["deleted"]), (200, &written.into()), "{deleted}");
     let compact = json!({ "revision": deleted["revision"] });
-    assert_eq!(cluster.call(Method::POST, 1, "/v1/compact", Some(compact)).await.0, 200);
+    assert_eq!(cluster.post(1, "/v1/compact", compact).await.0, 200);
     // On a full disk, checkpoints are at least 10 s apart.
     eventually("writes to resume", 3 * SOON, async || {
         (status_of_put(&cluster, "k").await? == 201).then_some(())
@@ -292,14 +281,13 @@ async fn put_batch(cluster: &Cluster, batch: u64, value_bytes: usize) -> u16 {
     let values = text.as_bytes().chunks_exact(value_bytes).take(128).enumerate();
     let puts = values.map(|(n, value)| json!({"put": {"key": format!("bulk/{n}/{batch}"), "value": str::from_utf8(value).unwrap()}}));
     let body = json!({"then": Vec::from_iter(puts)});
-    cluster.call(Method::POST, 1, "/v1/txn?timeout=60s", Some(body)).await.0
+    cluster.post(1, "/v1/txn?timeout=60s", body).await.0
 }
 
 async fn start_on_small_disk(store: &'static str, megabytes: u64) -> Option<(Cluster, SmallDisk)> {
     let mut cluster = Cluster::prepare(Setup::of(1).engines("sled", store)).await;
     let disk = SmallDisk::mount(&mut cluster, megabytes)?;
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
     for key in ["stays", "goes"] {
         assert_eq!(status_of_put(&cluster, key).await, Some(201));
     }
@@ -314,8 +302,7 @@ async fn serves_reads_and_deletes(cluster: &Cluster) {
 pub async fn keeps_its_keys_after_a_crash(mut cluster: Cluster) {
     let expected = cluster.get_json(1, "/v1/hash").await.unwrap();
     cluster.node(1).kill();
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
     assert_eq!(cluster.get_json(1, "/v1/hash").await, Some(expected));
     cluster.node(1).kill();
 }
@@ -345,7 +332,7 @@ async fn each_store_on_disk_frees_a_disk_that_its_keys_have_filled() {
         serves_reads_and_deletes(&cluster).await;
         crate::identity::metcd(&["del", "--prefix", "bulk/", "--batches", "--endpoints", &cluster.url(1)]);
         let compact = json!({ "revision": cluster.status(1).await["revision"] });
-        assert_eq!(cluster.call(Method::POST, 1, "/v1/compact", Some(compact)).await.0, 200);
+        assert_eq!(cluster.post(1, "/v1/compact", compact).await.0, 200);
         eventually("the space of the store", 3 * SOON, async || {
             let is_freed = disk.free_bytes() > (64 << 20);
             (is_freed && status_of_put(&cluster, "k").await? == 201).then_some(())
@@ -444,23 +431,14 @@ async fn renames_of_the_log_and_of_a_received_snapshot_wait_for_space() {
     let mut cluster = start_with_short_logs("memory").await;
     isolate_beyond_the_log(&cluster).await;
     let trace = cluster.dir().join("trace");
-    let mut strace = std::process::Command::new("strace")
-        .args(["-f", "-e", "trace=/^rename", "-e", "inject=/^rename(at)?$:error=ENOSPC:when=1+2"])
-        // The first exchange is a trial.
-        .args([
-            "-e",
-            "inject=renameat2:error=ENOSPC:when=2+2",
-            "-p",
-            &cluster.node(1).pid().to_string(),
-        ])
-        .stderr(std::fs::File::create(&trace).unwrap())
-        .spawn()
-        .expect("strace");
+    let renames = ["-f", "-e", "trace=/^rename", "-e", "inject=/^rename(at)?$:error=ENOSPC:when=1+2"];
+    // The first exchange is a trial.
+    let options = [&renames[..], &["-e", "inject=renameat2:error=ENOSPC:when=2+2"]].concat();
+    let mut strace = attach_strace(&options, &cluster.node(1).pid().to_string(), &trace).await;
     let has_line = |parts: &[&str]| {
         let text = std::fs::read_to_string(&trace).unwrap();
         text.lines().any(|line| parts.iter().all(|part| line.contains(part)))
     };
-    eventually("strace", SOON, async || has_line(&["attached"]).then_some(())).await;
     cluster.links.heal();
     cluster.same_content(&[1, 2, 3]).await;
     assert!(has_line(&["incoming"]) && has_line(&["INJECTED"]));
@@ -470,10 +448,9 @@ async fn renames_of_the_log_and_of_a_received_snapshot_wait_for_space() {
     })
     .await;
     cluster.same_content(&[1, 2, 3]).await;
-    stop(&mut cluster, 1).await;
-    strace.wait().unwrap();
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.stop(1).await;
+    strace.0.wait().unwrap();
+    cluster.start_member(1).await;
     cluster.same_content(&[1, 2, 3]).await;
 }
 
@@ -491,8 +468,7 @@ async fn rule_5_installation_does_not_wait_for_space_after_a_failed_sync_of_its_
     assert!(log.contains("No space left") && !log.contains("waits for space"), "{log}");
     let calls = std::fs::read_to_string(&trace).unwrap();
     assert_eq!(calls.matches("fsync(").count(), 1, "{calls}");
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
     cluster.same_content(&[1, 2, 3]).await;
 }
 
@@ -502,15 +478,14 @@ async fn snapshot_installation_outlasts_a_completely_full_disk() {
     for store in stores_on_disk() {
         let mut cluster = start_with_short_logs(store).await;
         let data_dir = cluster.node(1).data_dir.clone();
-        stop(&mut cluster, 1).await;
+        cluster.stop(1).await;
         let saved = cluster.dir().join("saved");
         copy_dir(&data_dir.join("store"), &saved);
         let Some(disk) = SmallDisk::mount_at(data_dir.join("store"), 128) else {
             return;
         };
         copy_dir(&saved, &data_dir.join("store"));
-        cluster.node(1).start();
-        cluster.ready(1).await;
+        cluster.start_member(1).await;
         let next_index = isolate_beyond_the_log(&cluster).await;
 
         disk.fill(0);
@@ -542,8 +517,7 @@ async fn log_creates_a_segment_on_a_completely_full_xfs() {
     let Some(disk) = SmallDisk::mount_as("xfs", &mut cluster, 320) else {
         return;
     };
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
     let segments = cluster.node(1).data_dir.join("wal/segments");
     assert_eq!(segments.read_dir().unwrap().count(), 0);
     disk.fill(0);
@@ -571,20 +545,16 @@ async fn small_disk_warns_and_recovers_after_half_of_the_keys_are_deleted() {
     let Some(disk) = SmallDisk::mount(&mut cluster, MEGABYTES) else {
         return;
     };
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
     let value = noise(1 << 20);
     for number in 0..MEGABYTES / 2 + 15 {
         // A snapshot in progress can take the free space for a moment.
-        eventually("a put", SOON, async || {
-            (put_large(&cluster, &format!("{}/{number}", number % 2), &value).await == 201).then_some(())
+        soon("a put", async || {
+            put_large(&cluster, &format!("{}/{number}", number % 2), &value).await == 201
         })
         .await;
     }
-    eventually("the warning", SOON, async || {
-        cluster.node(1).log_text().contains(WARNING).then_some(())
-    })
-    .await;
+    cluster.logs(1, WARNING).await;
     let status = cluster.status(1).await;
     assert!(status["store_warning"].as_str().unwrap().contains(WARNING), "{status}");
     assert!(cluster.get(1, "metrics").await.1.contains("metcd_disk_too_small 1\n"));
@@ -599,13 +569,13 @@ async fn small_disk_warns_and_recovers_after_half_of_the_keys_are_deleted() {
     let (status, deleted) = cluster.call(Method::DELETE, 1, "/v1/kv?prefix=0/", None).await;
     assert_eq!(status, 200, "{deleted}");
     let compact = json!({ "revision": deleted["revision"] });
-    assert_eq!(cluster.call(Method::POST, 1, "/v1/compact", Some(compact)).await.0, 200);
+    assert_eq!(cluster.post(1, "/v1/compact", compact).await.0, 200);
     eventually("the space of the deleted values", 3 * SOON, async || {
         (disk.free_bytes() > expected_bytes).then_some(())
     })
     .await;
-    eventually("the end of the warning", SOON, async || {
-        cluster.status(1).await["store_warning"].is_null().then_some(())
+    soon("the end of the warning", async || {
+        cluster.status(1).await["store_warning"].is_null()
     })
     .await;
     cluster.node(1).kill();
@@ -616,8 +586,7 @@ async fn small_disk_warns_and_recovers_after_half_of_the_keys_are_deleted() {
 async fn small_disk_accepts_writes_unless_min_free_disk_is_too_high() {
     let mut cluster = Cluster::prepare(Setup::of(1)).await;
     let Some(disk) = SmallDisk::mount(&mut cluster, 200) else { return };
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
     // Free space is checked every second.
     let begun = Instant::now();
     while begun.elapsed() < Duration::from_secs(2) {
@@ -628,8 +597,7 @@ async fn small_disk_accepts_writes_unless_min_free_disk_is_too_high() {
     cluster.node(1).kill();
 
     cluster.node(1).add_args(&["--set", "limits.min_free_disk=256MiB"]);
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
     eventually("writes to be rejected", SOON, async || {
         (status_of_put(&cluster, "k").await? == 507).then_some(())
     })

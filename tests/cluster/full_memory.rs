@@ -11,13 +11,13 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use metcd_harness::{Cluster, SOON, Setup, SmallDisk, binary, eventually, noise, program};
+use metcd_harness::{Cluster, SOON, Setup, SmallDisk, binary, eventually, noise, not_tested, program, soon};
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::engines::{STORES, built, stores_or};
-use crate::stores::{fill, start_with, stop};
+use crate::stores::{fill, start_with};
 
 const NAMESPACES: [&str; 3] = ["--map-root-user", "--mount", "--cgroup"];
 
@@ -54,10 +54,7 @@ impl Limit {
 fn emulate(dir: &Path, bytes: u64) -> Option<String> {
     let status = Command::new("unshare").args(NAMESPACES).arg("true").status();
     if !status.is_ok_and(|status| status.success()) {
-        let _ = writeln!(
-            std::io::stderr(),
-            "!!! NOT TESTED: a memory limit. It needs a writable memory controller, or `unshare -rmC`"
-        );
+        not_tested("a memory limit. It needs a writable memory controller, or `unshare -rmC`");
         return None;
     }
     fs::create_dir_all(dir.join("memory")).unwrap();
@@ -174,13 +171,7 @@ pub fn run(cluster: &Cluster, args: &[&str]) -> std::process::Output {
 
 async fn compact(cluster: &Cluster) {
     let revision = cluster.get_json(1, "/v1/hash").await.unwrap()["revision"].take();
-    assert_eq!(
-        cluster
-            .call(Method::POST, 1, "/v1/compact", Some(json!({"revision": revision})))
-            .await
-            .0,
-        200
-    );
+    assert_eq!(cluster.post(1, "/v1/compact", json!({"revision": revision})).await.0, 200);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -193,12 +184,7 @@ async fn full_members_survive_large_reads_and_the_advised_deletion() {
     for round in 0.. {
         let write = |id: u64| {
             let put = |n| json!({"put": {"key": format!("k/{round:05}{id}{n:03}"), "value": "v".repeat(100)}});
-            cluster.call(
-                Method::POST,
-                id,
-                "/v1/txn",
-                Some(json!({"then": Vec::from_iter((0..500).map(put))})),
-            )
+            cluster.post(id, "/v1/txn", json!({"then": Vec::from_iter((0..500).map(put))}))
         };
         let results = join_all([1, 2, 3].map(write)).await;
         assert!(results.iter().all(|(status, _)| [200, 507].contains(status)), "{results:?}");
@@ -223,7 +209,7 @@ async fn full_members_survive_large_reads_and_the_advised_deletion() {
         json!({"success": selecting}),
         json!({"compare": never, "success": large, "failure": selecting}),
     ] {
-        let (status, error) = cluster.call(Method::POST, 1, "/v3/kv/txn", Some(txn)).await;
+        let (status, error) = cluster.post(1, "/v3/kv/txn", txn).await;
         assert_eq!(status, 429, "{:.200}", error.to_string());
     }
     let (status, error) = cluster.call(Method::DELETE, 1, "/v1/kv?start=k/&end=k/00066", None).await;
@@ -245,10 +231,7 @@ async fn full_members_survive_large_reads_and_the_advised_deletion() {
         assert!(!cluster.status(1).await.to_string().contains("prefix_quota"));
         let advice = error.split('`').find(|part| part.starts_with("metcd compact ")).expect(&error);
         assert!(run(&Vec::from_iter(advice.split(' ').skip(1))).status.success(), "{advice}");
-        eventually("writes to resume", SOON, async || {
-            cluster.put(1, "x", "v").await.ok()?.is_success().then_some(())
-        })
-        .await;
+        cluster.put_soon(1, "x", "v").await;
     }
     compact(cluster).await;
     assert!(cluster.all(1, "k/").await.is_empty());
@@ -268,7 +251,7 @@ async fn full_member_survives_many_large_responses() {
     }
     let sorted = json!({"request_range": {"key": "aw==", "range_end": "bA==", "limit": 1, "sort_target": "VALUE"}});
     let txn = json!({"success": [{"request_delete_range": {"key": "eA=="}}, sorted]});
-    assert_eq!(cluster.call(Method::POST, 1, "/v3/kv/txn", Some(txn)).await.0, 429);
+    assert_eq!(cluster.post(1, "/v3/kv/txn", txn).await.0, 429);
     let txn = json!({"then": Vec::from_iter((0..5).map(|number| json!({"get": {"key": format!("k/{number:04}")}})))});
     let read_slowly = async |_| {
         let request = cluster.http.post(format!("{}/v1/txn", cluster.url(1))).json(&txn);
@@ -298,7 +281,7 @@ pub async fn fill_with_keys(cluster: &Cluster, count: u64, suffix: &str) {
     for first in (0..count).step_by(500) {
         let put = |number| json!({"put": {"key": format!("k/{number:05}{suffix}"), "value": "v"}});
         let txn = json!({"then": Vec::from_iter((first..first + 500).map(put))});
-        assert_eq!(cluster.call(Method::POST, 1, "/v1/txn", Some(txn)).await.0, 200);
+        assert_eq!(cluster.post(1, "/v1/txn", txn).await.0, 200);
     }
 }
 
@@ -323,7 +306,7 @@ async fn large_lists_take_turns_and_fail_only_if_one_exceeds_the_memory() {
         let get = json!({"request_range": {"key": "ay8=", "range_end": "azA=", "limit": 1, "sort_target": "VALUE"}});
         let read = json!({"success": [get]});
         let write = json!({"success": [{"request_put": {"key": "eA=="}}, get]});
-        let txn = async |txn: &Value| cluster.call(Method::POST, 1, "/v3/kv/txn", Some(txn.clone())).await.0;
+        let txn = async |txn: &Value| cluster.post(1, "/v3/kv/txn", txn.clone()).await.0;
         let statuses = tokio::join!(
             join_all((0..8).map(|_| sorted())),
             join_all([&read, &write, &read, &write].map(&txn))
@@ -362,7 +345,7 @@ async fn concurrent_deletions_that_fit_alone_are_not_rejected() {
     let delete = json!({"request_delete_range": {"key": "ay8=", "range_end": "azA="}});
     for compare in [json!([{"key": "eA==", "target": "VERSION", "version": 7}]), json!([])] {
         let txn = json!({"compare": compare, "success": [delete]});
-        let results = join_all((0..16).map(|_| cluster.call(Method::POST, 1, "/v3/kv/txn", Some(txn.clone())))).await;
+        let results = join_all((0..16).map(|_| cluster.post(1, "/v3/kv/txn", txn.clone()))).await;
         assert!(results.iter().all(|(status, _)| *status == 200), "{results:?}");
     }
     assert!(cluster.all(1, "k/").await.is_empty());
@@ -459,10 +442,9 @@ async fn restore_that_exceeds_the_memory_writes_nothing() {
     assert!(run(cluster, &["del", "--prefix", "k/"]).status.success());
     let restore = ["restore", "--prefix", "k/", "--revision", "106"];
     expect_no_restore(cluster, &restore, "add memory").await;
-    stop(cluster, 1).await;
+    cluster.stop(1).await;
     cluster.node(1).run_as(binary());
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
     assert!(run(cluster, &restore).status.success());
     assert_eq!(cluster.get(1, "k/0104").await.0, 200);
 }
@@ -493,8 +475,7 @@ async fn restore_that_exceeds_the_memory_succeeds_through_the_advised_snapshot()
 async fn restore_that_exceeds_the_disk_writes_nothing() {
     let mut cluster = Cluster::prepare(Setup::of(1).set("limits.min_free_disk=64MiB")).await;
     let Some(disk) = SmallDisk::mount(&mut cluster, 400) else { return };
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
     fill(&cluster, 0..30, &noise(1_000_000)).await;
     assert!(run(&cluster, &["del", "--prefix", "k/"]).status.success());
     disk.fill(84 << 20);
@@ -505,7 +486,7 @@ async fn restore_that_exceeds_the_disk_writes_nothing() {
     let restore = ["restore", "--prefix", "k/", "--revision", "31"];
     expect_no_restore(&cluster, &restore, "free disk space").await;
     fs::remove_file(cluster.node(1).data_dir.join(metcd_harness::FILLER)).unwrap();
-    eventually("the restore", SOON, async || run(&cluster, &restore).status.success().then_some(())).await;
+    soon("the restore", async || run(&cluster, &restore).status.success()).await;
     assert_eq!(cluster.get(1, "k/0029").await.0, 200);
     cluster.node(1).kill();
 }
@@ -574,7 +555,7 @@ async fn miss_overwrites(cluster: &Cluster) {
     for _ in 0..44 {
         assert!(cluster.put(2, "k?timeout=60s", &value).await.unwrap().is_success());
         let compact = json!({"revision": cluster.status(2).await["revision"]});
-        assert_eq!(cluster.call(Method::POST, 2, "/v1/compact?timeout=60s", Some(compact)).await.0, 200);
+        assert_eq!(cluster.post(2, "/v1/compact?timeout=60s", compact).await.0, 200);
     }
     cluster.links.heal();
 }
@@ -593,10 +574,7 @@ async fn commit_needs_only_the_log_of_a_returning_member() {
     miss_overwrites(cluster).await;
     cluster.node(3).kill();
     // An append that the partition has swallowed is repeated only after its timeout, which is long in this cluster.
-    eventually("a commit", SOON, async || {
-        cluster.put(2, "last", "v").await.ok()?.is_success().then_some(())
-    })
-    .await;
+    cluster.put_soon(2, "last", "v").await;
     assert!(cluster.status(1).await["revision"].as_u64().unwrap() < 10);
     drop(strace);
     cluster.same_content(&[1, 2]).await;
@@ -608,7 +586,7 @@ async fn change_to_a_memory_store_that_does_not_fit_keeps_the_old_store() {
     let mut cluster = Cluster::start(Setup::of(1).engines("sled", store)).await;
     fill(&cluster, 0..220, &noise(1_000_000)).await;
     let hash = cluster.get_json(1, "/v1/hash").await.unwrap();
-    stop(&mut cluster, 1).await;
+    cluster.stop(1).await;
     let Some(_limit) = Limit::set(&mut cluster, 1, 220) else { return };
     start_with(&mut cluster, 1, "memory");
     assert_eq!(cluster.node(1).ended(SOON).await.code(), Some(1));

@@ -1,34 +1,25 @@
 //! Runs nginx, HAProxy or Varnish in front of members, if installed. Each proxy uses a free loopback port and is stopped on drop.
 
-use std::io::Write as _;
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
+use std::time::Duration;
 
-use metcd_harness::{SOON, free_port};
+use metcd_harness::{ServerProcess, free_port, not_tested, poll};
 
 /// A running proxy.
 pub struct Gateway {
-    child: Child,
+    process: ServerProcess,
     pub port: u16,
-    dir: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
 impl Drop for Gateway {
     fn drop(&mut self) {
         // Use SIGTERM, because varnishd must stop its child process.
-        let _ = Command::new("kill").arg(self.child.id().to_string()).status();
-        let deadline = Instant::now() + Duration::from_secs(10);
-        while matches!(self.child.try_wait(), Ok(None)) {
-            if Instant::now() > deadline {
-                let _ = self.child.kill();
-                let _ = self.child.wait();
-            }
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        if std::thread::panicking() {
-            println!("---- proxy log ----\n{}", self.said());
+        if self.process.is_running() {
+            self.process.terminate();
+            poll(Duration::from_secs(10), || (!self.process.is_running()).then_some(()));
         }
     }
 }
@@ -80,38 +71,20 @@ impl Gateway {
         assert!(config.contains("{port}"), "the configuration has no port placeholder: {config}");
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("site"), config.replace("{port}", &port.to_string())).unwrap();
-        let log = std::fs::File::create(dir.path().join("log")).unwrap();
         // Debian installs the proxies in sbin, which is not in every PATH.
         let path = format!("{}:/usr/sbin:/usr/local/sbin", std::env::var("PATH").unwrap_or_default());
-        let started = Command::new("env")
-            .arg(format!("PATH={path}"))
-            .args(["sh", "-c", "command -v \"$0\" >/dev/null || exit 127; exec \"$0\" \"$@\"", program])
-            .args(args(dir.path()))
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().unwrap())
-            .stderr(log)
-            .spawn();
-        let mut gateway = Gateway {
-            child: started.unwrap(),
-            port,
-            dir,
-        };
-        let deadline = Instant::now() + SOON;
-        while TcpStream::connect(("127.0.0.1", port)).is_err() {
-            if let Some(status) = gateway.child.try_wait().unwrap() {
-                assert_eq!(status.code(), Some(127), "{program} exited: {}", gateway.said());
-                // Write to stderr directly, because the test harness hides the output of passing tests.
-                let _ = writeln!(std::io::stderr(), "!!! NOT TESTED: members behind {program}. It is not installed");
-                return None;
-            }
-            assert!(Instant::now() < deadline, "{program} does not listen: {}", gateway.said());
-            std::thread::sleep(Duration::from_millis(20));
+        let mut command = Command::new("env");
+        command.arg(format!("PATH={path}"));
+        command.args(["sh", "-c", "command -v \"$0\" >/dev/null || exit 127; exec \"$0\" \"$@\"", program]);
+        let process = ServerProcess::spawn_with_log(command.args(args(dir.path())), &dir.path().join("log"));
+        let mut gateway = Gateway { process, port, _dir: dir };
+        let listens = |_: &_| TcpStream::connect(("127.0.0.1", port)).is_ok();
+        if let Err(status) = gateway.process.try_until(&format!("{program} listens"), listens) {
+            assert_eq!(status.code(), Some(127), "{program} exited");
+            not_tested(&format!("members behind {program}. It is not installed"));
+            return None;
         }
         Some(gateway)
-    }
-
-    fn said(&self) -> String {
-        std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
     }
 
     pub fn url(&self) -> String {

@@ -1,7 +1,7 @@
 //! `/v1/hash` of a revision is equal on all members, across storage engines and restarts.
 
 use metcd_harness::load::Writers;
-use metcd_harness::{Cluster, SOON, Setup, eventually};
+use metcd_harness::{Cluster, Setup, soon};
 use reqwest::Method;
 
 /// Returns the hash that a member recomputes for `revision`, or its incrementally maintained hash for `None`.
@@ -29,14 +29,7 @@ async fn agreed(cluster: &Cluster, from: u64) -> (u64, String) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hash_of_a_revision_matches_across_members_engines_and_restarts() {
     let mut cluster = Cluster::prepare(Setup::of(3).set("raft.snapshot_entries=50").set("raft.keep_entries=10")).await;
-    let third = if cfg!(feature = "rocksdb") { "rocksdb" } else { "memory" };
-    for (id, store) in [(1, "memory"), (2, "sled"), (3, third)] {
-        let node = cluster.node(id);
-        node.drop_args("--store");
-        node.add_args(&["--store", store]);
-        node.start();
-    }
-    cluster.all_ready().await;
+    crate::stores::start_with_each_store(&mut cluster).await;
     let mut told = Vec::new();
     for restarted in 1..=3 {
         let stays = restarted % 3 + 1;
@@ -53,8 +46,7 @@ async fn hash_of_a_revision_matches_across_members_engines_and_restarts() {
         assert_eq!(deleted.0, 200, "{}", deleted.1);
         cluster.node(restarted).kill();
         writers.progress(100).await;
-        cluster.node(restarted).start();
-        cluster.ready(restarted).await;
+        cluster.start_member(restarted).await;
         told.push(agreed(&cluster, restarted).await);
         writers.progress(50).await;
         writers.stop().await;
@@ -67,13 +59,13 @@ async fn hash_of_a_revision_matches_across_members_engines_and_restarts() {
     }
     told.dedup_by(|one, other| one.1 == other.1);
     assert!(told.len() > 9, "the content must change between samples: {told:?}");
-    eventually("equal current hashes", SOON, async || {
+    soon("equal current hashes", async || {
         let now = [
             hash(&cluster, 1, None).await,
             hash(&cluster, 2, None).await,
             hash(&cluster, 3, None).await,
         ];
-        now.windows(2).all(|pair| pair[0] == pair[1]).then_some(())
+        now.windows(2).all(|pair| pair[0] == pair[1])
     })
     .await;
 }

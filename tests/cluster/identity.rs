@@ -1,17 +1,15 @@
 //! Members whose data directory and configuration describe different clusters.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use metcd_harness::{Cluster, SOON, Setup, copy_dir, eventually, nowhere};
+use metcd_harness::{Cluster, SOON, Setup, copy_dir, eventually, metcd_path, nowhere, program, run, soon, succeeds};
 
 use crate::membership::voters_are;
 
 /// Runs a command that must succeed. Returns stdout followed by stderr.
 pub fn metcd(args: &[&str]) -> String {
-    let output = Command::new(env!("CARGO_BIN_EXE_metcd")).env_clear().args(args).output().unwrap();
-    assert!(output.status.success(), "{args:?}: {output:?}");
-    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    let done = succeeds(program(metcd_path()).env_clear().args(args));
+    done.text() + &done.stderr
 }
 
 fn member_flags(cluster: &mut Cluster, ids: &[u64]) -> Vec<String> {
@@ -30,15 +28,9 @@ pub fn start_with(cluster: &mut Cluster, id: u64, list: &[u64]) {
     node.start();
 }
 
-pub fn wipe(cluster: &mut Cluster, id: u64) {
-    cluster.node(id).kill();
-    std::fs::remove_dir_all(&cluster.node(id).data_dir).unwrap();
-}
-
 pub fn join(cluster: &mut Cluster, id: u64, through: u64) {
     let url = cluster.url(through);
-    cluster.node(id).drop_args("--join");
-    cluster.node(id).add_args(&["--join", &url]);
+    cluster.node(id).set_arg("--join", &url);
     start_with(cluster, id, &[]);
 }
 
@@ -61,7 +53,7 @@ pub fn back_up(cluster: &mut Cluster, name: &str) -> PathBuf {
         "--timeout",
         "60s",
     ]);
-    wipe(cluster, 1);
+    cluster.wipe(1);
     file
 }
 
@@ -90,40 +82,32 @@ pub fn recover(cluster: &mut Cluster, id: u64) {
     metcd(&["recover", "--force-new-cluster", "--data-dir", node.data_dir.to_str().unwrap()]);
 }
 
-pub async fn logs(cluster: &mut Cluster, id: u64, text: &str) {
-    eventually(text, SOON, async || cluster.node(id).log_text().contains(text).then_some(())).await;
-}
-
 /// Waits until `/readyz?verbose` has this status and text, then checks the log and `metcd status`.
 async fn reports(cluster: &mut Cluster, id: u64, status: u16, text: &str) {
-    eventually(&format!("member {id} to report {status} {text}"), SOON, async || {
+    soon(&format!("member {id} to report {status} {text}"), async || {
         let (found, body) = cluster.get(id, "readyz?verbose").await;
-        (found == status && body.contains(text)).then_some(())
+        found == status && body.contains(text)
     })
     .await;
-    logs(cluster, id, text).await;
-    eventually("the conflict in `metcd status`", SOON, async || {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_metcd"));
-        let output = command
-            .env_clear()
-            .args(["status", "--endpoints", &cluster.url(id)])
-            .output()
-            .unwrap();
-        String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
-            .contains(text)
-            .then_some(())
+    cluster.logs(id, text).await;
+    soon("the conflict in `metcd status`", async || {
+        let done = run(
+            program(metcd_path()).env_clear().args(["status", "--endpoints", &cluster.url(id)]),
+            b"",
+        );
+        (done.text() + &done.stderr).contains(text)
     })
     .await;
 }
 
 /// Waits until a member without a cluster reports this reason.
 pub async fn waits(cluster: &mut Cluster, id: u64, text: &str) {
-    eventually(&format!("member {id} to wait with {text}"), SOON, async || {
+    soon(&format!("member {id} to wait with {text}"), async || {
         let (status, body) = cluster.get(id, "readyz").await;
-        (status == 503 && body.contains(text)).then_some(())
+        status == 503 && body.contains(text)
     })
     .await;
-    logs(cluster, id, text).await;
+    cluster.logs(id, text).await;
     assert_eq!(cluster.put(id, "k?timeout=100ms", "split").await.unwrap(), 503);
     assert_eq!(cluster.get(id, "livez").await.0, 200);
 }
@@ -170,7 +154,7 @@ async fn single_member_with_a_longer_list_is_blocked_until_a_member_joins() {
         start_with(&mut cluster, id, &[1, 2, 3]);
     }
     cluster.all_ready().await;
-    wipe(&mut cluster, 1);
+    cluster.wipe(1);
     std::fs::rename(&aside, &data_dir).unwrap();
     cluster.node(1).start();
     is_blocked(&mut cluster, 1, "--join instead of --member").await;
@@ -178,11 +162,11 @@ async fn single_member_with_a_longer_list_is_blocked_until_a_member_joins() {
     assert_eq!(cluster.get(1, "v1/snapshot").await.0, 200);
 
     // In the opposite start order, the empty member exits.
-    wipe(&mut cluster, 2);
-    wipe(&mut cluster, 3);
+    cluster.wipe(2);
+    cluster.wipe(3);
     cluster.node(2).start();
     assert_eq!(cluster.node(2).ended(SOON).await.code(), Some(1));
-    logs(&mut cluster, 2, "--join CLIENT_URL").await;
+    cluster.logs(2, "--join CLIENT_URL").await;
 
     for id in [2, 3] {
         join(&mut cluster, id, 1);
@@ -208,7 +192,7 @@ async fn join_with_the_directory_of_another_cluster_fails_in_both_start_orders()
     cluster.node(2).start();
     assert_eq!(cluster.node(2).ended(SOON).await.code(), Some(1));
     let directory = format!("with data directory {}", cluster.node(2).data_dir.display());
-    logs(&mut cluster, 2, &directory).await;
+    cluster.logs(2, &directory).await;
 
     // A member may list its own URL, and the rejected starts kept its data.
     join(&mut cluster, 2, 2);
@@ -218,7 +202,7 @@ async fn join_with_the_directory_of_another_cluster_fails_in_both_start_orders()
     let both = cluster.joiner(Some(3));
     both.start();
     assert_eq!(both.ended(SOON).await.code(), Some(2));
-    logs(&mut cluster, 3, "lists different clusters").await;
+    cluster.logs(3, "lists different clusters").await;
 }
 
 #[tokio::test]
@@ -231,7 +215,7 @@ async fn reused_join_url_is_a_warning_and_a_new_foreign_url_is_an_error() {
     }
     voters_are(&cluster, 2, &[1, 2, 3]).await;
     voters_are(&cluster, 3, &[1, 2, 3]).await;
-    wipe(&mut cluster, 1);
+    cluster.wipe(1);
     // Only the client address is reused. The cluster would claim its peer address.
     cluster.give_new_address(1);
     standalone(&mut cluster, 1, "other").await;
@@ -242,7 +226,7 @@ async fn reused_join_url_is_a_warning_and_a_new_foreign_url_is_an_error() {
     standalone(&mut cluster, 4, "other").await;
     join(&mut cluster, 3, 4);
     assert_eq!(cluster.node(3).ended(SOON).await.code(), Some(1));
-    logs(&mut cluster, 3, "cannot change its cluster").await;
+    cluster.logs(3, "cannot change its cluster").await;
 }
 
 #[tokio::test]
@@ -275,8 +259,7 @@ async fn members_restored_from_different_backups_report_the_cause() {
         waits(&mut cluster, id, "restore all members from one backup").await;
     }
     restore(&mut cluster, 3, &new, &[1, 2, 3]);
-    cluster.node(3).start();
-    cluster.ready(3).await;
+    cluster.start_member(3).await;
     assert_eq!(cluster.get(3, "k").await, (200, "new".to_owned()));
     waits(&mut cluster, 1, "does not belong to the cluster").await;
     assert_eq!(cluster.get(1, "k?consistency=serializable&timeout=200ms").await.0, 503);
@@ -291,7 +274,7 @@ async fn two_clusters_cannot_be_merged_by_a_common_member_list() {
     cluster.all_ready().await;
     // Only a cluster that has passed its check blocks another member.
     for id in [1, 2] {
-        logs(&mut cluster, id, "cluster check passed").await;
+        cluster.logs(id, "cluster check passed").await;
     }
     start_with(&mut cluster, 3, &[1, 2, 3, 4]);
     is_blocked(&mut cluster, 3, "does not belong to the cluster").await;
@@ -309,8 +292,7 @@ async fn recovered_member_1() -> Cluster {
 async fn old_members_do_not_serve_next_to_a_recovered_cluster() {
     let mut cluster = recovered_member_1().await;
     std::fs::remove_dir_all(cluster.node(1).data_dir.join("before-recovery-1")).unwrap();
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
     cluster.node(2).start();
     cluster.node(3).start();
     for id in [2, 3] {
@@ -330,7 +312,7 @@ async fn old_members_do_not_serve_next_to_a_recovered_cluster() {
 async fn recovery_of_one_member_does_not_stop_a_healthy_majority() {
     let mut cluster = Cluster::start(Setup::of(3).steady().set("log.level=info,metcd::server=debug")).await;
     for id in [2, 3] {
-        logs(&mut cluster, id, "cluster check passed").await;
+        cluster.logs(id, "cluster check passed").await;
     }
     recover(&mut cluster, 1);
     cluster.leader_of(&[2, 3]).await;
@@ -347,7 +329,7 @@ async fn unrelated_cluster_at_outdated_addresses_is_only_a_warning() {
         std::fs::remove_file(cluster.node(1).data_dir.join(name)).unwrap();
     }
     for id in [2, 3] {
-        wipe(&mut cluster, id);
+        cluster.wipe(id);
         start_with(&mut cluster, id, &[2, 3]);
     }
     cluster.all_ready().await;
@@ -377,7 +359,7 @@ async fn single_members_with_the_same_cluster_id_are_different_clusters() {
     assert!(status.contains("different clusters"), "{status}");
     join(&mut cluster, 2, 1);
     assert_eq!(cluster.node(2).ended(SOON).await.code(), Some(1));
-    logs(&mut cluster, 2, "cannot change its cluster").await;
+    cluster.logs(2, "cannot change its cluster").await;
 
     // Another name of this member is not another cluster.
     let alias = cluster.url(1).replace("127.0.0.1", "localhost");

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use metcd_harness::{Cluster, SOON, Setup, eventually};
+use metcd_harness::{Cluster, SOON, Setup, client, eventually, soon};
 use reqwest::Method;
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -25,7 +25,7 @@ async fn a_member_without_entries_is_named_and_ends_the_waits_that_need_current_
     let cluster = Cluster::start(Setup::of(3).proxied()).await;
     cluster.have_lead(1, 1).await;
     assert!(cluster.put(3, "k", "old").await.unwrap().is_success());
-    let (http, url) = (metcd_harness::client(), cluster.url(3));
+    let (http, url) = (client(), cluster.url(3));
     let get = |path: &str| http.get(format!("{url}/{path}")).send();
     let of_etcd = |needs_leader: &str| {
         let request = http.post(format!("{url}/v3/watch")).header("Grpc-Metadata-hasleader", needs_leader);
@@ -36,10 +36,7 @@ async fn a_member_without_entries_is_named_and_ends_the_waits_that_need_current_
     let mut current = get("v1/watch?key=k").await.unwrap();
     let mut stale = get("v1/watch?key=k&consistency=serializable").await.unwrap();
     let (mut led, mut unled) = (of_etcd("true").await.unwrap(), of_etcd("false").await.unwrap());
-    eventually("five watches", SOON, async || {
-        (cluster.status(3).await["watchers"] == 5).then_some(())
-    })
-    .await;
+    soon("five watches", async || cluster.status(3).await["watchers"] == 5).await;
 
     cluster.links.starve(&[3]);
     assert!(cluster.put(1, "k", "new").await.unwrap().is_success());
@@ -79,8 +76,7 @@ async fn a_stopping_leader_selects_the_successor_at_its_site() {
     let setup = Setup::of(3).proxied().set("raft.tick=100ms").set("raft.heartbeat_ticks=1");
     let mut cluster = Cluster::prepare(setup).await;
     cluster.links.set_remote_site(&[2], Duration::from_millis(100));
-    cluster.nodes.iter_mut().for_each(|node| node.start());
-    cluster.all_ready().await;
+    cluster.start_all().await;
     cluster.have_lead(1, 1).await;
     for id in [2, 3, 2, 3] {
         assert!(cluster.put(id, "k", "v").await.unwrap().is_success());

@@ -30,8 +30,7 @@ async fn member_that_crashes_during_and_after_an_installation_gets_all_values() 
         let setup = Setup::of(3).engines("sled", store).set(&peer_tls);
         let mut cluster = Cluster::prepare(setup.set("raft.snapshot_entries=10").set("raft.keep_entries=2")).await;
         cluster.node(3).add_args(&["--set", "node.witness=true"]);
-        cluster.nodes.iter_mut().for_each(|node| node.start());
-        cluster.all_ready().await;
+        cluster.start_all().await;
         cluster.node(2).kill();
         for number in 0..VALUES {
             assert!(cluster.put(1, &format!("k{number}"), &value(number)).await.unwrap().is_success());
@@ -54,8 +53,7 @@ async fn member_that_crashes_during_and_after_an_installation_gets_all_values() 
         copy_dir(&cluster.node(2).data_dir, &interrupted);
         for _ in 0..2 {
             cluster.node(2).kill();
-            cluster.node(2).start();
-            cluster.ready(2).await;
+            cluster.start_member(2).await;
         }
         for number in 0..VALUES {
             assert!(cluster.get(2, &format!("k{number}")).await == (200, value(number)), "k{number}");
@@ -69,8 +67,7 @@ async fn member_that_crashes_during_and_after_an_installation_gets_all_values() 
         std::fs::rename(&interrupted, &data_dir).unwrap();
         run(&["recover", "--force-new-cluster", "--data-dir", data_dir.to_str().unwrap()]).unwrap();
         cluster.node(2).drop_args("--member");
-        cluster.node(2).start();
-        cluster.ready(2).await;
+        cluster.start_member(2).await;
         for number in 0..VALUES {
             assert!(cluster.get(2, &format!("k{number}")).await == (200, value(number)), "k{number}");
         }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
-use metcd_harness::{Cluster, SOON, Setup, eventually};
+use metcd_harness::{Cluster, SOON, Setup, eventually, soon};
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, DynamicMessage, SerializeOptions};
 use serde_json::{Value, json};
@@ -155,11 +155,11 @@ async fn start(store: &'static str) -> Cluster {
 async fn exhaust(cluster: &Cluster, is_http2: bool) -> Vec<http::Response<Incoming>> {
     let call = Call::get("/v1/kv?prefix=large/&delimiter=/&timeout=500ms".to_owned());
     let mut stuck = Vec::new();
-    eventually("a rejected page", SOON, async || {
+    soon("a rejected page", async || {
         let response = call.begin(cluster, is_http2).await;
         let is_rejected = response.status() == 429;
         stuck.push(response);
-        is_rejected.then_some(())
+        is_rejected
     })
     .await;
     stuck
@@ -238,10 +238,7 @@ async fn a_slow_list_keeps_its_revision_until_the_store_would_be_full() {
     }
     let revision = late_page.headers()["metcd-revision"].to_str().unwrap();
     let probe = format!("v1/kv?prefix=none/&revision={revision}");
-    eventually("the end of the pin", SOON, async || {
-        (cluster.get(1, &probe).await.0 == 410).then_some(())
-    })
-    .await;
+    soon("the end of the pin", async || cluster.get(1, &probe).await.0 == 410).await;
     assert!(late_page.collect().await.is_err());
     let aborted = late_grpc.collect().await.unwrap();
     assert_eq!(aborted.trailers().unwrap()["grpc-status"], "11");

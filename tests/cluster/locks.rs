@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use metcd::client::{Client, Condition, Lock, LockError, PutOptions, Range, Waited};
-use metcd_harness::{Cluster, SOON, Setup, client, eventually};
+use metcd_harness::{Cluster, SOON, Setup, client, eventually, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
@@ -76,9 +76,7 @@ async fn after_a_crash_a_retry_keeps_its_place_and_an_abandoned_place_expires() 
 async fn a_resumed_member_does_not_release_the_lock_that_a_retry_has_acquired() {
     let mut cluster = Cluster::start(Setup::of(3).steady()).await;
     let (leader, paused) = leader_and_follower(&cluster).await;
-    cluster
-        .call(Method::POST, leader, "/v1/leases", Some(json!({"ttl": 600, "id": 1000})))
-        .await;
+    cluster.post(leader, "/v1/leases", json!({"ttl": 600, "id": 1000})).await;
     let requests = [
         ("ttl", "/v1/locks/ttl?ttl=1h&wait=10m", ""),
         ("lease", "/v1/locks/lease?lease=1000&wait=10m", ""),
@@ -114,9 +112,7 @@ async fn a_resumed_member_does_not_release_the_lock_that_a_retry_has_acquired() 
 async fn an_isolated_member_sends_its_waiter_to_another_member() {
     let cluster = Cluster::start(Setup::of(3).proxied()).await;
     let (leader, isolated) = leader_and_follower(&cluster).await;
-    cluster
-        .call(Method::POST, leader, "/v1/leases", Some(json!({"ttl": 600, "id": 1000})))
-        .await;
+    cluster.post(leader, "/v1/leases", json!({"ttl": 600, "id": 1000})).await;
     let holder = acquire(&cluster, leader, "job").await;
     let path = "/v1/locks/job?lease=1000&wait=10m";
     let attempt = send(&cluster, isolated, &format!("{path}&timeout=2s"), "k", "");
@@ -211,7 +207,7 @@ async fn a_local_copy_stays_current_across_a_failover_and_a_compaction() {
     [2, 3].into_iter().for_each(|id| cluster.node(id).start());
     let port = cluster.node(2).client_port;
     for (line, body) in [("DELETE /config/deleted", ""), ("PUT /config/changed", "2"), ("PUT /other", "")] {
-        metcd_harness::until(line, || {
+        until(line, || {
             let response = metcd_harness::request(port, line, body).unwrap_or_default();
             response.starts_with("HTTP/1.1 20") || response.starts_with("HTTP/1.1 404")
         });

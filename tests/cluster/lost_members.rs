@@ -1,7 +1,6 @@
 //! Replacement of lost members without a command (`cluster.replace_lost_members`).
 
-use metcd_harness::{Cluster, SOON, Setup, eventually, nowhere};
-use reqwest::Method;
+use metcd_harness::{Cluster, SOON, Setup, eventually, nowhere, soon};
 use serde_json::{Value, json};
 
 use crate::membership::voters_are;
@@ -26,21 +25,11 @@ async fn start(setup: Setup) -> Cluster {
     cluster
 }
 
-fn wipe(cluster: &mut Cluster, id: u64) {
-    cluster.node(id).kill();
-    std::fs::remove_dir_all(&cluster.node(id).data_dir).unwrap();
-}
-
-async fn logs(cluster: &mut Cluster, id: u64, text: &str) {
-    let node = cluster.node(id);
-    eventually(text, SOON, async || node.log_text().contains(text).then_some(())).await;
-}
-
 /// Registers a data directory that never starts. Retries after an election.
 async fn register(cluster: &Cluster, name: &str, peer_url: &str, incarnation: &str) -> (u16, Value) {
     let body = json!({ "name": name, "peer_url": peer_url, "incarnation": incarnation });
     eventually("a response to the registration", SOON, async || {
-        let response = cluster.call(Method::POST, 1, "/members", Some(body.clone())).await;
+        let response = cluster.post(1, "/members", body.clone()).await;
         (response.0 < 500).then_some(response)
     })
     .await
@@ -75,14 +64,13 @@ async fn initial_member_with_an_empty_directory_replaces_itself() {
         ..healing(3)
     };
     let mut cluster = start(setup).await;
-    wipe(&mut cluster, 2);
+    cluster.wipe(2);
     cluster.node(2).start();
     voters_are(&cluster, 1, &[1, 3, 4]).await;
     // The configuration still has ID 2. The new member is needed for the quorum.
     cluster.node(2).kill();
     cluster.node(3).kill();
-    cluster.node(2).start();
-    cluster.ready(2).await;
+    cluster.start_member(2).await;
     assert_eq!(cluster.get(2, "k").await, (200, "v".to_owned()));
     let list = cluster.get_json(2, "/members").await.unwrap();
     assert_eq!(
@@ -98,7 +86,7 @@ async fn running_member_is_kept_and_a_replaced_member_stays_rejected() {
     successor.id = 4;
     successor.add_args(&["--name", "node3"]);
     successor.start();
-    logs(&mut cluster, 4, "is still running").await;
+    cluster.logs(4, "is still running").await;
     voters_are(&cluster, 1, &[1, 2, 3]).await;
     cluster.node(3).pause();
     voters_are(&cluster, 1, &[1, 2, 4]).await;
@@ -113,8 +101,8 @@ async fn running_member_is_kept_and_a_replaced_member_stays_rejected() {
 async fn lost_members_are_replaced_one_at_a_time() {
     let mut cluster = start(healing(5)).await;
     cluster.have_lead(1, 1).await;
-    wipe(&mut cluster, 4);
-    wipe(&mut cluster, 5);
+    cluster.wipe(4);
+    cluster.wipe(5);
     let urls = [4, 5].map(|id| cluster.node(id).peer_url.clone());
     for status in [201, 200] {
         let (got, member) = register(&cluster, "node4", &urls[0], "77").await;
@@ -141,16 +129,15 @@ async fn abandoned_replacement_does_not_block_the_next_replacement() {
     let mut cluster = start(healing(3)).await;
     cluster.node(3).kill();
     let url = cluster.joiner(None).peer_url.clone();
-    eventually("a replacement that never starts", SOON, async || {
-        (register(&cluster, "node3", &url, "77").await.1["replaces"] == 3).then_some(())
+    soon("a replacement that never starts", async || {
+        register(&cluster, "node3", &url, "77").await.1["replaces"] == 3
     })
     .await;
-    cluster.node(3).start();
-    cluster.ready(3).await;
-    wipe(&mut cluster, 2);
+    cluster.start_member(3).await;
+    cluster.wipe(2);
     cluster.node(2).start();
     voters_are(&cluster, 1, &[1, 3, 5]).await;
-    logs(&mut cluster, 2, "installed a snapshot").await;
+    cluster.logs(2, "installed a snapshot").await;
     let sender = cluster.node(1).log_text() + &cluster.node(3).log_text();
     assert!(sender.contains("sent a snapshot"), "{sender}");
 }
@@ -159,13 +146,13 @@ async fn abandoned_replacement_does_not_block_the_next_replacement() {
 async fn lost_majority_is_not_replaced() {
     let mut cluster = start(healing(3).set("limits.max_timeout=500ms").set("limits.request_timeout=500ms")).await;
     for id in [2, 3] {
-        wipe(&mut cluster, id);
+        cluster.wipe(id);
     }
     for id in [2, 3] {
         cluster.node(id).start();
     }
     for id in [2, 3] {
-        logs(&mut cluster, id, "cannot join the cluster yet").await;
+        cluster.logs(id, "cannot join the cluster yet").await;
         assert!(!cluster.node(id).data_dir.join("wal").exists(), "member {id} created a cluster");
     }
     let list = cluster.get_json(1, "/members?consistency=serializable").await.unwrap();
@@ -175,7 +162,7 @@ async fn lost_majority_is_not_replaced() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lost_member_is_not_replaced_by_default() {
     let mut cluster = start(Setup::of(3)).await;
-    wipe(&mut cluster, 2);
+    cluster.wipe(2);
     let url = cluster.node(2).peer_url.clone();
     let (status, problem) = register(&cluster, "node2", &url, "77").await;
     assert_eq!((status, &problem["code"]), (409, &json!("member_exists")), "{problem}");

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use metcd_harness::load::{Record, Writers, check};
-use metcd_harness::{Cluster, SOON, Setup, eventually, nowhere};
+use metcd_harness::{Cluster, SOON, Setup, eventually, free_port, nowhere, soon};
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -94,16 +94,15 @@ async fn cluster_grows_to_five_and_shrinks_to_three_under_load() {
     for id in [4, 5] {
         let peer_url = cluster.joiner(Some(id)).peer_url.clone();
         let body = json!({ "id": id, "peer_url": peer_url });
-        let (status, response) = cluster.call(Method::POST, 2, "/members", Some(body.clone())).await;
+        let (status, response) = cluster.post(2, "/members", body.clone()).await;
         assert_eq!((status, response["id"].as_u64()), (201, Some(id)), "{response}");
-        let (status, response) = cluster.call(Method::POST, 3, "/members", Some(body)).await;
+        let (status, response) = cluster.post(3, "/members", body).await;
         assert_eq!(
             (status, response["id"].as_u64()),
             (200, Some(id)),
             "a repeated request is idempotent: {response}"
         );
-        cluster.node(id).start();
-        cluster.ready(id).await;
+        cluster.start_member(id).await;
     }
     voters_are(&cluster, 3, &[1, 2, 3, 4, 5]).await;
     check_all_members_named(&cluster).await;
@@ -137,10 +136,10 @@ async fn cluster_grows_to_five_and_shrinks_to_three_under_load() {
 
     // Neither a removed ID nor an existing ID can be added.
     let body = json!({ "id": leader, "peer_url": nowhere() });
-    let (status, response) = cluster.call(Method::POST, requested, "/members", Some(body)).await;
+    let (status, response) = cluster.post(requested, "/members", body).await;
     assert_eq!((status, response["code"].as_str()), (409, Some("member_id_used")));
     let body = json!({ "id": requested, "peer_url": nowhere() });
-    let (status, response) = cluster.call(Method::POST, requested, "/members", Some(body)).await;
+    let (status, response) = cluster.post(requested, "/members", body).await;
     assert_eq!((status, response["code"].as_str()), (409, Some("member_exists")));
     assert_eq!(remove(&cluster, requested, leader).await.0, 404);
 
@@ -258,8 +257,7 @@ async fn rule_24_force_removes_a_member_that_the_reachable_quorum_needs() {
         .await;
     assert_eq!(status, 200, "{response}");
     // One of the two remaining voters is down, so there is no quorum until it restarts.
-    cluster.node(dead).start();
-    cluster.ready(dead).await;
+    cluster.start_member(dead).await;
     let mut rest = [leader, dead];
     rest.sort_unstable();
     voters_are(&cluster, dead, &rest).await;
@@ -273,7 +271,7 @@ async fn rule_24_force_removes_a_member_that_the_reachable_quorum_needs() {
 async fn unreachable_learner_is_not_promoted() {
     let cluster = Cluster::start(Setup::of(3)).await;
     let body = json!({ "id": 4, "peer_url": nowhere(), "role": "learner" });
-    let (status, response) = cluster.call(Method::POST, 1, "/members", Some(body)).await;
+    let (status, response) = cluster.post(1, "/members", body).await;
     assert_eq!(status, 201, "{response}");
     for requested in 1..=3 {
         let (status, response) = cluster.call(Method::POST, requested, "/members/4/promote", None).await;
@@ -313,8 +311,7 @@ async fn match_index_tracks_replication() {
         (match_index(&table, alive)? >= written).then_some(())
     })
     .await;
-    cluster.node(dead).start();
-    cluster.ready(dead).await;
+    cluster.start_member(dead).await;
     eventually("the restarted follower to catch up", SOON, async || {
         let table = cluster.get_json(leader, "/members").await?;
         (match_index(&table, dead)? >= written).then_some(())
@@ -331,10 +328,7 @@ async fn healthy_members_are_reported_healthy_continuously() {
             .as_array()
             .is_some_and(|members| members.iter().all(|member| member["healthy"] == true))
     };
-    eventually("the first responses of all members", SOON, async || {
-        are_healthy().await.then_some(())
-    })
-    .await;
+    soon("the first responses of all members", async || are_healthy().await).await;
     // Retry, because a machine stall of one second makes members unhealthy.
     eventually("all members to be healthy for a while", SOON, async || {
         // Raft clears its activity flags once per election timeout, so sample for three timeouts.
@@ -359,7 +353,7 @@ async fn rule_21_concurrent_changes_take_effect_or_are_rejected() {
             let timeout = if n % 2 == 0 { "20s" } else { "60ms" };
             let path = format!("/members?timeout={timeout}");
             let cluster = &cluster;
-            async move { (id, cluster.call(Method::POST, id % 3 + 1, &path, Some(body)).await) }
+            async move { (id, cluster.post(id % 3 + 1, &path, body).await) }
         });
         let responses = futures_util::future::join_all(adding).await;
         let present: Vec<u64> = roles(&cluster, 1).await.unwrap().into_iter().map(|(id, _)| id).collect();
@@ -390,7 +384,7 @@ async fn rule_21_change_blocked_until_its_deadline_is_rejected_without_effect() 
             let body = json!({ "id": id, "peer_url": format!("http://127.0.0.1:{}", 1_000 + id), "role": "learner" });
             let path = format!("/members?timeout={timeout}");
             let cluster = &cluster;
-            async move { cluster.call(Method::POST, leader, &path, Some(body)).await }
+            async move { cluster.post(leader, &path, body).await }
         };
         let (first, second) = (next, next + 1);
         next += 2;
@@ -417,7 +411,7 @@ async fn rule_21_concurrent_additions_never_share_an_id() {
         if let Some(id) = id {
             body["id"] = json!(id);
         }
-        cluster.call(Method::POST, n % 3 + 1, "/members?timeout=60s", Some(body)).await
+        cluster.post(n % 3 + 1, "/members?timeout=60s", body).await
     };
     // The same id for different addresses.
     let responses = futures_util::future::join_all((1..=6).map(|n| add(n, Some(50)))).await;
@@ -439,7 +433,7 @@ async fn rule_21_concurrent_additions_never_share_an_id() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_ids_are_range_checked() {
     let cluster = Cluster::start(Setup::of(1)).await;
-    let add = async |body: Value| cluster.call(Method::POST, 1, "/members", Some(body)).await;
+    let add = async |body: Value| cluster.post(1, "/members", body).await;
     let highest = (1u64 << 53) - 1;
     for id in [0, highest + 1, u64::MAX] {
         let (status, response) = add(json!({ "id": id, "peer_url": nowhere(), "role": "learner" })).await;
@@ -457,9 +451,8 @@ async fn learner_needs_an_explicit_promotion_and_stops_when_removed() {
     for id in [2, 3] {
         let peer_url = cluster.joiner(Some(id)).peer_url.clone();
         let body = json!({ "id": id, "peer_url": peer_url, "role": "learner" });
-        assert_eq!(cluster.call(Method::POST, 1, "/members", Some(body)).await.0, 201);
-        cluster.node(id).start();
-        cluster.ready(id).await;
+        assert_eq!(cluster.post(1, "/members", body).await.0, 201);
+        cluster.start_member(id).await;
     }
     assert!(cluster.put(2, "k", "through a learner").await.unwrap().is_success());
     assert_eq!(cluster.get(3, "k").await, (200, "through a learner".to_owned()));
@@ -467,11 +460,11 @@ async fn learner_needs_an_explicit_promotion_and_stops_when_removed() {
     let roles = roles(&cluster, 1).await.unwrap();
     assert_eq!(roles.iter().filter(|(_, role)| role == "learner").count(), 2, "{roles:?}");
 
-    eventually("a learner that is caught up to be promoted", SOON, async || {
+    soon("a learner that is caught up to be promoted", async || {
         let (status, response) = cluster.call(Method::POST, 3, "/members/2/promote", None).await;
         // The learner can be briefly unresponsive.
         assert!(status == 200 || response["code"] == "unsafe_change", "{status} {response}");
-        (status == 200).then_some(())
+        status == 200
     })
     .await;
     let (status, response) = cluster.call(Method::POST, 3, "/members/2/promote", None).await;
@@ -553,10 +546,9 @@ async fn joins_without_an_election() -> Option<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_waits_to_join_is_alive_and_not_ready() {
     let mut cluster = Cluster::start(Setup::of(1)).await;
-    let elsewhere = format!("http://127.0.0.1:{}", metcd_harness::free_port());
+    let elsewhere = format!("http://127.0.0.1:{}", free_port());
     let node = cluster.joiner(Some(2));
-    node.drop_args("--join");
-    node.add_args(&["--join", &elsewhere]);
+    node.set_arg("--join", &elsewhere);
     node.start();
     let url = cluster.url(2);
     eventually("the process to respond", SOON, async || {
@@ -583,11 +575,9 @@ async fn a_member_that_waits_to_join_is_alive_and_not_ready() {
     node.drop_args("--join");
     let first = cluster.url(1);
     cluster.node(2).add_args(&["--join", &first]);
-    cluster.node(2).start();
-    cluster.ready(2).await;
+    cluster.start_member(2).await;
 
-    cluster.node(2).terminate();
-    assert!(cluster.node(2).ended(SOON).await.success());
+    cluster.stop(2).await;
     cluster.node(2).start();
     eventually("the process to respond", SOON, async || {
         cluster.http.get(format!("{url}/livez")).send().await.ok()

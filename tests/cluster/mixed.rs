@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use metcd_harness::{Cluster, SOON, Setup, client, eventually};
+use metcd_harness::{Cluster, Setup, client, soon};
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -109,7 +109,7 @@ impl Clients {
             .iter()
             .map(|(_, rounds)| rounds.load(Ordering::Relaxed) + more)
             .collect();
-        eventually("progress of every request kind", SOON, async || {
+        soon("progress of every request kind", async || {
             while let Some(ended) = self.tasks.try_join_next() {
                 ended.unwrap();
             }
@@ -118,7 +118,7 @@ impl Clients {
                 .iter()
                 .zip(&goals)
                 .all(|((_, rounds), goal)| rounds.load(Ordering::Relaxed) >= *goal);
-            reached.then_some(())
+            reached
         })
         .await;
     }
@@ -212,8 +212,7 @@ async fn kill_of_the_leader_fails_no_transaction_lease_list_or_keepalive_and_eac
     clients.progress(10).await;
     cluster.node(leader).kill();
     clients.progress(10).await;
-    cluster.node(leader).start();
-    cluster.ready(leader).await;
+    cluster.start_member(leader).await;
     clients.progress(5).await;
     let grants = clients.stop().await;
 

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use metcd_harness::{SOON, eventually};
+use metcd_harness::{SOON, eventually, nowhere};
 
 use crate::upgrade::start_old;
 
@@ -80,8 +80,7 @@ async fn each_client_command_works_with_the_upgraded_cluster() {
     for id in cluster.ids() {
         cluster.node(id).kill();
         cluster.node(id).run_as(new.clone());
-        cluster.node(id).start();
-        cluster.ready(id).await;
+        cluster.start_member(id).await;
     }
     eventually("the feature level of this build", SOON, async || {
         let status = cluster.status(1).await;
@@ -93,7 +92,7 @@ async fn each_client_command_works_with_the_upgraded_cluster() {
         .current_dir(cluster.dir())
         .envs([("OLD", &old), ("NEW", &new)])
         .env("METCD_ENDPOINTS", cluster.urls().join(","))
-        .env("UNUSED_URL", metcd_harness::nowhere())
+        .env("UNUSED_URL", nowhere())
         .output()
         .unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

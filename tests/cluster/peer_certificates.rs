@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use metcd::tls::{Authority, CertFiles, Issued, PeerFiles, PeerKeys, PeerSecret};
-use metcd_harness::{Cluster, SOON, Setup, eventually};
+use metcd_harness::{Cluster, Setup, soon};
 
 use crate::secured::restart;
 use crate::upgrade::Load;
@@ -116,18 +116,15 @@ async fn certificate_acts_only_as_the_member_at_its_host_until_it_is_revoked() {
     let next = dir.path().join("next.pem");
     std::fs::write(&next, authority.revoke(None, issued[2].cert.as_bytes()).unwrap()).unwrap();
     std::fs::rename(next, &crl).unwrap();
-    cluster.nodes.iter().for_each(|node| node.hang_up());
-    eventually("member 3 to be without a leader", SOON, async || {
-        cluster.status(3).await["leader"].is_null().then_some(())
+    cluster.nodes.iter().for_each(|node| node.signal("HUP"));
+    soon("member 3 to be without a leader", async || {
+        cluster.status(3).await["leader"].is_null()
     })
     .await;
-    eventually("a write on the other members", SOON, async || {
-        cluster.put(1, "a", "b").await.ok()?.is_success().then_some(())
-    })
-    .await;
+    cluster.put_soon(1, "a", "b").await;
     // A new certificate needs no restart.
     save(dir.path(), "member3", &ca, &for_host(&authority, "127.0.0.1"));
-    cluster.nodes[2].hang_up();
+    cluster.nodes[2].signal("HUP");
     cluster.ready(3).await;
     assert_eq!(cluster.get(3, "a").await, (200, "b".to_owned()));
 }

@@ -12,7 +12,7 @@ use metcd::state::command::HashReport;
 use metcd::state::divergence::HASH_REPORT_INTERVAL;
 use metcd::storage::store::{self, KvStore, Order, Table, WriteBatch};
 use metcd_harness::load::{Writers, check};
-use metcd_harness::{Cluster, SOON, Setup, eventually};
+use metcd_harness::{Cluster, SOON, Setup, eventually, soon};
 use prost::Message as _;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -66,8 +66,7 @@ async fn pass(cluster: &Cluster, id: u64, index: u64, connections: u64) {
 
 /// Stops a member gracefully, modifies its store and restarts it.
 async fn tamper(cluster: &mut Cluster, id: u64, change: impl Fn(&dyn KvStore) -> WriteBatch) {
-    cluster.node(id).terminate();
-    assert!(cluster.node(id).ended(SOON).await.success());
+    cluster.stop(id).await;
     let store = store::open(StoreBackend::Sled, &cluster.node(id).data_dir.join("store")).unwrap();
     store.write(change(&*store)).unwrap();
     store.close().unwrap();
@@ -99,8 +98,7 @@ async fn about_to_compare() -> Cluster {
     pass(&cluster, 1, HASH_REPORT_INTERVAL - ROOM, 2).await;
     for id in [2, 3] {
         let node = cluster.joiner(Some(id));
-        node.drop_args("--store");
-        node.add_args(&["--store", "sled"]);
+        node.set_arg("--store", "sled");
         node.start();
         cluster.ready(id).await;
     }
@@ -136,7 +134,7 @@ async fn quarantined(cluster: &Cluster, id: u64) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn diverged_leader_transfers_leadership_and_stops_serving() {
     let mut cluster = about_to_compare().await;
-    let (status, lease) = cluster.call(Method::POST, 3, "/v1/leases", Some(json!({ "ttl": 600 }))).await;
+    let (status, lease) = cluster.post(3, "/v1/leases", json!({ "ttl": 600 })).await;
     assert_eq!(status, 201, "{lease}");
     let lease: u64 = lease["id"].as_str().unwrap().parse().unwrap();
     let its_time = format!("/v1/leases/{lease}?timeout=60s");
@@ -154,9 +152,9 @@ async fn diverged_leader_transfers_leadership_and_stops_serving() {
     // Only member 2 applies the following put as the creation of a key.
     assert_eq!(cluster.get(2, "victim").await.0, 404, "the modified store is not rebuilt");
     assert!(cluster.put(1, "victim", "second").await.unwrap().is_success());
-    eventually("member 2 to lead, which has lost the lease, too", SOON, async || {
+    soon("member 2 to lead, which has lost the lease, too", async || {
         cluster.have_lead(1, 2).await;
-        (cluster.call(Method::GET, 2, &its_time, None).await.0 == 404).then_some(())
+        cluster.call(Method::GET, 2, &its_time, None).await.0 == 404
     })
     .await;
     assert!(cluster.status(2).await["quarantined"].is_null());
@@ -216,13 +214,12 @@ async fn diverged_leader_transfers_leadership_and_stops_serving() {
         metric(&cluster, 2, "metcd_quarantined").await,
     ];
     assert_eq!(flags, [Some("0".to_owned()), Some("1".to_owned())]);
-    eventually("the quarantine to be logged", SOON, async || {
+    soon("the quarantine to be logged", async || {
         cluster
             .node(2)
             .log_text()
             .lines()
             .any(|line| line.contains("ERROR") && line.contains(&told))
-            .then_some(())
     })
     .await;
 
@@ -305,13 +302,12 @@ async fn writes_are_rejected_if_all_states_differ_until_a_member_is_replaced() {
         let put = http.put(format!("{}/k", cluster.url(id))).body("during");
         assert_eq!(refusal(put).await, (503, "quarantined".into(), "not_applied".into(), true));
         assert_eq!(metric(&cluster, id, "metcd_quarantined").await, Some("1".to_owned()));
-        eventually("the quarantine to be logged", SOON, async || {
+        soon("the quarantine to be logged", async || {
             cluster
                 .node(id)
                 .log_text()
                 .lines()
                 .any(|line| line.contains("ERROR") && line.contains(&told))
-                .then_some(())
         })
         .await;
     }

@@ -4,8 +4,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use metcd_harness::{Cluster, SOON, Setup, copy_dir, eventually};
-use reqwest::Method;
+use metcd_harness::{Cluster, SOON, Setup, client, copy_dir, eventually, noise, soon};
 use serde_json::json;
 
 use crate::membership::voters_are;
@@ -23,7 +22,7 @@ async fn probes(cluster: &mut Cluster, id: u64) -> [bool; 5] {
 
 async fn all_probes_report(cluster: &mut Cluster, id: u64, ready: bool) {
     let what = format!("all probes of member {id} to report {ready}");
-    eventually(&what, SOON, async || (probes(cluster, id).await == [ready; 5]).then_some(())).await;
+    soon(&what, async || probes(cluster, id).await == [ready; 5]).await;
 }
 
 async fn reason_becomes(cluster: &Cluster, id: u64, text: &str) {
@@ -59,9 +58,8 @@ async fn future_voter_is_ready_only_when_it_votes() {
 async fn permanent_learner_is_ready_while_it_has_a_leader() {
     let mut cluster = Cluster::start(Setup::of(1)).await;
     let learner = json!({"id": 2, "peer_url": cluster.joiner(Some(2)).peer_url, "role": "learner"});
-    assert_eq!(cluster.call(Method::POST, 1, "/members", Some(learner)).await.0, 201);
-    cluster.node(2).start();
-    cluster.ready(2).await;
+    assert_eq!(cluster.post(1, "/members", learner).await.0, 201);
+    cluster.start_member(2).await;
     all_probes_report(&mut cluster, 2, true).await;
     assert_eq!(cluster.status(2).await["role"], "learner");
     cluster.node(1).pause();
@@ -102,7 +100,7 @@ async fn distant_member_is_ready() {
 async fn member_that_lacks_most_of_the_log_is_not_ready() {
     let mut cluster = Cluster::start(Setup::of(3).proxied()).await;
     cluster.have_lead(1, 2).await;
-    let value = metcd_harness::noise(100_000);
+    let value = noise(100_000);
     for is_restarted in [true, false] {
         let revision = cluster.status(2).await["revision"].as_u64().unwrap();
         cluster.links.isolate(1, &[2, 3]);
@@ -133,8 +131,7 @@ async fn member_that_lacks_most_of_the_log_is_not_ready() {
 async fn no_member_is_ready_while_replication_is_stalled() {
     let mut cluster = Cluster::prepare(Setup::default().proxied()).await;
     cluster.node(3).add_args(&["--set", "node.witness=true"]);
-    cluster.nodes.iter_mut().for_each(|node| node.start());
-    cluster.all_ready().await;
+    cluster.start_all().await;
     cluster.have_lead(1, 1).await;
     assert!(cluster.put(1, "k", "1").await.unwrap().is_success());
 
@@ -222,7 +219,7 @@ async fn journal_half_that_becomes_a_segment_is_not_a_lost_file() {
     let first = journal.metadata().unwrap().ino();
     let mut random = metcd::testing::random::Random(1);
     let value: Vec<u8> = (0..125_000).flat_map(|_| random.draw().to_le_bytes()).collect();
-    let (client, url) = (metcd_harness::client(), cluster.url(1));
+    let (client, url) = (client(), cluster.url(1));
     for number in 0..40 {
         let put = client.put(format!("{url}/{number}")).body(value.clone());
         assert!(put.send().await.unwrap().status().is_success());
@@ -230,8 +227,7 @@ async fn journal_half_that_becomes_a_segment_is_not_a_lost_file() {
     assert_ne!(journal.metadata().unwrap().ino(), first);
     cluster.node(1).terminate();
     assert!(cluster.node(1).ended(SOON).await.success(), "{}", cluster.node(1).log_text());
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
     for number in 0..40 {
         assert!(client.get(format!("{url}/{number}")).send().await.unwrap().bytes().await.unwrap() == value);
     }
@@ -242,8 +238,7 @@ async fn restart_after_a_kill_logs_no_corruption() {
     let mut cluster = Cluster::start(Setup::of(1).engines("raft-engine", "memory")).await;
     assert!(cluster.put(1, "k", "v").await.unwrap().is_success());
     cluster.node(1).kill();
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
     cluster.node(1).terminate();
     cluster.node(1).ended(SOON).await;
     let log = cluster.node(1).log_text();

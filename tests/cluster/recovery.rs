@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use metcd_harness::load::{Writers, check};
-use metcd_harness::{Cluster, SOON, Setup, eventually, free_port, noise};
+use metcd_harness::{Cluster, SOON, Setup, client, eventually, free_port, noise, soon};
 use serde_json::json;
 
 use crate::Seed;
@@ -34,8 +34,7 @@ async fn rule_13_single_member_keeps_acknowledged_writes_after_random_kills() {
             tokio::time::sleep(Duration::from_millis(seed.below(400))).await;
             cluster.node(1).kill();
             let record = writers.stop().await;
-            cluster.node(1).start();
-            cluster.ready(1).await;
+            cluster.start_member(1).await;
             records.push((prefix, record));
             for (prefix, record) in &records {
                 check(&cluster, 1, prefix, record).await;
@@ -88,11 +87,9 @@ async fn rule_13_sled_store_is_rebuilt_only_after_a_crash() {
     }
 
     let length = cluster.node(member).log_text().len();
-    cluster.node(member).terminate();
-    assert!(cluster.node(member).ended(SOON).await.success());
+    cluster.stop(member).await;
     assert!(mark.exists());
-    cluster.node(member).start();
-    cluster.ready(member).await;
+    cluster.start_member(member).await;
     assert!(!mark.exists());
     let log = logged_since(&mut cluster, member, length);
     assert!(!log.contains(REBUILT) && !log.contains(LOADED), "{log}");
@@ -106,8 +103,7 @@ async fn rule_13_sled_store_is_rebuilt_only_after_a_crash() {
     // A crash discards the store, although it was newer than the snapshot.
     let length = cluster.node(member).log_text().len();
     cluster.node(member).kill();
-    cluster.node(member).start();
-    cluster.ready(member).await;
+    cluster.start_member(member).await;
     assert!(logged_since(&mut cluster, member, length).contains(REBUILT));
     for (prefix, record) in &records {
         check(&cluster, member, prefix, record).await;
@@ -143,8 +139,7 @@ async fn rule_28_a_member_that_missed_a_compacted_log_catches_up_by_snapshot_und
         )
         .await;
         let begun = Instant::now();
-        cluster.node(away).start();
-        cluster.ready(away).await;
+        cluster.start_member(away).await;
         println!("FIG {store}: caught up by snapshot under load after {:?}", begun.elapsed());
 
         // Repeat with kills during the installation.
@@ -156,8 +151,7 @@ async fn rule_28_a_member_that_missed_a_compacted_log_catches_up_by_snapshot_und
             tokio::time::sleep(Duration::from_millis(delay)).await;
             cluster.node(away).kill();
         }
-        cluster.node(away).start();
-        cluster.ready(away).await;
+        cluster.start_member(away).await;
         let record = writers.stop().await;
         assert!(
             record.unknown.is_empty() && record.refused.is_empty(),
@@ -167,8 +161,7 @@ async fn rule_28_a_member_that_missed_a_compacted_log_catches_up_by_snapshot_und
         check(&cluster, away, "w", &record).await;
         cluster.same_content(&cluster.ids()).await;
         cluster.node(away).kill();
-        cluster.node(away).start();
-        cluster.ready(away).await;
+        cluster.start_member(away).await;
         check(&cluster, away, "w", &record).await;
     }
 }
@@ -200,7 +193,7 @@ async fn join_a_full_member(setup: Setup, keys: u64, value_bytes: usize) -> Catc
     let url = cluster.url(1);
     let mut tasks = tokio::task::JoinSet::new();
     for writer in 0..WRITERS {
-        let (http, url) = (metcd_harness::client(), url.clone());
+        let (http, url) = (client(), url.clone());
         tasks.spawn(async move {
             for batch in 0..keys.div_ceil(WRITERS * BATCH) {
                 let put = |n: u64| json!({ "put": { "key": format!("k{writer}-{batch}-{n}"), "value": noise(value_bytes) } });
@@ -214,10 +207,8 @@ async fn join_a_full_member(setup: Setup, keys: u64, value_bytes: usize) -> Catc
         done.unwrap();
     }
     // Restart to release the memory used for the writes.
-    cluster.node(1).terminate();
-    assert!(cluster.node(1).ended(SOON).await.success());
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.stop(1).await;
+    cluster.start_member(1).await;
     let writers = Writers::start_slow(&[url], 4, "w", Duration::from_millis(10));
     writers.progress(20).await;
     let before = cluster.node(1).figures().0;
@@ -296,8 +287,7 @@ async fn moved_member_is_reached_at_its_updated_url() {
     let leader = cluster.leader().await;
     let moved = leader % 3 + 1;
     let stays = cluster.ids().into_iter().find(|id| ![leader, moved].contains(id)).unwrap();
-    cluster.node(moved).terminate();
-    assert!(cluster.node(moved).ended(SOON).await.success());
+    cluster.stop(moved).await;
     let peer = format!("127.0.0.1:{}", free_port());
     let peer_url = format!("http://{peer}");
     for flag in ["--listen-peer", "--advertise-peer-url"] {
@@ -328,9 +318,8 @@ async fn changed_client_url_and_name_are_published_at_startup() {
     let leader = cluster.leader().await;
     let changed = leader % 3 + 1;
     let advertised = cluster.node(changed).data_dir.join("advertised.toml");
-    eventually("advertised.toml to be written", SOON, async || advertised.exists().then_some(())).await;
-    cluster.node(changed).terminate();
-    assert!(cluster.node(changed).ended(SOON).await.success());
+    soon("advertised.toml to be written", async || advertised.exists()).await;
+    cluster.stop(changed).await;
     let port = free_port();
     let url = format!("http://127.0.0.1:{port}");
     cluster.node(changed).drop_args("--listen-client");
@@ -338,8 +327,7 @@ async fn changed_client_url_and_name_are_published_at_startup() {
     cluster
         .node(changed)
         .add_args(&["--listen-client", &format!("127.0.0.1:{port}"), "--name", "moved"]);
-    cluster.node(changed).start();
-    cluster.ready(changed).await;
+    cluster.start_member(changed).await;
     eventually("the leader to have the new values", SOON, async || {
         let table = cluster.get_json(leader, "/members").await?;
         let member = table["members"].as_array()?.iter().find(|member| member["id"] == changed)?.clone();
@@ -364,13 +352,12 @@ async fn long_log_is_replayed_completely() {
             );
             if round == 5 {
                 let learner = json!({"peer_url": format!("http://127.0.0.1:{}", free_port())});
-                let (status, response) = cluster.call(reqwest::Method::POST, 1, "/members", Some(learner)).await;
+                let (status, response) = cluster.post(1, "/members", learner).await;
                 assert_eq!(status, 201, "{response}");
             }
         }
         cluster.node(1).kill();
-        cluster.node(1).start();
-        cluster.ready(1).await;
+        cluster.start_member(1).await;
         if store == "memory" {
             assert!(cluster.node(1).log_text().contains("applying a long log"));
         }
@@ -400,8 +387,7 @@ async fn member_without_its_log_does_not_start() {
     assert!(cluster.node(1).log_text().contains("the log of this member is missing"));
     assert!(!wal.exists(), "no empty log is created");
     std::fs::rename(&aside, &wal).unwrap();
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
     assert_eq!(cluster.get(1, "k").await, (200, "v".to_owned()));
 }
 
@@ -415,8 +401,7 @@ async fn shutdown_directly_after_startup_exits_with_0() {
             cluster.node(1).terminate();
             let status = cluster.node(1).ended(SOON).await;
             assert_eq!(status.code(), Some(0), "{store}: {status}");
-            cluster.node(1).start();
-            cluster.ready(1).await;
+            cluster.start_member(1).await;
         }
     }
 }
@@ -425,8 +410,7 @@ async fn shutdown_directly_after_startup_exits_with_0() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn missing_file_is_reported_with_the_remedy() {
     let mut cluster = Cluster::start(Setup::of(1)).await;
-    cluster.node(1).terminate();
-    assert!(cluster.node(1).ended(SOON).await.success());
+    cluster.stop(1).await;
     let data_dir = cluster.node(1).data_dir.clone();
     for name in ["wal/fence", "wal/journal-0", "identity.toml", "boot"] {
         let (file, aside) = (data_dir.join(name), data_dir.with_extension("aside"));
@@ -452,6 +436,5 @@ async fn missing_file_is_reported_with_the_remedy() {
         "{last}"
     );
     std::fs::write(&newest, &intact).unwrap();
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
 }

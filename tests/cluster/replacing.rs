@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use metcd_harness::load::{Writers, check};
-use metcd_harness::{Cluster, SOON, Setup, eventually, nowhere};
+use metcd_harness::{Cluster, SOON, Setup, eventually, nowhere, soon};
 use reqwest::Method;
 use serde_json::json;
 
@@ -13,12 +13,12 @@ use crate::membership::voters_are;
 async fn ask(cluster: &Cluster, requested: u64, remove: u64, (id, peer_url): (u64, &str), timeout: &str, wanted: u16) {
     let body = json!({ "remove": remove, "add": { "id": id, "peer_url": peer_url } });
     let path = format!("/members/replace?timeout={timeout}");
-    eventually(&format!("status {wanted} for {id} replacing {remove}"), SOON, async || {
-        let (status, response) = cluster.call(Method::POST, requested, &path, Some(body.clone())).await;
+    soon(&format!("status {wanted} for {id} replacing {remove}"), async || {
+        let (status, response) = cluster.post(requested, &path, body.clone()).await;
         let is_done = matches!(status, 200 | 202) && response["id"] == id;
         let comes_again = matches!(status, 503 | 504) || response["code"] == "unsafe_change";
         assert!(is_done || comes_again, "{status} {response}");
-        (status == wanted).then_some(())
+        status == wanted
     })
     .await;
 }
@@ -85,8 +85,7 @@ async fn acknowledged_writes_survive_replacing_the_leader_and_killing_its_succes
     for id in [requested, 7] {
         check(&cluster, id, "w", &record).await;
     }
-    cluster.node(dies).start();
-    cluster.ready(dies).await;
+    cluster.start_member(dies).await;
     check(&cluster, dies, "w", &record).await;
     cluster.same_content(&voters).await;
 }
@@ -96,8 +95,7 @@ async fn existing_member_can_replace_another_member() {
     let mut cluster = Cluster::start(Setup::routine(3).steady()).await;
     let leader = cluster.leader().await;
     let peer_url = cluster.joiner(Some(4)).peer_url.clone();
-    cluster.node(4).start();
-    cluster.ready(4).await;
+    cluster.start_member(4).await;
     replace(&cluster, 4, leader, (4, &peer_url)).await;
     let rest: Vec<u64> = (1..=4).filter(|&id| id != leader).collect();
     voters_are(&cluster, 4, &rest).await;
@@ -134,8 +132,7 @@ async fn next_leader_completes_a_pending_replacement() {
     assert_eq!(cluster.node(gone).ended(SOON).await.code(), Some(1));
     cluster.ready(7).await;
     assert_eq!(cluster.get(7, "k").await, (200, "v".to_owned()));
-    cluster.node(leader).start();
-    cluster.ready(leader).await;
+    cluster.start_member(leader).await;
     voters_are(&cluster, leader, &wanted).await;
     assert!(cluster.put(leader, "k", "w").await.unwrap().is_success());
     cluster.same_content(&wanted).await;
@@ -151,7 +148,7 @@ async fn member_cannot_replace_two_members() {
     begin_to_replace(&cluster, leader, first, (4, &peer_url)).await;
     let body = json!({ "remove": second, "add": { "id": 4, "peer_url": peer_url } });
     for on in [leader, second] {
-        let (status, response) = cluster.call(Method::POST, on, "/members/replace", Some(body.clone())).await;
+        let (status, response) = cluster.post(on, "/members/replace", body.clone()).await;
         assert_eq!((status, &response["code"]), (409, &json!("change_in_progress")), "{response}");
     }
     cluster.node(4).start();
@@ -168,7 +165,7 @@ async fn member_cannot_be_replaced_by_two_members() {
     let newcomers = [7, 8].map(|id| (id, cluster.joiner(Some(id)).peer_url.clone()));
     let replace = async |(id, peer_url): &(u64, String)| {
         let body = json!({ "remove": gone, "add": { "id": id, "peer_url": peer_url } });
-        cluster.call(Method::POST, leader, "/members/replace?timeout=1s", Some(body)).await
+        cluster.post(leader, "/members/replace?timeout=1s", body).await
     };
     // Retry both requests after a timeout.
     let at = eventually("one accepted and one rejected replacement", SOON, async || {
@@ -206,7 +203,7 @@ async fn existing_voter_cannot_replace_two_members() {
     let replace = async |remove: u64| {
         let body = json!({ "remove": remove, "add": { "id": 7, "peer_url": peer_url } });
         eventually("a response to the replacement", SOON, async || {
-            let responded = cluster.call(Method::POST, leader, "/members/replace", Some(body.clone())).await;
+            let responded = cluster.post(leader, "/members/replace", body.clone()).await;
             // A peer can be briefly unresponsive.
             (responded.1["code"] != "unsafe_change").then_some(responded)
         })
@@ -227,10 +224,10 @@ async fn client_url_of_a_member_is_not_a_peer_url() {
     let cluster = Cluster::start(Setup::of(1)).await;
     let client_url = nowhere();
     let body = json!({ "peer_url": nowhere(), "client_url": client_url, "role": "learner" });
-    let (status, response) = cluster.call(Method::POST, 1, "/members", Some(body)).await;
+    let (status, response) = cluster.post(1, "/members", body).await;
     assert_eq!(status, 201, "{response}");
     let body = json!({ "peer_url": client_url });
-    let (status, response) = cluster.call(Method::POST, 1, "/members", Some(body)).await;
+    let (status, response) = cluster.post(1, "/members", body).await;
     assert_eq!(status, 409, "{response}");
     assert!(
         response["detail"].as_str().unwrap().contains("is the client URL of member 2"),
@@ -244,7 +241,7 @@ async fn initial_voter_cannot_be_a_replacement() {
     let peer_url = cluster.nodes[2].peer_url.clone();
     for add in [json!({ "id": 3, "peer_url": peer_url }), json!({ "peer_url": peer_url })] {
         let body = json!({ "remove": 2, "add": add });
-        let (status, response) = cluster.call(Method::POST, 1, "/members/replace", Some(body)).await;
+        let (status, response) = cluster.post(1, "/members/replace", body).await;
         assert_eq!((status, &response["code"]), (409, &json!("member_exists")), "{response}");
     }
     voters_are(&cluster, 1, &[1, 2, 3]).await;

@@ -2,9 +2,9 @@
 
 use std::process::Command;
 
-use metcd_harness::{Cluster, SOON, Setup, eventually};
+use metcd_harness::{Cluster, SOON, Setup, eventually, soon};
 
-use crate::identity::{back_up, logs, metcd, restore, standalone, start_with, wipe};
+use crate::identity::{back_up, metcd, restore, standalone, start_with};
 
 #[tokio::test]
 async fn backup_is_read_from_a_pipe() {
@@ -37,10 +37,9 @@ async fn backup_is_read_from_a_pipe() {
             let output = run(&format!("cat backup | \"$M\" snapshot {command} {source}"));
             assert!(output.status.success(), "{source}: {output:?}");
         }
-        cluster.node(1).start();
-        cluster.ready(1).await;
+        cluster.start_member(1).await;
         assert_eq!(cluster.get(1, "k").await, (200, "v".to_owned()));
-        wipe(&mut cluster, 1);
+        cluster.wipe(1);
     }
 }
 
@@ -62,13 +61,13 @@ async fn restore_with_root_token(cluster: &mut Cluster) -> String {
 }
 
 async fn is_never_open(cluster: &Cluster) {
-    eventually("all members to require credentials", SOON, async || {
+    soon("all members to require credentials", async || {
         let mut statuses = Vec::new();
         for id in cluster.ids() {
             statuses.push(cluster.get(id, "k?consistency=serializable").await.0);
         }
         assert!(!statuses.contains(&200), "{statuses:?}");
-        statuses.iter().all(|status| *status == 401).then_some(())
+        statuses.iter().all(|status| *status == 401)
     })
     .await;
 }
@@ -116,12 +115,9 @@ async fn root_token_file_protects_a_cluster_with_keys_until_auth_disable() {
     cluster.node(1).terminate();
     cluster.node(1).ended(SOON).await;
     restart_with_root_token(&mut cluster).await;
-    logs(&mut cluster, 1, "because the user root exists").await;
+    cluster.logs(1, "because the user root exists").await;
     for id in 1..=3 {
-        eventually("anonymous access", SOON, async || {
-            (cluster.get(id, "k").await.0 == 200).then_some(())
-        })
-        .await;
+        soon("anonymous access", async || cluster.get(id, "k").await.0 == 200).await;
     }
 }
 
@@ -163,24 +159,21 @@ async fn backup_without_users_is_never_open_with_a_root_token_file() {
             .unwrap()
     };
     assert_eq!(get("k").await, "v");
-    eventually("exactly one token", SOON, async || {
-        (get("v1/auth/tokens").await.matches("root_token_file").count() == 1).then_some(())
+    soon("exactly one token", async || {
+        get("v1/auth/tokens").await.matches("root_token_file").count() == 1
     })
     .await;
 
     // An administrator's decision to disable authentication survives a restart.
     let marker = cluster.node(1).data_dir.join("restored-open");
-    eventually("the end of the restore", SOON, async || (!marker.exists()).then_some(())).await;
+    soon("the end of the restore", async || !marker.exists()).await;
     let disable = http
         .put(format!("{url}/v1/auth"))
         .bearer_auth(&token)
         .json(&serde_json::json!({"enabled": false}));
     assert_eq!(disable.send().await.unwrap().status(), 200);
     start_with(&mut cluster, 1, &[1, 2, 3]);
-    eventually("anonymous access", SOON, async || {
-        (cluster.get(1, "k").await.0 == 200).then_some(())
-    })
-    .await;
+    soon("anonymous access", async || cluster.get(1, "k").await.0 == 200).await;
 }
 
 #[tokio::test]
@@ -191,7 +184,7 @@ async fn backup_with_disabled_authentication_is_never_open_with_a_root_token_fil
     metcd(&["user", "add", "alice", "--endpoints", &url, "--timeout", "60s"]);
     metcd(&["token", "new", "alice", "--endpoints", &url, "--timeout", "60s"]);
     let secret = restore_with_root_token(&mut cluster).await;
-    logs(&mut cluster, 1, "with the prefix").await;
+    cluster.logs(1, "with the prefix").await;
     let log = cluster.node(1).log_text();
     let prefix = log.split_whitespace().find(|word| word.starts_with("mct_")).unwrap();
     let request = cluster.http.get(format!("{url}/k")).bearer_auth(format!("{prefix}{secret}"));
@@ -225,7 +218,7 @@ async fn restored_clusters_repeat_no_lease_id_and_no_revision() {
         assert!(revisions.is_sorted_by(|earlier, later| earlier < later), "{revisions:?}");
         files.push(back_up(&mut cluster, &format!("backup{}", files.len())));
         for &id in &ids[1..] {
-            wipe(&mut cluster, id);
+            cluster.wipe(id);
         }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use metcd_harness::load::Writers;
-use metcd_harness::{Cluster, SOON, Setup, client, eventually};
+use metcd_harness::{Cluster, SOON, Setup, client, soon};
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
@@ -117,8 +117,8 @@ impl Watching {
     /// Waits for `more` further changes.
     async fn progress(&self, more: u64) {
         let goal = self.seen_upto.load(Ordering::Relaxed) + more;
-        eventually(&format!("changes by {:?}", self.form), SOON, async || {
-            (self.seen_upto.load(Ordering::Relaxed) >= goal).then_some(())
+        soon(&format!("changes by {:?}", self.form), async || {
+            self.seen_upto.load(Ordering::Relaxed) >= goal
         })
         .await;
     }
@@ -160,10 +160,9 @@ async fn rule_29_watch_resumes_after_a_crash_without_gaps_or_duplicates() {
         for n in 0..10 {
             let put = |half: &str| json!({ "put": { "key": format!("pair/{round}-{n}/{half}"), "value": "v" } });
             let txn = json!({ "then": [put("a"), put("b")] });
-            assert_eq!(cluster.call(Method::POST, next, "/v1/txn", Some(txn)).await.0, 200);
+            assert_eq!(cluster.post(next, "/v1/txn", txn).await.0, 200);
         }
-        cluster.node(watched).start();
-        cluster.ready(watched).await;
+        cluster.start_member(watched).await;
         watched = next;
     }
     writers.progress(100).await;
@@ -249,7 +248,7 @@ async fn list_pages_share_one_revision_across_members_writes_and_crashes() {
     };
     let progress = async || {
         let goal = rounds.load(Ordering::Relaxed) + KEYS as u64 / 2;
-        eventually("writes", SOON, async || (rounds.load(Ordering::Relaxed) >= goal).then_some(())).await;
+        soon("writes", async || rounds.load(Ordering::Relaxed) >= goal).await;
     };
     progress().await;
     let mut requested = [second, third, second, first].into_iter();
@@ -260,8 +259,7 @@ async fn list_pages_share_one_revision_across_members_writes_and_crashes() {
             // The member that issued the token is killed, and serves a later page after its restart.
             2 => cluster.node(first).kill(),
             4 => {
-                cluster.node(first).start();
-                cluster.ready(first).await;
+                cluster.start_member(first).await;
             }
             _ => {}
         }
@@ -345,9 +343,6 @@ async fn event_source_waits_for_a_leader_and_ndjson_watch_fails() {
     read_until(": no leader yet\n\n").await;
     cluster.node(others[0]).start();
     read_until("event: open\n").await;
-    eventually("a write", SOON, async || {
-        (cluster.put(*left, "a", "x").await.ok()?.is_success()).then_some(())
-    })
-    .await;
+    cluster.put_soon(*left, "a", "x").await;
     read_until("event: change\n").await;
 }

@@ -1,7 +1,6 @@
 //! Members that return after membership changes.
 
 use metcd_harness::{Cluster, SOON, Setup, eventually, nowhere};
-use reqwest::Method;
 use serde_json::json;
 
 use crate::membership::{remove, voters_are};
@@ -28,16 +27,12 @@ async fn all_but_one_replaced(setup: Setup) -> Cluster {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_28_a_member_catches_up_although_every_peer_it_knew_was_replaced() {
     let mut cluster = all_but_one_replaced(Setup::routine(3)).await;
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
     assert_eq!(cluster.get(1, "while-away-99").await, (200, "v".to_owned()));
     cluster.same_content(&[1, 4, 5]).await;
     // Member 1 counts toward the quorum.
     cluster.node(5).kill();
-    eventually("a write with two of three voters", SOON, async || {
-        cluster.put(1, "after", "v").await.ok()?.is_success().then_some(())
-    })
-    .await;
+    cluster.put_soon(1, "after", "v").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -76,9 +71,7 @@ async fn removed_member_records_its_removal_on_disk() {
 async fn manually_added_id_is_bound_to_its_peer_url() {
     let mut cluster = Cluster::start(Setup::of(1)).await;
     let peer_url = cluster.joiner(Some(2)).peer_url.clone();
-    let (status, response) = cluster
-        .call(Method::POST, 1, "/members", Some(json!({ "id": 2, "peer_url": peer_url })))
-        .await;
+    let (status, response) = cluster.post(1, "/members", json!({ "id": 2, "peer_url": peer_url })).await;
     assert_eq!(status, 201, "{response}");
     // A process with this ID and another address is rejected both at registration and on the peer port.
     let impostor = cluster.joiner(Some(2));
@@ -100,8 +93,7 @@ async fn manually_added_id_is_bound_to_its_peer_url() {
     assert_eq!(speak(nowhere()).await.unwrap().status(), 412);
     cluster.nodes.pop();
 
-    cluster.node(2).start();
-    cluster.ready(2).await;
+    cluster.start_member(2).await;
     assert_eq!(
         speak(peer_url).await.unwrap().status(),
         412,
@@ -118,8 +110,7 @@ async fn rejected_voter_is_named_in_the_status_and_the_log() {
     // Member 1 cannot fetch the member table of member 4.
     let peer_url = cluster.node(4).peer_url.clone();
     let start_at = |cluster: &mut Cluster, url: &str| {
-        cluster.node(4).drop_args("--advertise-peer-url");
-        cluster.node(4).add_args(&["--advertise-peer-url", url]);
+        cluster.node(4).set_arg("--advertise-peer-url", url);
         cluster.node(4).start();
     };
     start_at(&mut cluster, &nowhere());

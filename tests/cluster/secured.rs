@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use metcd::tls::{PeerKeys, PeerSecret};
-use metcd_harness::{Cluster, Node, SOON, Setup, eventually};
+use metcd_harness::{Cluster, Node, SOON, Setup, eventually, soon};
 use reqwest::Method;
 use serde_json::json;
 use tokio::net::TcpStream;
@@ -90,9 +90,9 @@ async fn peer_tls_is_enabled_rotated_and_disabled_under_load_without_errors() {
             write_secrets(file, secrets);
             load.progress(50).await;
         }
-        eventually("every member to reload the secrets", SOON, async || {
+        soon("every member to reload the secrets", async || {
             let mut now = cluster.nodes.iter().map(times_read).zip(&before);
-            now.all(|(now, before)| now > *before).then_some(())
+            now.all(|(now, before)| now > *before)
         })
         .await;
         load.progress(100).await;
@@ -104,9 +104,9 @@ async fn peer_tls_is_enabled_rotated_and_disabled_under_load_without_errors() {
     let node = cluster.node(3);
     node.kill();
     node.start();
-    eventually("member 3 to be without a leader", SOON, async || {
+    soon("member 3 to be without a leader", async || {
         let (status, _) = cluster.get(3, "readyz").await;
-        (status == 503).then_some(())
+        status == 503
     })
     .await;
     write_secrets(&files[2], &[&new]);
@@ -133,8 +133,7 @@ async fn peer_tls_is_enabled_rotated_and_disabled_under_load_without_errors() {
 async fn restart_crash_and_pause_of_a_secured_leader_cause_no_false_warning() {
     let mut cluster = Cluster::start(Setup::routine(3).secured(true)).await;
     let stopped = cluster.leader().await;
-    cluster.node(stopped).terminate();
-    assert!(cluster.node(stopped).ended(SOON).await.success());
+    cluster.stop(stopped).await;
     write_without(&cluster, stopped).await;
     cluster.node(stopped).start();
     cluster.all_ready().await;

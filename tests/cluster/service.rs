@@ -1,9 +1,8 @@
 //! SIGHUP, and the warning about a listener without authentication.
 
-use std::io::Write as _;
 use std::process::{Command, Stdio};
 
-use metcd_harness::{Cluster, Running, SOON, Setup, eventually, free_port};
+use metcd_harness::{Cluster, ServerProcess, Setup, free_port, metcd_path, not_tested, soon};
 
 use crate::identity::metcd;
 
@@ -33,21 +32,20 @@ async fn sighup_without_a_terminal_reopens_logs_and_reloads_certificates() {
     ] {
         cluster.node(1).add_args(&["--set", &format!("{key}={}", path.display())]);
     }
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
     let (log, rotated) = (logs.join("metcd.log"), logs.join("metcd.log.1"));
     std::fs::rename(&log, &rotated).unwrap();
     std::fs::remove_dir_all(&tls).unwrap();
     std::fs::rename(renewed, tls).unwrap();
     for count in 1..=2 {
-        cluster.node(1).hang_up();
-        eventually("a line in the new log file", SOON, async || {
-            (read(&log).matches("received SIGHUP").count() == count).then_some(())
+        cluster.node(1).signal("HUP");
+        soon("a line in the new log file", async || {
+            read(&log).matches("received SIGHUP").count() == count
         })
         .await;
     }
-    eventually("the reload", SOON, async || {
-        (read(&rotated) + &read(&log)).contains("reloaded the certificate").then_some(())
+    soon("the reload", async || {
+        (read(&rotated) + &read(&log)).contains("reloaded the certificate")
     })
     .await;
     assert!(cluster.put(1, "k", "v").await.unwrap().is_success());
@@ -70,12 +68,12 @@ async fn closing_the_terminal_stops_the_member_gracefully() {
         .stdout(Stdio::null())
         .spawn()
         .expect("script(1) of util-linux");
-    eventually("the start", SOON, async || (cluster.get(1, "readyz").await.0 == 200).then_some(())).await;
+    soon("the start", async || cluster.get(1, "readyz").await.0 == 200).await;
     terminal.kill().unwrap();
     terminal.wait().unwrap();
-    eventually("the shutdown", SOON, async || {
+    soon("the shutdown", async || {
         let is_logged = read(&cluster.dir().join("log")).contains("shutting down gracefully");
-        (is_logged && cluster.get(1, "livez").await.0 == 0).then_some(())
+        is_logged && cluster.get(1, "livez").await.0 == 0
     })
     .await;
 }
@@ -104,28 +102,13 @@ async fn public_tls_listener_without_authentication_is_logged() {
         .status()
         .is_ok_and(|status| status.success())
     {
-        // Bypasses the output capture of the test harness.
-        writeln!(
-            std::io::stderr(),
-            "!!! NOT TESTED: the warning about a public listener requires `unshare -rn`"
-        )
-        .unwrap();
+        not_tested("the warning about a public listener requires `unshare -rn`");
         return;
     }
     let cluster = Cluster::prepare(Setup::of(0)).await;
-    let log = cluster.dir().join("log");
-    let _member = Running(
-        Command::new("unshare")
-            .args(["-rn", env!("CARGO_BIN_EXE_metcd"), "serve", "--listen-client", "0.0.0.0:3379"])
-            .args(["--advertise-client-url", "https://127.0.0.1:3379"])
-            .args(["--set", "tls.client.cert=cert.pem", "--set", "tls.client.key=key.pem"])
-            .current_dir(certificates(&cluster, "tls"))
-            .stderr(std::fs::File::create(&log).unwrap())
-            .spawn()
-            .unwrap(),
-    );
-    eventually("the warning", SOON, async || {
-        read(&log).contains("authentication is disabled").then_some(())
-    })
-    .await;
+    let mut command = Command::new("unshare");
+    command.args(["-rn", metcd_path(), "serve", "--listen-client", "0.0.0.0:3379"]);
+    command.args(["--advertise-client-url", "https://127.0.0.1:3379"]);
+    command.args(["--set", "tls.client.cert=cert.pem", "--set", "tls.client.key=key.pem"]);
+    ServerProcess::spawn(command.current_dir(certificates(&cluster, "tls"))).logs("authentication is disabled");
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use metcd_harness::{Cluster, SOON, Setup, eventually, noise};
+use metcd_harness::{Cluster, SOON, Setup, eventually, noise, soon};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -48,9 +48,7 @@ async fn start(setup: Setup, settings: &[&[&str]]) -> Cluster {
 /// Sends a transaction of 40 MiB to member 1.
 async fn large_transaction(cluster: &Cluster) -> (u16, Value) {
     let put = |key: &str| json!({"put": {"key": key, "value": "x".repeat(20 << 20)}});
-    cluster
-        .call(Method::POST, 1, "/v1/txn", Some(json!({"then": [put("large/a"), put("large/b")]})))
-        .await
+    cluster.post(1, "/v1/txn", json!({"then": [put("large/a"), put("large/b")]})).await
 }
 
 /// Two members, so that each write needs the member with the low limits.
@@ -91,10 +89,7 @@ async fn follower_does_not_batch_renewals_while_an_older_leader_is_possible() {
     for (level, expects_batch) in [(4_u64, false), (5, true)] {
         let cluster = Cluster::start(Setup::of(2).proxied().set(&format!("cluster.feature_level={level}"))).await;
         for id in [1, 2] {
-            eventually("the feature level", SOON, async || {
-                (cluster.status(id).await["feature_level"] == level).then_some(())
-            })
-            .await;
+            soon("the feature level", async || cluster.status(id).await["feature_level"] == level).await;
         }
         let clients = [1, 2].map(|id| metcd::client::Client::new([cluster.url(id)]).unwrap().with_timeout(SOON));
         let lease = clients[0].grant_lease(Duration::from_secs(3600)).await.unwrap().id;
@@ -134,8 +129,7 @@ async fn writes_continue_if_heartbeats_are_slower_than_the_election_timeout_of_a
     // The leader must be one of the slow members.
     cluster.node(3).kill();
     cluster.leader_of(&[1, 2]).await;
-    cluster.node(3).start();
-    cluster.ready(3).await;
+    cluster.start_member(3).await;
     for id in 1..=3 {
         assert!(cluster.put(id, "k", "v").await.unwrap().is_success());
     }

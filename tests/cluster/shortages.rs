@@ -65,7 +65,7 @@ async fn put(cluster: &Cluster) -> (u16, Value) {
 }
 
 async fn assert_in_etcd(cluster: &Cluster, method: &str, request: Value, message: &str) {
-    let (status, error) = cluster.call(Method::POST, 1, &format!("/v3/kv/{method}"), Some(request)).await;
+    let (status, error) = cluster.post(1, &format!("/v3/kv/{method}"), request).await;
     assert_eq!(
         (status, &error["code"], &masked(&error)["message"]),
         (429, &json!(8), &json!(format!("etcdserver: {message}")))
@@ -126,8 +126,7 @@ async fn low_disk_space() {
     for store in built(&["memory", "rocksdb"]) {
         let mut cluster = Cluster::prepare(Setup::of(1).engines("sled", store).set("limits.min_free_disk=255MiB")).await;
         let Some(_disk) = SmallDisk::mount(&mut cluster, 256) else { break };
-        cluster.node(1).start();
-        cluster.ready(1).await;
+        cluster.start_member(1).await;
         put_until_rejected(&cluster, "v").await;
         let until = if store == "rocksdb" {
             ""

@@ -3,22 +3,25 @@
 use std::ops::Range;
 use std::path::PathBuf;
 
-use metcd_harness::{Cluster, SOON, Setup, SmallDisk, eventually, noise};
+use metcd_harness::{Cluster, SOON, Setup, SmallDisk, binary, eventually, noise, soon};
 use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::engines::{STORES, built};
 
-pub async fn stop(cluster: &mut Cluster, id: u64) {
-    cluster.node(id).terminate();
-    assert!(cluster.node(id).ended(SOON).await.success());
-}
-
 pub fn start_with(cluster: &mut Cluster, id: u64, store: &str) {
     let node = cluster.node(id);
-    node.drop_args("--store");
-    node.add_args(&["--store", store]);
+    node.set_arg("--store", store);
     node.start();
+}
+
+/// Starts three members with different stores.
+pub async fn start_with_each_store(cluster: &mut Cluster) {
+    let third = if cfg!(feature = "rocksdb") { "rocksdb" } else { "memory" };
+    for (id, store) in [(1, "memory"), (2, "sled"), (3, third)] {
+        start_with(cluster, id, store);
+    }
+    cluster.all_ready().await;
 }
 
 pub async fn fill(cluster: &Cluster, numbers: Range<u32>, value: &str) {
@@ -50,10 +53,7 @@ async fn content(cluster: &Cluster) -> Vec<Value> {
 }
 
 async fn logs_after(cluster: &mut Cluster, offset: usize, text: &str) {
-    eventually(text, SOON, async || {
-        cluster.node(1).log_text()[offset..].contains(text).then_some(())
-    })
-    .await;
+    soon(text, async || cluster.node(1).log_text()[offset..].contains(text)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -69,7 +69,7 @@ async fn single_member_changes_its_store_in_each_direction() {
             let expected = content(&cluster).await;
             match is_killed {
                 true => cluster.node(1).kill(),
-                false => stop(&mut cluster, 1).await,
+                false => cluster.stop(1).await,
             }
             // The second start follows a crash of the new store.
             for _ in 0..2 {
@@ -90,7 +90,7 @@ async fn single_member_changes_its_store_in_each_direction() {
 async fn members_change_their_stores_one_after_the_other() {
     let mut cluster = Cluster::start(Setup::of(3).engines("sled", "memory")).await;
     for (id, store) in (1..=3).zip(Vec::from_iter(built(&STORES[1..])).into_iter().cycle()) {
-        stop(&mut cluster, id).await;
+        cluster.stop(id).await;
         assert!(cluster.put(id % 3 + 1, &format!("k{id}"), store).await.unwrap().is_success());
         start_with(&mut cluster, id, store);
         cluster.ready(id).await;
@@ -107,11 +107,10 @@ async fn member_without_a_setting_keeps_its_store() {
         let expected = content(&cluster).await;
         cluster.node(1).drop_args("--store");
         for args in [&[][..], &["--config", concat!(env!("CARGO_MANIFEST_DIR"), "/config/metcd.toml")]] {
-            stop(&mut cluster, 1).await;
+            cluster.stop(1).await;
             let offset = cluster.node(1).log_text().len();
             cluster.node(1).add_args(args);
-            cluster.node(1).start();
-            cluster.ready(1).await;
+            cluster.start_member(1).await;
             logs_after(&mut cluster, offset, &format!("keeps the {store} store")).await;
             assert_eq!(cluster.status(1).await["store"]["backend"], store);
             assert_eq!(content(&cluster).await, expected);
@@ -138,28 +137,26 @@ async fn wrong_durability_record_is_corrected_and_a_real_loss_is_detected() {
     let mut cluster = Cluster::start(setup.set("raft.keep_entries=5")).await;
     fill(&cluster, 0..30, "old").await;
     let expected = content(&cluster).await;
-    stop(&mut cluster, 1).await;
+    cluster.stop(1).await;
     raise_durability_record(&mut cluster);
     for _ in 0..2 {
-        cluster.node(1).start();
-        cluster.ready(1).await;
+        cluster.start_member(1).await;
         assert_eq!(content(&cluster).await, expected);
-        stop(&mut cluster, 1).await;
+        cluster.stop(1).await;
     }
     assert_eq!(cluster.node(1).log_text().matches(CORRECTED).count(), 1);
 
     let engine = store_files(&mut cluster).pop().unwrap();
     let (engine, older) = (cluster.node(1).data_dir.join("store").join(engine), cluster.dir().join("older"));
-    metcd_harness::copy_dir(&engine, &older);
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    copy_dir(&engine, &older);
+    cluster.start_member(1).await;
     let applied_index = cluster.status(1).await["applied_index"].as_u64().unwrap();
     eventually("a log that starts after the older store", SOON, async || {
         fill(&cluster, 0..30, "new").await;
         (cluster.status(1).await["wal"]["first_index"].as_u64()? > applied_index + 1).then_some(())
     })
     .await;
-    stop(&mut cluster, 1).await;
+    cluster.stop(1).await;
     std::fs::remove_dir_all(&engine).unwrap();
     std::fs::rename(older, engine).unwrap();
     for attempt in 1..=2 {
@@ -184,7 +181,7 @@ async fn store_with_a_part_of_its_tables_is_a_real_loss() {
         let mut cluster = Cluster::start(Setup::of(1).engines("sled", "rocksdb")).await;
         fill(&cluster, 0..5, "v").await;
         assert_eq!(cluster.call(Method::DELETE, 1, "/v1/kv?prefix=k/", None).await.0, 200);
-        stop(&mut cluster, 1).await;
+        cluster.stop(1).await;
         let store = store::open(metcd::config::StoreBackend::RocksDb, &cluster.node(1).data_dir.join("store")).unwrap();
         let mut batch = WriteBatch::default();
         for &table in lost {
@@ -211,14 +208,13 @@ async fn previous_release_opens_a_changed_store() {
     let setup = Setup::of(1).engines("sled", "memory").set("raft.snapshot_entries=20");
     let mut cluster = Cluster::prepare(setup.set("raft.keep_entries=5")).await;
     cluster.node(1).run_as(old.clone());
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
     fill(&cluster, 0..25, "first").await;
     for store in built(&["rocksdb", "rocksdb", "sled", "memory"]) {
-        for program in [metcd_harness::binary(), old.clone()] {
+        for program in [binary(), old.clone()] {
             let expected = content(&cluster).await;
             let (_, value) = cluster.get(1, "k/0007").await;
-            stop(&mut cluster, 1).await;
+            cluster.stop(1).await;
             cluster.node(1).run_as(program);
             start_with(&mut cluster, 1, store);
             cluster.ready(1).await;
@@ -239,14 +235,14 @@ async fn change_of_the_store_survives_a_kill_at_each_rename() {
         let mut cluster = Cluster::start(setup.set("raft.keep_entries=5")).await;
         fill(&cluster, 0..50, "v").await;
         let expected = content(&cluster).await;
-        let (script, program) = (cluster.dir().join("killed"), metcd_harness::binary());
+        let (script, program) = (cluster.dir().join("killed"), binary());
         let text = format!(
             "#!/bin/sh\nexec strace -D -o /dev/null -e trace=/^rename -e inject=/^rename:signal=KILL:when=$NTH {program:?} \"$@\"\n"
         );
         std::fs::write(&script, text).unwrap();
         std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o700)).unwrap();
         for nth in 1.. {
-            stop(&mut cluster, 1).await;
+            cluster.stop(1).await;
             let node = cluster.node(1);
             let offset = node.log_text().len();
             node.run_as(script.clone().into());
@@ -280,11 +276,10 @@ async fn change_of_the_store_survives_a_kill_at_each_rename() {
 async fn change_without_disk_space_keeps_the_old_store() {
     let mut cluster = Cluster::prepare(Setup::of(1).engines("sled", "memory")).await;
     let Some(disk) = SmallDisk::mount(&mut cluster, 400) else { return };
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
     fill(&cluster, 0..40, &noise(1_000_000)).await;
     let expected = content(&cluster).await;
-    stop(&mut cluster, 1).await;
+    cluster.stop(1).await;
     disk.fill(60 << 20);
     for store in built(&STORES[1..]) {
         let offset = cluster.node(1).log_text().len();
@@ -306,17 +301,16 @@ async fn stop_signal_ends_a_long_replay() {
     fill(&cluster, 0..50, &noise(1_000_000)).await;
     let expected = content(&cluster).await;
     // The replay can end before the signal arrives.
-    eventually("a signal during the replay", SOON, async || {
+    soon("a signal during the replay", async || {
         cluster.node(1).kill();
         let offset = cluster.node(1).log_text().len();
         cluster.node(1).start();
         logs_after(&mut cluster, offset, "not closed cleanly").await;
-        stop(&mut cluster, 1).await;
+        cluster.stop(1).await;
         let has_served = cluster.node(1).log_text()[offset..].contains("serving");
-        cluster.node(1).start();
-        cluster.ready(1).await;
+        cluster.start_member(1).await;
         assert!(content(&cluster).await == expected);
-        (!has_served).then_some(())
+        !has_served
     })
     .await;
 }
@@ -326,9 +320,8 @@ async fn corrupt(cluster: &mut Cluster, id: u64) {
     use std::os::unix::fs::FileExt as _;
     assert_eq!(cluster.get(id, "k/0199").await.0, 200);
     // The restart empties the caches.
-    stop(cluster, id).await;
-    cluster.node(id).start();
-    cluster.ready(id).await;
+    cluster.stop(id).await;
+    cluster.start_member(id).await;
     cluster.have_lead(id, id).await;
     let list = |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().map(|entry| entry.unwrap().path());
     let value = noise(1900);
@@ -363,7 +356,7 @@ async fn member_with_a_corrupted_store_is_not_ready_and_does_not_lead() {
         for id in [1, 2] {
             corrupt(&mut cluster, id).await;
         }
-        eventually("the intact leader", SOON, async || (cluster.leader().await == 3).then_some(())).await;
+        soon("the intact leader", async || cluster.leader().await == 3).await;
         for id in [1, 2] {
             assert_eq!(cluster.get(id, "readyz").await.0, 503);
             assert_eq!(cluster.get(id, "readyz/data_corruption").await.0, 503);
@@ -407,8 +400,7 @@ async fn single_member_with_a_corrupted_store_serves_its_intact_keys() {
         // A write can make sled move the corrupted leaf. The member then exits, and rebuilds its store.
         if store == "sled" {
             cluster.node(1).kill();
-            cluster.node(1).start();
-            cluster.ready(1).await;
+            cluster.start_member(1).await;
             assert_eq!(cluster.get(1, "k/0100").await, (200, noise(1900)));
         }
     }
@@ -418,9 +410,8 @@ async fn single_member_with_a_corrupted_store_serves_its_intact_keys() {
 async fn graceful_restart_rebuilds_a_corrupted_sled_store_only_from_an_intact_snapshot() {
     let mut cluster = with_keys(1, "sled").await;
     // sled verifies its last segment at each start, so the keys must be in an earlier one.
-    stop(&mut cluster, 1).await;
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.stop(1).await;
+    cluster.start_member(1).await;
     fill(&cluster, 200..206, &String::from_iter(noise(1_000_000).chars().rev())).await;
     corrupt(&mut cluster, 1).await;
     let status = cluster.status(1).await;
@@ -430,23 +421,21 @@ async fn graceful_restart_rebuilds_a_corrupted_sled_store_only_from_an_intact_sn
             .unwrap()
             .contains("A restart rebuilds a sled store")
     );
-    stop(&mut cluster, 1).await;
+    cluster.stop(1).await;
     let snapshots = std::fs::read_dir(cluster.node(1).data_dir.join("snapshots")).unwrap();
     let snapshot = snapshots.map(|entry| entry.unwrap().path()).max().unwrap();
     let intact = std::fs::read(&snapshot).unwrap();
     let mut corrupted = intact.clone();
     corrupted[intact.len() - 10] ^= 1;
     std::fs::write(&snapshot, corrupted).unwrap();
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
     assert!(cluster.node(1).log_text().contains("the corrupted store is kept"));
     assert_eq!(cluster.all(1, "k/000").await.len(), 10);
     assert_eq!(cluster.get(1, "k/0100").await.0, 503);
 
-    stop(&mut cluster, 1).await;
+    cluster.stop(1).await;
     std::fs::write(&snapshot, intact).unwrap();
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
     assert_eq!(cluster.get(1, "k/0100").await, (200, noise(1900)));
     assert_eq!(cluster.all(1, "k/").await.len(), 206);
 }

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use metcd_harness::load::{Writers, check};
-use metcd_harness::{Cluster, SOON, Setup, eventually};
+use metcd_harness::{Cluster, SOON, Setup, eventually, soon};
 use reqwest::Method;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -45,8 +45,8 @@ async fn quorum_loss_reports_accurate_outcomes_and_recovers_automatically() {
         Some((leader, others))
     })
     .await;
-    eventually("the leader of a minority to step down", SOON, async || {
-        cluster.status(leader).await["leader"].is_null().then_some(())
+    soon("the leader of a minority to step down", async || {
+        cluster.status(leader).await["leader"].is_null()
     })
     .await;
     let term = cluster.status(leader).await["term"].as_u64().unwrap();
@@ -170,8 +170,8 @@ async fn rule_20_an_isolated_member_never_raises_the_term_and_a_minority_leader_
     })
     .await;
     println!("FIG isolation of the leader: a new one after {:?}", begun.elapsed());
-    eventually("the leader of a minority to step down", SOON, async || {
-        (cluster.status(leader).await["role"] != "leader").then_some(())
+    soon("the leader of a minority to step down", async || {
+        cluster.status(leader).await["role"] != "leader"
     })
     .await;
     cluster.links.heal();
@@ -317,7 +317,7 @@ async fn rule_27_garbage_and_invalid_senders_have_no_effect() {
     })
     .await;
     // Retry, because a machine stall of one second also causes an election.
-    eventually("invalid requests without an election", SOON, async || {
+    soon("invalid requests without an election", async || {
         let term = cluster.status(leader).await["term"].clone();
         for &port in &ports {
             for size in [1, 10, 1_000, 100_000] {
@@ -349,7 +349,7 @@ async fn rule_27_garbage_and_invalid_senders_have_no_effect() {
                 assert_eq!(status, *wanted, "{path} as {addressing}");
             }
         }
-        (cluster.status(leader).await["term"] == term).then_some(())
+        cluster.status(leader).await["term"] == term
     })
     .await;
     for node in &mut cluster.nodes {
@@ -358,8 +358,7 @@ async fn rule_27_garbage_and_invalid_senders_have_no_effect() {
     assert!(cluster.put(other, "k", "v").await.unwrap().is_success());
 
     // Each invalid sender made six requests and is logged once. The log is complete after the member exits.
-    cluster.node(leader).terminate();
-    assert_eq!(cluster.node(leader).ended(SOON).await.code(), Some(0));
+    cluster.stop(leader).await;
     let log = cluster.node(leader).log_text();
     for (from, code) in [
         (other, "cluster_mismatch"),

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use metcd::client::Client;
 use metcd::state::divergence::HASH_REPORT_INTERVAL;
 use metcd_harness::load::Writers;
-use metcd_harness::{Cluster, Node, SOON, Setup, binary, eventually, program};
+use metcd_harness::{Cluster, Node, SOON, Setup, binary, eventually, program, soon};
 use parking_lot::Mutex;
 use reqwest::Method;
 use tokio::task::JoinSet;
@@ -71,10 +71,7 @@ impl Load {
     /// Waits until `more` further writes are read back, and asserts that no request failed.
     pub async fn progress(&self, more: u64) {
         let goal = self.written.load(Ordering::Relaxed) + more;
-        eventually("writes", SOON, async || {
-            (self.written.load(Ordering::Relaxed) >= goal).then_some(())
-        })
-        .await;
+        soon("writes", async || self.written.load(Ordering::Relaxed) >= goal).await;
         assert_eq!(*self.errors.lock(), Vec::<String>::new());
     }
 
@@ -94,12 +91,9 @@ impl Load {
 async fn change(cluster: &mut Cluster, load: &Load, id: u64, program: &OsString) {
     load.progress(100).await;
     let begun = Instant::now();
-    cluster.node(id).terminate();
-    let ended = cluster.node(id).ended(SOON).await;
-    assert!(ended.success(), "member {id}: {ended}");
+    cluster.stop(id).await;
     cluster.node(id).run_as(program.clone());
-    cluster.node(id).start();
-    cluster.ready(id).await;
+    cluster.start_member(id).await;
     load.progress(100).await;
     println!("member {id} runs {} after {:?}", program.display(), begun.elapsed());
 }
@@ -178,8 +172,7 @@ async fn locks_work_under_a_leader_of_the_older_release() {
     let (mut cluster, old, new) = start_old(false).await;
     cluster.node(1).kill();
     cluster.node(1).run_as(new);
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
     cluster.have_lead(1, 2).await;
     let (status, acquired) = cluster.call(Method::POST, 1, "/v1/locks/lock/job?ttl=10m", None).await;
     assert_eq!(status, 200, "{acquired}");
@@ -246,8 +239,7 @@ async fn rolling_upgrade_and_rollback_fail_no_request() {
             .send()
             .await
             .unwrap();
-        cluster.node(behind).terminate();
-        assert!(cluster.node(behind).ended(SOON).await.success());
+        cluster.stop(behind).await;
         let last = cluster.status(behind).await;
         assert_eq!(last, serde_json::Value::Null);
         let from = cluster.status(other).await["wal"]["last_index"].as_u64().unwrap();
@@ -257,8 +249,7 @@ async fn rolling_upgrade_and_rollback_fail_no_request() {
         })
         .await;
         cluster.node(behind).run_as(program.clone());
-        cluster.node(behind).start();
-        cluster.ready(behind).await;
+        cluster.start_member(behind).await;
         load.progress(100).await;
         println!("member {behind} installed a snapshot from member {other}");
     }
@@ -347,13 +338,9 @@ async fn relay_through_the_witness(cluster: &mut Cluster, key: &str) {
     for (behind, ahead) in [(1, 2), (2, 1)] {
         let value = format!("written on {ahead}");
         cluster.node(behind).kill();
-        eventually("a write with the witness", SOON, async || {
-            cluster.put(ahead, key, &value).await.ok()?.is_success().then_some(())
-        })
-        .await;
+        cluster.put_soon(ahead, key, &value).await;
         cluster.node(ahead).kill();
-        cluster.node(behind).start();
-        cluster.ready(behind).await;
+        cluster.start_member(behind).await;
         let found = eventually("a read with the witness", SOON, async || {
             Some(cluster.get(behind, key).await).filter(|(status, _)| *status < 500)
         })
@@ -448,8 +435,7 @@ async fn feature_level_rises_with_the_last_member_and_excludes_older_binaries() 
     }
 
     // The older binary exits without modifying the directory, and the newer binary still starts.
-    cluster.node(2).terminate();
-    assert!(cluster.node(2).ended(SOON).await.success());
+    cluster.stop(2).await;
     let mark = cluster.node(2).data_dir.join("store/CLEAN");
     assert!(mark.exists());
     cluster.node(2).run_as(own.clone());
@@ -458,8 +444,7 @@ async fn feature_level_rises_with_the_last_member_and_excludes_older_binaries() 
     assert!(cluster.node(2).log_text().contains("start the newer version"));
     assert!(mark.exists(), "the store would be rebuilt");
     cluster.node(2).run_as(next);
-    cluster.node(2).start();
-    cluster.ready(2).await;
+    cluster.start_member(2).await;
     load.progress(100).await;
 
     // An older binary cannot join either. It logs the reason and exits.

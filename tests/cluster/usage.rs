@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::backup::caught_up;
 use crate::backup::store::Store;
-use crate::identity::{back_up, logs, restore, start_with};
+use crate::identity::{back_up, restore, start_with};
 
 async fn command(cluster: &Cluster, id: u64, args: &[&str]) -> (String, String) {
     let mut command = program(metcd_path());
@@ -48,14 +48,7 @@ async fn assert_enforced(cluster: &Cluster, id: u64) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn quotas_survive_a_snapshot_from_the_leader_a_crash_and_a_restore() {
     let mut cluster = Cluster::prepare(Setup::of(3).set("raft.snapshot_entries=20").set("raft.keep_entries=1")).await;
-    let third = if cfg!(feature = "rocksdb") { "rocksdb" } else { "memory" };
-    for (id, store) in [(1, "memory"), (2, "sled"), (3, third)] {
-        let node = cluster.node(id);
-        node.drop_args("--store");
-        node.add_args(&["--store", store]);
-        node.start();
-    }
-    cluster.all_ready().await;
+    crate::stores::start_with_each_store(&mut cluster).await;
     cluster.have_lead(1, 1).await;
     cluster.node(3).kill();
     fill_quota(&cluster).await;
@@ -65,15 +58,14 @@ async fn quotas_survive_a_snapshot_from_the_leader_a_crash_and_a_restore() {
         (cluster.status(1).await["wal"]["first_index"].as_u64() > applied).then_some(())
     })
     .await;
-    cluster.node(3).start();
-    cluster.ready(3).await;
+    cluster.start_member(3).await;
     cluster.node(2).kill();
     cluster.node(2).start();
     cluster.all_ready().await;
     for id in cluster.ids() {
         assert_enforced(&cluster, id).await;
     }
-    logs(&mut cluster, 2, "write rejected, the prefix `q/full/`").await;
+    cluster.logs(2, "write rejected, the prefix `q/full/`").await;
 
     // A higher quota applies at once on other members.
     json_of(&cluster, 1, &["quota", "set", "q/", "3000", "--per-child"]).await;
@@ -94,8 +86,7 @@ async fn quotas_and_top_work_with_a_witness_and_the_continuous_backup() {
     let store = Store::directory();
     let mut cluster = Cluster::prepare(store.configure(Setup::of(3))).await;
     cluster.node(3).add_args(&["--set", "node.witness=true"]);
-    cluster.nodes.iter_mut().for_each(|node| node.start());
-    cluster.all_ready().await;
+    cluster.start_all().await;
     caught_up(&cluster).await;
     fill_quota(&cluster).await;
     assert_enforced(&cluster, 2).await;
@@ -149,13 +140,13 @@ async fn a_filling_store_is_reported_with_its_largest_prefix_and_the_remedy_free
     }
     // The member logs only its first usage above 80 %, so one write must reach the expected usage.
     let puts = [("r/big/19", 1), ("r/small/1", 1), ("r/small/2", 2)].map(|(key, n)| json!({"put": {"key": key, "value": value.repeat(n)}}));
-    assert_eq!(cluster.call(Method::POST, 1, "/v1/txn", Some(json!({"then": puts}))).await.0, 200);
+    assert_eq!(cluster.post(1, "/v1/txn", json!({"then": puts})).await.0, 200);
     let largest = "`r/big/` 87 %, `r/small/` 12 %";
     let assert_reported = async |cluster: &mut Cluster, note: &str, warning: &str, largest: &str| {
         let (table, of_status) = command(cluster, 1, &["status"]).await;
         let (health, of_health) = command(cluster, 1, &["health"]).await;
         assert!(table.contains(note) && health == "healthy\n", "{table}{health}");
-        logs(cluster, 1, warning).await;
+        cluster.logs(1, warning).await;
         for text in [of_status, of_health, cluster.node(1).log_text()] {
             assert!(text.contains(warning) && text.contains(largest), "{text}");
         }
@@ -177,7 +168,7 @@ async fn a_filling_store_is_reported_with_its_largest_prefix_and_the_remedy_free
     json_of(&cluster, 1, &["compact", &deleted["revision"].to_string()]).await;
     assert_eq!(cluster.put(1, "k", "").await.unwrap(), 201);
     assert_eq!(command(&cluster, 1, &["health"]).await.1, "");
-    logs(&mut cluster, 1, "writes resume").await;
+    cluster.logs(1, "writes resume").await;
     assert_eq!(
         json_of(&cluster, 1, &["del", "--prefix", "", "--yes", "--batches"]).await["deleted"],
         4

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use metcd_harness::{Cluster, SOON, Setup, eventually};
+use metcd_harness::{Cluster, SOON, Setup, eventually, soon};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -60,21 +60,20 @@ fn role(prefixes: &[&str]) -> Value {
 async fn auth_requests_need_the_feature_level_of_every_initial_member() {
     let mut cluster = Cluster::prepare(Setup::of(3)).await;
     cluster.node(3).add_args(&["--set", "cluster.feature_level=1"]);
-    cluster.nodes.iter_mut().for_each(|node| node.start());
-    cluster.all_ready().await;
+    cluster.start_all().await;
     let late = json!({ "permissions": [] });
-    eventually("the error not_ready", SOON, async || {
+    soon("the error not_ready", async || {
         let (status, rejection) = ask(&cluster, 1, "", "PUT /v1/auth/roles/late?timeout=1s", &late).await;
         // There may be an election.
         assert!(matches!(status, 503 | 504), "{status} {rejection}");
-        (rejection["code"] == "not_ready").then_some(())
+        rejection["code"] == "not_ready"
     })
     .await;
     cluster.node(3).kill();
     cluster.node(3).drop_args("--set");
     cluster.node(3).start();
-    eventually("the new level", SOON, async || {
-        (ask(&cluster, 1, "", "PUT /v1/auth/roles/early?timeout=60s", &late).await.0 == 201).then_some(())
+    soon("the new level", async || {
+        ask(&cluster, 1, "", "PUT /v1/auth/roles/early?timeout=60s", &late).await.0 == 201
     })
     .await;
 }
@@ -148,9 +147,9 @@ async fn lagging_member_authorizes_by_the_current_state() {
         ],
     )
     .await;
-    eventually("member 3 to apply all users", SOON, async || {
+    soon("member 3 to apply all users", async || {
         let (status, _) = ask(&cluster, BEHIND, &carol, "GET /a/1?consistency=serializable", &Value::Null).await;
-        (status == 200).then_some(())
+        status == 200
     })
     .await;
 
@@ -201,8 +200,7 @@ async fn member_without_a_quorum_checks_credentials_for_its_diagnostics() {
     let (voter, learner) = (1, 4);
     let added = json!({ "id": learner, "peer_url": cluster.joiner(Some(learner)).peer_url, "role": "learner" });
     admin(&cluster, "", "POST /members", added).await;
-    cluster.node(learner).start();
-    cluster.ready(learner).await;
+    cluster.start_member(learner).await;
     let user = json!({ "roles": ["root"], "password": "correct horse" });
     admin(&cluster, "", "PUT /v1/auth/users/root", user).await;
     admin(&cluster, "", "PUT /v1/auth", json!({ "enabled": true })).await;
@@ -211,9 +209,9 @@ async fn member_without_a_quorum_checks_credentials_for_its_diagnostics() {
     cluster.node(2).pause();
     cluster.node(3).pause();
     for id in [voter, learner] {
-        eventually("the loss of the leader", SOON, async || {
+        soon("the loss of the leader", async || {
             let (status, _) = ask(&cluster, id, "wrong", "GET /status?timeout=100ms", &Value::Null).await;
-            (status == 401).then_some(())
+            status == 401
         })
         .await;
         for (who, request, expected) in [
@@ -249,13 +247,10 @@ async fn joining_member_serves_no_request_before_it_has_the_auth_state() {
         assert!([0, 401, 503].contains(&status), "{status} {response}");
         (status, response["detail"].as_str().unwrap_or_default().to_owned())
     };
-    eventually("the joining member to wait for the auth state", SOON, async || {
-        status().await.1.contains("has not loaded the users yet").then_some(())
+    soon("the joining member to wait for the auth state", async || {
+        status().await.1.contains("has not loaded the users yet")
     })
     .await;
     cluster.links.heal();
-    eventually("the joining member to catch up", SOON, async || {
-        (status().await.0 == 401).then_some(())
-    })
-    .await;
+    soon("the joining member to catch up", async || status().await.0 == 401).await;
 }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use metcd_harness::{Cluster, SOON, Setup, eventually};
+use metcd_harness::{Cluster, SOON, Setup, eventually, soon};
 use reqwest::Method;
 use serde_json::json;
 
@@ -59,10 +59,7 @@ async fn wall_clock_jumps_do_not_affect_leases_or_idempotency() {
     let Some(clock) = WallClock::of(&mut cluster, 1) else {
         return;
     };
-    for node in &mut cluster.nodes {
-        node.start();
-    }
-    cluster.all_ready().await;
+    cluster.start_all().await;
     cluster.have_lead(2, 1).await;
     assert!(!is_replayed(&cluster, 3).await);
 
@@ -70,10 +67,7 @@ async fn wall_clock_jumps_do_not_affect_leases_or_idempotency() {
     let begun = grant(&cluster, "forward").await;
     clock.set("+366d");
     let right = year(&cluster, 2).await;
-    eventually("the clock to be wrong", SOON, async || {
-        (year(&cluster, 1).await > right).then_some(())
-    })
-    .await;
+    soon("the clock to be wrong", async || year(&cluster, 1).await > right).await;
     ends_whole(&cluster, "forward", begun).await;
 
     // By the wall clock, the lease would last two years.

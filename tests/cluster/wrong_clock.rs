@@ -1,9 +1,8 @@
 //! Shifts the wall clock of one member with libfaketime. The monotonic clock is unaffected.
 
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use metcd_harness::Cluster;
+use metcd_harness::{Cluster, not_tested};
 
 pub struct WallClock {
     /// File with the offset. It is reread on every clock access.
@@ -21,9 +20,7 @@ impl WallClock {
     /// Attaches a clock with offset zero to a member before it starts. Returns `None` if libfaketime is not installed.
     pub fn of(cluster: &mut Cluster, id: u64) -> Option<WallClock> {
         let Some(library) = library() else {
-            // Write to stderr directly, because the test harness hides the output of passing tests.
-            let _ = std::io::stderr()
-                .write_all(b"!!! NOT TESTED: a wrong wall clock. It needs libfaketime, for example from apt-get install libfaketime\n");
+            not_tested("a wrong wall clock. It needs libfaketime, for example from apt-get install libfaketime");
             return None;
         };
         let clock = WallClock {

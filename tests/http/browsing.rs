@@ -167,7 +167,7 @@ fn a_rejected_origin_or_host_is_logged_once_with_the_key_that_allows_it() {
         reject(method, "Host", "kv.example");
     }
     (0..50).for_each(|number| reject("GET", "Origin", &format!("https://page{number}.example")));
-    server.stop();
+    server.process.stop();
     let log = std::fs::read_to_string(logs.path().join("metcd.log")).unwrap();
     let warnings = |text: &str| log.lines().filter(|line| line.contains("WARN") && line.contains(text)).count();
     for text in [

@@ -1,11 +1,10 @@
 //! A member as the first process of a container with a memory limit. It sees the files of a control group, which the kernel does not enforce.
 
-use std::fs::{self, File};
-use std::io::Write as _;
+use std::fs::{self};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use metcd_harness::{Running, free_ports, metcd_path, request, serve_args, until, wait_for};
+use metcd_harness::{REQUEST_TIMEOUT, ServerProcess, free_ports, metcd_path, not_tested, request, serve_args, until, wait_for};
 use serde_json::{Value, json};
 
 const NAMESPACES: [&str; 5] = ["--map-root-user", "--mount", "--cgroup", "--pid", "--kill-child"];
@@ -18,7 +17,7 @@ const ENTRY_SCRIPT: &str = r#"
 const TINY_MIB: u64 = 4;
 
 struct Container {
-    _process: Running,
+    process: ServerProcess,
     dir: tempfile::TempDir,
     port: u16,
 }
@@ -27,10 +26,7 @@ fn has_namespaces() -> bool {
     let status = Command::new("unshare").args(NAMESPACES).arg("true").status();
     let has_namespaces = status.is_ok_and(|status| status.success());
     if !has_namespaces {
-        let _ = writeln!(
-            std::io::stderr(),
-            "!!! NOT TESTED: a member in a container. It needs `unshare -rmCp`"
-        );
+        not_tested("a member in a container. It needs `unshare -rmCp`");
     }
     has_namespaces
 }
@@ -68,17 +64,9 @@ impl Container {
         let mut command = Command::new("unshare");
         command.args(NAMESPACES).args(["sh", "-ec", ENTRY_SCRIPT, "sh", metcd_path()]);
         command.args(args(port, peer)).current_dir(&dir);
-        command
-            .env("METCD__WAL__SYNC", "false")
-            .env("METCD__LIMITS__REQUEST_TIMEOUT", "60s");
-        let log = File::create(dir.path().join("log")).unwrap();
-        let mut process = Running(command.stderr(log).spawn().unwrap());
-        process.ready(port, "/readyz").expect("the member starts");
-        Container {
-            _process: process,
-            dir,
-            port,
-        }
+        let mut process = ServerProcess::spawn(command.env("METCD__WAL__SYNC", "false").envs([REQUEST_TIMEOUT]));
+        process.ready(port, "/readyz");
+        Container { process, dir, port }
     }
 
     fn path(&self, file: &str) -> PathBuf {
@@ -86,7 +74,7 @@ impl Container {
     }
 
     fn logs(&self, text: &str) {
-        until(text, || fs::read_to_string(self.path("log")).unwrap().contains(text));
+        until(text, || self.process.log_text().contains(text));
     }
 
     /// Returns the status and the body.

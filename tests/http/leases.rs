@@ -1,10 +1,9 @@
 //! Leases and revision jumps.
 
-use std::time::{Duration, Instant};
-
+use metcd_harness::until;
 use serde_json::json;
 
-use crate::support::{Server, TIMEOUT, wait_until};
+use crate::support::{Server, wait_until};
 
 #[test]
 fn a_lease_is_granted_shown_kept_alive_and_revoked() {
@@ -46,11 +45,7 @@ fn a_key_with_a_ttl_expires_unless_it_is_rewritten() {
     server.put("/goes?ttl=300ms", "x");
     server.put("/stays?ttl=300ms", "x");
     server.put("/stays", "y");
-    let deadline = Instant::now() + TIMEOUT;
-    while server.get("/goes").status != 404 {
-        assert!(Instant::now() < deadline, "the key did not expire");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    until("the key expires", || server.get("/goes").status == 404);
     assert_eq!(server.get("/stays").text(), "y");
     assert_eq!(server.get("/v1/leases").json()["leases"], json!([]));
     server.put("/a?ttl=1s&lease=1", "").refused(400, "invalid_request");

@@ -243,9 +243,9 @@ const NAME_BYTES: usize = 3_900;
 fn growth_with(waiters: usize, name: &str, path: &str, body: &str) -> usize {
     let server = Server::start();
     let before = server.peak_bytes();
-    server.signal("STOP");
+    server.process.signal("STOP");
     let _waiters = Vec::from_iter((0..waiters).map(|_| server.begin("POST", path, &[], body.as_bytes())));
-    server.signal("CONT");
+    server.process.signal("CONT");
     // Each waiter watches its predecessor after it has read the queue.
     let watchers = format!("\nmetcd_watchers {}\n", waiters - 1);
     wait_until(|| server.get("/metrics").text().contains(&watchers));

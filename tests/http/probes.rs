@@ -56,7 +56,7 @@ fn local_checks_pass_without_a_leader_and_a_learner_fails_only_non_learner() {
     let learner = add_learner(&leader);
     assert_eq!(learner.get("/readyz").status, 200);
     assert_eq!(status(&learner, "/readyz/non_learner"), 503);
-    leader.kill();
+    leader.process.kill();
     wait_until(|| status(&learner, "/readyz") == 503);
     for (target, expected) in [
         ("/livez/serializable_read", 200),

@@ -3,6 +3,7 @@
 use std::os::unix::fs::PermissionsExt as _;
 
 use base64::Engine as _;
+use metcd_harness::until;
 use serde_json::{Value, json};
 
 use crate::etcd::grpc;
@@ -39,7 +40,7 @@ impl Fixture {
 
     /// Stops the server and returns the fields of all audit lines.
     fn audit(&mut self) -> Vec<Value> {
-        self.server.stop();
+        self.server.process.stop();
         let text = std::fs::read_to_string(self.directory.path().join("logs/audit.log")).unwrap();
         assert!(!text.contains("horse") && !text.contains("mct_"), "a secret was logged: {text}");
         assert!(text.lines().all(|line| line.len() < 1000), "{text}");
@@ -117,7 +118,7 @@ fn guesses_of_a_cached_password_are_limited_and_recorded() {
     };
     assert_eq!(get(PASSWORD, "60s"), 200);
     // No hash finishes in this time, so only the cache can accept a password. On a busy machine, the period of the limit can end early.
-    metcd_harness::until("the cache is bypassed", || {
+    until("the cache is bypassed", || {
         (0..20).for_each(|guess| assert_ne!(get(&format!("horse {guess}"), "1ms"), 200));
         get(PASSWORD, "1ms") == 429
     });
@@ -276,7 +277,7 @@ fn log_files_are_not_world_readable() {
         }
     };
     assert_private();
-    fixture.server.kill();
+    fixture.server.process.kill();
     // The mode that earlier releases used.
     std::fs::set_permissions(logs.join("audit.log"), std::fs::Permissions::from_mode(0o644)).unwrap();
     let _server = Server::start_with(&[&format!("log.directory={}", logs.display())]);

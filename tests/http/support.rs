@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
-use metcd_harness::{Running, free_ports, metcd_path, until};
+use metcd_harness::{ServerProcess, free_ports, metcd_path, until};
 use serde_json::Value;
 
 /// The read timeout of a connection.
@@ -20,7 +20,7 @@ pub fn wait_until(condition: impl FnMut() -> bool) {
 
 /// A single-member server, killed on drop.
 pub struct Server {
-    process: Running,
+    pub process: ServerProcess,
     pub address: String,
     data: tempfile::TempDir,
 }
@@ -98,12 +98,8 @@ impl Server {
         for setting in settings {
             command.args(["--set", setting]);
         }
-        let log = data.path().join("stderr");
-        command.stdout(Stdio::null()).stderr(std::fs::File::create(&log).unwrap());
-        let mut process = Running(command.spawn().unwrap());
-        if let Err(status) = process.ready(port, probe) {
-            panic!("the server exited with {status}:\n{}", std::fs::read_to_string(log).unwrap());
-        }
+        let mut process = ServerProcess::spawn_with_log(&mut command, &data.path().join("stderr"));
+        process.ready(port, probe);
         Server {
             process,
             address: client,
@@ -116,21 +112,10 @@ impl Server {
         wait_until(|| self.get("/status").json()["feature_level"].as_u64() >= Some(level));
     }
 
-    /// Shuts the server down gracefully, which flushes its logs.
-    pub fn stop(&mut self) {
-        self.process.signal("TERM");
-        self.process.end();
-    }
-
-    /// Kills the process and keeps its data directory.
-    pub fn kill(&mut self) {
-        self.process.kill();
-    }
-
     /// Returns the distinct nice values of the threads of the server.
     #[cfg(target_os = "linux")]
     pub fn nice_values(&self) -> std::collections::BTreeSet<i32> {
-        let threads = std::fs::read_dir(format!("/proc/{}/task", self.process.0.id())).unwrap();
+        let threads = std::fs::read_dir(format!("/proc/{}/task", self.process.pid())).unwrap();
         let stats = threads.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("stat")).ok());
         // The name is the second field and can contain spaces. The nice value is the 19th field.
         let nice = |stat: String| stat.rsplit_once(") ").unwrap().1.split(' ').nth(16).unwrap().parse().unwrap();
@@ -140,14 +125,9 @@ impl Server {
     /// Returns the highest resident memory of the server so far.
     #[cfg(target_os = "linux")]
     pub fn peak_bytes(&self) -> usize {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.process.0.id())).unwrap();
-        let kibibytes = status.split_once("VmHWM:").unwrap().1.split_whitespace().next().unwrap();
-        kibibytes.parse::<usize>().unwrap() << 10
-    }
-
-    #[cfg(target_os = "linux")]
-    pub fn signal(&self, name: &str) {
-        self.process.signal(name);
+        let (_, peak, _) = self.process.figures();
+        assert!(peak > 0, "the server has exited");
+        peak as usize
     }
 
     pub fn data_dir(&self) -> std::path::PathBuf {

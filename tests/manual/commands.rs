@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::io::Write as _;
 
+use metcd_harness::not_tested;
+
 use crate::page::{Element, Page, repository};
 use crate::shell;
 
@@ -158,7 +160,7 @@ fn run_parts(parts: &[Part<'_>]) -> Result<(), String> {
 fn has_curl() -> bool {
     let has_curl = shell::is_installed("curl");
     if !has_curl {
-        let _ = writeln!(std::io::stderr(), "!!! NOT TESTED: the commands of the README. They need curl");
+        not_tested("the commands of the README. They need curl");
     }
     has_curl
 }

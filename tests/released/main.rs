@@ -8,9 +8,9 @@ mod relocation;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::Command;
 
-use metcd_harness::{Cluster, SOON, Setup, eventually};
+use metcd_harness::{Cluster, Done, SOON, ServerProcess, Setup, eventually, metcd_path, nowhere, program, succeeds};
 use serde_json::{Value, json};
 
 /// The releases, oldest first.
@@ -43,31 +43,20 @@ fn the_previous_release_is_the_newest_with_saved_data() {
     );
 }
 
-fn run(command: &mut Command) -> Output {
-    let output = command.output().unwrap();
-    assert!(
-        output.status.success(),
-        "{command:?}: {}{}",
-        String::from_utf8_lossy(&output.stdout),
-        String::from_utf8_lossy(&output.stderr)
-    );
-    output
-}
-
-fn metcd(args: &[&str]) -> Output {
-    run(Command::new(env!("CARGO_BIN_EXE_metcd")).args(args).env_clear())
+fn metcd(args: &[&str]) -> Done {
+    succeeds(Command::new(metcd_path()).args(args).env_clear())
 }
 
 fn unpack(release: &str, name: &str, to: &Path) {
-    let file = std::fs::File::create(to).unwrap();
-    run(Command::new("gzip").arg("-dc").arg(fixture(release, name)).stdout(file));
+    let unpacked = succeeds(Command::new("gzip").arg("-dc").arg(fixture(release, name)));
+    std::fs::write(to, unpacked.stdout).unwrap();
 }
 
 /// Extracts an archived data directory.
 fn extract(release: &str, name: &str, data_dir: &Path) {
     std::fs::create_dir_all(data_dir).unwrap();
     let archive = fixture(release, &format!("{name}.tar.gz"));
-    run(Command::new("tar").arg("-C").arg(data_dir).arg("-xzf").arg(archive));
+    succeeds(Command::new("tar").arg("-C").arg(data_dir).arg("-xzf").arg(archive));
 }
 
 fn lines(text: &str) -> Vec<Value> {
@@ -76,7 +65,7 @@ fn lines(text: &str) -> Vec<Value> {
 
 /// Returns the export of a release. All its data directories contain these keys.
 fn exported(release: &str) -> Vec<Value> {
-    let output = run(Command::new("gzip").arg("-dc").arg(fixture(release, "export.gz")));
+    let output = succeeds(Command::new("gzip").arg("-dc").arg(fixture(release, "export.gz")));
     let mut content = lines(std::str::from_utf8(&output.stdout).unwrap());
     assert_eq!(content.pop(), Some(json!({"end": true, "count": content.len()})));
     assert!(content.len() > 60, "{}", content.len());
@@ -110,11 +99,8 @@ fn without_lease_ids(mut content: Vec<Value>) -> Vec<Value> {
 }
 
 async fn restart(cluster: &mut Cluster) {
-    cluster.node(1).terminate();
-    let ended = cluster.node(1).ended(SOON).await;
-    assert!(ended.success(), "{ended}");
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.stop(1).await;
+    cluster.start_member(1).await;
 }
 
 async fn opens(release: &str, wal: &'static str, store: &'static str, end: &str) {
@@ -123,8 +109,7 @@ async fn opens(release: &str, wal: &'static str, store: &'static str, end: &str)
     let mut cluster = Cluster::prepare(setup).await;
     let data_dir = cluster.node(1).data_dir.clone();
     extract(release, &name, &data_dir);
-    cluster.node(1).start();
-    cluster.ready(1).await;
+    cluster.start_member(1).await;
 
     let kept_hash: Value = serde_json::from_slice(&std::fs::read(fixture(release, &format!("{name}.json"))).unwrap()).unwrap();
     let hash = cluster.get_json(1, "/v1/hash").await.unwrap();
@@ -202,8 +187,7 @@ async fn opens_exchanged_halves(release: &str) {
         assert_eq!(halves, if name == "exchanged-killed" { 1 } else { 3 }, "{name}");
 
         let kept_hash: Value = serde_json::from_slice(&std::fs::read(fixture(release, &format!("{name}.json"))).unwrap()).unwrap();
-        cluster.node(1).start();
-        cluster.ready(1).await;
+        cluster.start_member(1).await;
         assert_eq!(cluster.get_json(1, "/v1/hash").await, Some(kept_hash), "{name}");
         assert!(cluster.put(1, "new", "1").await.unwrap().is_success());
         restart(&mut cluster).await;
@@ -315,8 +299,7 @@ async fn a_backup_is_restored() {
             "--member",
             &member,
         ]);
-        cluster.node(1).start();
-        cluster.ready(1).await;
+        cluster.start_member(1).await;
         assert_eq!(plain(content(&cluster).await), plain(exported(release)));
     }
 }
@@ -325,13 +308,15 @@ async fn a_backup_is_restored() {
 async fn restored(dir: &Path, moment: &[&str]) -> Cluster {
     let mut cluster = Cluster::prepare(Setup::of(1)).await;
     let node = cluster.node(1);
-    run(Command::new(env!("CARGO_BIN_EXE_metcd"))
-        .current_dir(dir)
-        .args(["backup", "restore", "backup", "--key-file", "key", "--id", "1", "--member"])
-        .arg(format!("1={}", node.peer_url))
-        .arg("--data-dir")
-        .arg(&node.data_dir)
-        .args(moment));
+    succeeds(
+        Command::new(metcd_path())
+            .current_dir(dir)
+            .args(["backup", "restore", "backup", "--key-file", "key", "--id", "1", "--member"])
+            .arg(format!("1={}", node.peer_url))
+            .arg("--data-dir")
+            .arg(&node.data_dir)
+            .args(moment),
+    );
     node.start();
     cluster.ready(1).await;
     cluster
@@ -356,8 +341,7 @@ async fn a_continuous_backup_is_restored_and_continued() {
             .set("backup.max_lag=200ms");
         let mut cluster = Cluster::prepare(setup).await;
         extract(release, "continuous-member", &cluster.node(1).data_dir);
-        cluster.node(1).start();
-        cluster.ready(1).await;
+        cluster.start_member(1).await;
         assert!(cluster.put(1, "new", "1").await.unwrap().is_success());
         eventually("the upload of the new key", SOON, async || {
             let status = cluster.status(1).await;
@@ -381,7 +365,7 @@ fn two_histories_that_a_release_has_chained_are_not_mixed() {
     let dir = temporary.path().join("backup");
     extract("94e306c", "two-histories", &dir);
     let restore = |revision: &str| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_metcd"));
+        let mut command = Command::new(metcd_path());
         let args = ["backup", "restore", "backup", "--file", "snapshot", "--revision", revision];
         command.current_dir(temporary.path()).args(args).output().unwrap()
     };
@@ -402,8 +386,7 @@ async fn a_witness_is_opened_and_sends_the_writes_that_a_member_lacks() {
         }
         cluster.node(3).add_args(&["--set", "node.witness=true"]);
         cluster.node(3).start();
-        cluster.node(2).start();
-        cluster.ready(2).await;
+        cluster.start_member(2).await;
         let kept_hash: Value = serde_json::from_slice(&std::fs::read(fixture(release, "witness.json")).unwrap()).unwrap();
         let hash = eventually("the hash of member 2", SOON, async || cluster.get_json(2, "/v1/hash").await).await;
         assert_eq!(hash, kept_hash);
@@ -435,11 +418,11 @@ async fn opens_and_reverts(release: &str) {
     let dir = temporary.path().join("etcd");
     extract(release, "converted", &dir);
     let dir = dir.to_str().unwrap();
-    let [url, peer_url] = [(); 2].map(|()| format!("http://127.0.0.1:{}", metcd_harness::free_port()));
-    let mut serve = metcd_harness::program(metcd_harness::metcd_path());
+    let [url, peer_url] = [nowhere(), nowhere()];
+    let mut serve = program(metcd_path());
     serve.args(["etcd", "--data-dir", dir, "--listen-peer-urls", &peer_url, "--log-level", "error"]);
     serve.args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
-    let server = metcd_harness::Running(serve.spawn().unwrap());
+    let server = ServerProcess::spawn(&mut serve);
     let client = metcd::client::Client::new([&url]).unwrap();
     for (key, value) in [("before", "from etcd"), ("after", "from metcd")] {
         let found = eventually(key, SOON, async || client.get(key.as_bytes()).await.ok()).await;

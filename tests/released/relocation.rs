@@ -1,14 +1,13 @@
 //! The move of a directory below `member`, at the first start with etcd's command line.
 
-use std::io::Write as _;
 use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use metcd_harness::{FILLER, Running, SmallDisk, free_port, metcd_path, program, request, wait_for};
+use metcd_harness::{FILLER, ServerProcess, SmallDisk, free_port, metcd_path, not_tested, program, request, succeeds, wait_for};
 use serde_json::Value;
 
-use crate::{extract, fixture, run};
+use crate::{extract, fixture};
 
 /// The last release that kept its files next to `member`.
 const RELEASE: &str = "5476724";
@@ -57,30 +56,28 @@ impl Member {
     }
 
     fn shell(&self, script: &str) {
-        run(program("sh").args(["-ec", script]).current_dir(&self.dir));
+        succeeds(program("sh").args(["-ec", script]).current_dir(&self.dir));
     }
 
     fn log(&self) -> String {
         std::fs::read_to_string(self.root.path().join("log")).unwrap()
     }
 
-    fn spawn(&self, command: &mut Command) -> Running {
-        let log = std::fs::File::create(self.root.path().join("log")).unwrap();
+    fn spawn(&self, command: &mut Command) -> ServerProcess {
         let command = command.args(&self.flags).env("METCD__WAL__ENGINE", self.wal_engine);
-        Running(command.stdout(Stdio::null()).stderr(log).spawn().unwrap())
+        ServerProcess::spawn_with_log(command, &self.root.path().join("log"))
     }
 
     #[track_caller]
-    fn start(&self) -> Running {
+    fn start(&self) -> ServerProcess {
         let mut server = self.spawn(program(metcd_path()).arg("etcd"));
-        assert_eq!(server.ready(self.port, "/readyz"), Ok(()), "{}", self.log());
+        server.ready(self.port, "/readyz");
         server
     }
 
     #[track_caller]
     fn fails(&self, command: &mut Command, text: &str) {
-        assert!(!self.spawn(command).end().success());
-        assert!(self.log().contains(text), "{text}: {}", self.log());
+        self.spawn(command).fails_with(text);
     }
 
     fn get(&self, path: &str) -> String {
@@ -267,7 +264,7 @@ fn a_full_disk_needs_only_the_reserve_file() {
 #[test]
 fn a_revert_by_root_leaves_the_files_with_their_user() {
     if !rustix::process::geteuid().is_root() {
-        let _ = writeln!(std::io::stderr(), "!!! NOT TESTED: the owner of moved files. It needs root");
+        not_tested("the owner of moved files. It needs root");
         return;
     }
     let member = Member::of("converted");
@@ -279,7 +276,7 @@ fn a_revert_by_root_leaves_the_files_with_their_user() {
 fn has_strace() -> bool {
     let is_installed = program("strace").arg("-V").output().is_ok();
     if !is_installed {
-        let _ = writeln!(std::io::stderr(), "!!! NOT TESTED: an interrupted move. It needs strace");
+        not_tested("an interrupted move. It needs strace");
     }
     is_installed
 }
@@ -353,7 +350,7 @@ fn each_rename_is_durable_before_the_next_one() {
     let trace = member.root.path().join("trace");
     let mut strace = program("strace");
     strace.args(["-y", "-etrace=?rename,?renameat,?renameat2,fsync", "-o"]).arg(&trace);
-    run(strace.args([metcd_path(), "etcd", "revert", "--data-dir"]).arg(&member.dir));
+    succeeds(strace.args([metcd_path(), "etcd", "revert", "--data-dir"]).arg(&member.dir));
     let (mut pending, mut renames) = (Vec::<String>::new(), 0);
     for line in std::fs::read_to_string(trace).unwrap().lines() {
         if line.starts_with("fsync") {

@@ -7,8 +7,9 @@ use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
+use metcd_harness::{copy_dir, not_tested};
+
 use super::kill_points::{KillPoint, TRACE_CHANGES, assert_enough_kills, kill_points, sampled};
-use super::killed_start::{copy, copy_content};
 use super::traced::{Place, calls};
 
 /// An unprivileged user.
@@ -28,10 +29,7 @@ impl Mounted {
         if mount.is_ok_and(|output| output.status.success()) {
             return Some(Mounted(dir));
         }
-        let _ = std::io::Write::write_all(
-            &mut std::io::stderr(),
-            b"!!! NOT TESTED: a recovery on a mount point. It needs a tmpfs, so run this as root\n",
-        );
+        not_tested("a recovery on a mount point. It needs a tmpfs, so run this as root");
         None
     }
 }
@@ -131,10 +129,10 @@ fn recovery_on_a_mount_point_is_atomic_if_killed() {
     let Some(volume) = Volume::new() else { return };
     let (data, before) = (volume.place.data(), volume.beside("before"));
     volume.begin();
-    copy(&data, &before);
+    copy_dir(&data, &before);
     let again = || {
         empty(&data);
-        copy_content(&before, &data);
+        copy_dir(&before, &data);
         give_away(&data);
     };
     let holds_it = |when: &str| {

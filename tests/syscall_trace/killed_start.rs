@@ -2,27 +2,13 @@
 
 use std::fs;
 use std::os::unix::process::ExitStatusExt as _;
-use std::path::Path;
+
+use metcd_harness::copy_dir;
 
 use super::kill_points::{KillPoint, TRACE_CHANGES, assert_enough_kills, kill_points, sampled};
 use super::traced::{Place, Traced, calls};
 
 const KEYS: usize = 60;
-
-pub fn copy(from: &Path, to: &Path) {
-    fs::create_dir(to).unwrap();
-    copy_content(from, to);
-}
-
-pub fn copy_content(from: &Path, to: &Path) {
-    for entry in fs::read_dir(from).unwrap() {
-        let (from, to) = (entry.as_ref().unwrap().path(), to.join(entry.unwrap().file_name()));
-        match from.is_dir() {
-            true => copy(&from, &to),
-            false => drop(fs::copy(&from, &to).unwrap()),
-        }
-    }
-}
 
 fn holds_all(traced: &Traced<'_>) {
     for number in 0..KEYS {
@@ -61,10 +47,10 @@ fn survives_a_killed_start(wal: &str, store: &str) {
     let (data, before) = (place.data(), place.data().with_extension("before"));
     // The reserve file is large and is recreated at startup.
     fs::remove_file(data.join("reserve")).unwrap();
-    copy(&data, &before);
+    copy_dir(&data, &before);
     let again = || {
         fs::remove_dir_all(&data).unwrap();
-        copy(&before, &data);
+        copy_dir(&before, &data);
     };
 
     let all = place.start(&serve, &[TRACE_CHANGES.to_owned()]);

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus};
 
-use metcd_harness::{Running, free_ports, metcd_path, serve_args};
+use metcd_harness::{REQUEST_TIMEOUT, ServerProcess, free_ports, metcd_path, poll, serve_args};
 
 pub use metcd_harness::{SOON, wait_for};
 
@@ -49,31 +49,17 @@ impl Place {
 
     /// Like [`start`](Self::start), but returns the exit status if the member exits before it is ready.
     pub fn try_start(&self, serve: &[&str], strace: &[String]) -> Result<Traced<'_>, ExitStatus> {
-        let reported = std::fs::File::create(self.dir.path().join("said")).unwrap();
-        let started = Command::new("strace")
-            .args(["-f", "-y", "-s", "64", "-e", "signal=none"])
-            .args(strace)
-            // Without the filter, the member stops at each call even if none is traced.
-            .args(strace.iter().any(|option| option == "trace=none").then_some("--seccomp-bpf"))
-            .arg("-o")
-            .arg(self.dir.path().join("trace"))
-            .arg(metcd_path())
-            .args(serve_args(self.client_port, self.peer_port))
-            .args(serve)
-            .arg("--data-dir")
-            .arg(self.data())
-            // A stall of the disk must not decide a test.
-            .env("METCD__LIMITS__REQUEST_TIMEOUT", "60s")
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(reported)
-            .spawn();
-        let strace = started.unwrap_or_else(|error| panic!("strace cannot be run ({error}): install it, e.g. apt-get install strace"));
-        let mut traced = Traced {
-            strace: Running(strace),
-            place: self,
-        };
-        traced.strace.ready(self.client_port, "/readyz").map(|()| traced)
+        let mut command = Command::new("strace");
+        command.args(["-f", "-y", "-s", "64", "-e", "signal=none"]).args(strace);
+        // Without the filter, the member stops at each call even if none is traced.
+        command.args(strace.iter().any(|option| option == "trace=none").then_some("--seccomp-bpf"));
+        command.arg("-o").arg(self.dir.path().join("trace")).arg(metcd_path());
+        command.args(serve_args(self.client_port, self.peer_port)).args(serve);
+        // A stall of the disk must not decide a test.
+        command.arg("--data-dir").arg(self.data()).envs([REQUEST_TIMEOUT]);
+        let strace = ServerProcess::spawn_with_log(&mut command, &self.dir.path().join("said"));
+        let mut traced = Traced { strace, place: self };
+        traced.strace.try_ready(self.client_port).map(|()| traced)
     }
 
     /// Returns the member's stderr since its last start.
@@ -90,7 +76,7 @@ impl Place {
 
 /// A member under strace. It is killed on drop.
 pub struct Traced<'a> {
-    strace: Running,
+    strace: ServerProcess,
     place: &'a Place,
 }
 
@@ -98,14 +84,14 @@ impl Drop for Traced<'_> {
     fn drop(&mut self) {
         // Kill the member, which also stops strace. Killing strace would only detach it.
         self.signal("KILL");
-        let _ = self.strace.0.wait();
+        poll(SOON, || (!self.strace.is_running()).then_some(()));
     }
 }
 
 impl Traced<'_> {
     /// Sends a signal to the member.
     pub fn signal(&self, name: &str) {
-        let pid = self.strace.0.id();
+        let pid = self.strace.pid();
         let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
         for child in children.split_whitespace() {
             metcd_harness::signal(child.parse().unwrap(), name);
@@ -114,7 +100,7 @@ impl Traced<'_> {
 
     /// Waits for the member to exit. strace exits with the same status.
     pub fn ended(&mut self) -> ExitStatus {
-        wait_for("the member did not exit", || self.strace.0.try_wait().unwrap())
+        self.strace.try_until("the member exits", |_| false).unwrap_err()
     }
 
     /// Sends a request on a new connection and reads the complete response.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use metcd::replication::transport::{MEMBER_REMOVED, Peer, PeerRejection, Transport};
+use metcd_harness::nowhere;
 use raft::eraftpb::MessageType;
 use tokio::net::TcpListener;
 
@@ -56,7 +57,7 @@ async fn results_carry_raft_responses_and_a_blocked_return_path() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let node = Node::answering(listener, 2, long_timeouts(), Some(back.clone()));
     let (there, events) = transport(1, long_timeouts(), vec![node.peer()]);
-    let url = metcd_harness::nowhere();
+    let url = nowhere();
     back.set_peers(vec![Peer { id: 1, url, boot: 0 }]);
     back.send(vec![message(MessageType::MsgPropose, 2, 1, 0)]);
     let single_batches = || there.metrics()[0].append.posts - duplex_batches(&there);

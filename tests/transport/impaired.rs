@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use metcd::replication::replica::{LeaderError, LeaderRequest};
 use metcd::replication::transport::{Peer, Transport, TransportLimits};
+use metcd_harness::nowhere;
 use raft::eraftpb::{Message, MessageType};
 
 use crate::duplex::{check_arrival, duplex_batches, keep_busy};
@@ -158,7 +159,7 @@ async fn append_in_flight_delays_no_heartbeat_or_renewal() {
 
 #[tokio::test]
 async fn entries_that_are_dropped_during_a_backoff_are_reported_as_lost() {
-    let url = metcd_harness::nowhere();
+    let url = nowhere();
     let (transport, events) = transport(1, long_timeouts(), vec![Peer { id: 2, url, boot: 0 }]);
     // The streams cannot run between the two counts, because this test has one thread.
     eventually("a report", || {

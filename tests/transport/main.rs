@@ -18,7 +18,7 @@ use harness::*;
 use metcd::replication::replica::{LeaderError, LeaderReply, LeaderRequest};
 use metcd::replication::transport::{FetchError, Identity, MEMBER_REMOVED, Peer, PeerRejection, Transport, TransportLimits};
 use metcd::tls::Security;
-use metcd_harness::nowhere;
+use metcd_harness::{free_ports, nowhere};
 use raft::eraftpb::{Message, MessageType};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -88,7 +88,7 @@ async fn control_messages_arrive_unchanged() {
 
 #[tokio::test]
 async fn probe_of_an_idle_stream_reports_a_closed_port() {
-    let [port] = metcd_harness::free_ports();
+    let [port] = free_ports();
     let listener = TcpListener::bind(("127.0.0.1", port)).await.expect("bind");
     let node = Node::start_at(listener, 2, long_timeouts());
     let (transport, events) = transport(1, long_timeouts(), vec![node.peer()]);
@@ -103,7 +103,7 @@ async fn probe_of_an_idle_stream_reports_a_closed_port() {
 #[tokio::test]
 async fn stopped_peer_is_reported_and_reconnected_after_a_restart() {
     // This port is not reassigned while the peer is down.
-    let [port] = metcd_harness::free_ports();
+    let [port] = free_ports();
     let listener = TcpListener::bind(("127.0.0.1", port)).await.expect("bind");
     let node = Node::start_at(listener, 2, long_timeouts());
     let (transport, events) = transport(1, long_timeouts(), vec![node.peer()]);

@@ -10,19 +10,17 @@ use std::{
     io::{BufRead, BufReader, Read, Write},
     net::{TcpListener, TcpStream},
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
-    time::{Duration, Instant},
+    process::Command,
+    time::Duration,
 };
 
-use metcd_harness::free_ports;
+use metcd_harness::{SOON, ServerProcess, free_ports, member_flags, metcd_path, poll, serve_args, until};
 
 use super::Random;
 
 const MEMBERS: usize = 3;
 const KEYS: u64 = 400;
 const WRITES_AT_ONCE: u64 = 6;
-/// Time limit for three members to become ready on a slow disk.
-const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// With this name as their store, the members restart with the next store after each operation.
 const CHANGING: &str = "changing";
@@ -53,20 +51,12 @@ fn value(seed: u64, op: u64, key: u64) -> Vec<u8> {
 
 /// Three running members, which are killed on drop.
 struct Cluster {
-    children: Vec<Option<Child>>,
+    members: [ServerProcess; MEMBERS],
+    /// The member that is not running.
+    absent: Option<usize>,
     ports: Vec<u16>,
     /// The position in [`CHANGES`].
     turn: u64,
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for child in self.children.iter_mut().flatten() {
-            // The process may have exited already.
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
 }
 
 /// Returns the run's working directory, which contains the mount point of `dir`.
@@ -90,7 +80,8 @@ impl Cluster {
     fn start(name: &str, dir: &Path, sync: bool, but: Option<usize>, turn: u64) -> Cluster {
         let ports = ports(dir);
         let mut cluster = Cluster {
-            children: (0..MEMBERS).map(|_| None).collect(),
+            members: std::array::from_fn(|at| ServerProcess::new(place(dir).join(format!("member-{}.log", at + 1)))),
+            absent: but,
             ports,
             turn,
         };
@@ -109,58 +100,41 @@ impl Cluster {
         };
         let ports = &self.ports;
         // The previous process may still hold the ports.
-        let begun = Instant::now();
         for port in &ports[2 * at..2 * at + 2] {
-            while TcpListener::bind(("127.0.0.1", *port)).is_err() {
-                assert!(begun.elapsed() < TIMEOUT, "port {port} stays in use");
-                std::thread::sleep(Duration::from_millis(5));
-            }
+            until(&format!("port {port} is free"), || TcpListener::bind(("127.0.0.1", *port)).is_ok());
         }
-        let founders = (0..MEMBERS).map(|at| format!("{}=http://127.0.0.1:{}", at + 1, ports[2 * at + 1]));
-        let founders: Vec<String> = founders.collect();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_metcd"));
+        let mut command = Command::new(metcd_path());
         command
-            .args(["serve", "--id", &(at + 1).to_string(), "--wal", wal, "--store", store])
+            .args(serve_args(ports[2 * at], ports[2 * at + 1]))
+            .args(["--id", &(at + 1).to_string(), "--wal", wal, "--store", store])
             .arg("--data-dir")
             .arg(dir.join((at + 1).to_string()))
-            .args(["--listen-client", &format!("127.0.0.1:{}", ports[2 * at])])
-            .args(["--listen-peer", &format!("127.0.0.1:{}", ports[2 * at + 1])])
-            .args(founders.iter().flat_map(|founder| ["--member", founder.as_str()]))
+            .args(member_flags((0..MEMBERS).map(|at| ports[2 * at + 1])))
             // Low thresholds cause snapshots and log compactions between power failures.
             .args(["--set", "raft.snapshot_entries=60", "--set", "raft.keep_entries=20"])
             .args(["--set", "limits.min_free_disk=0", "--set", "history.retain_revisions=500"])
             .args(["--set", "limits.request_timeout=60s"])
             .args(["--set", &format!("wal.sync={sync}")]);
-        let log = fs::OpenOptions::new().create(true).append(true).open(log_file(dir, at)).unwrap();
-        self.children[at] = Some(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap());
+        self.members[at].start(&mut command);
+        self.absent.take_if(|absent| *absent == at);
     }
 
     /// Waits until all members are ready. If a member exits, the error contains its last log line.
-    fn ready(&mut self, dir: &Path) -> Result<(), String> {
-        let begun = Instant::now();
-        for (at, child) in self.children.iter_mut().enumerate() {
-            let Some(child) = child else { continue };
-            while request(self.ports[2 * at], "GET", "/readyz", b"").is_none_or(|(status, _)| status != 200) {
-                if let Ok(Some(status)) = child.try_wait() {
-                    let said = fs::read_to_string(log_file(dir, at)).unwrap_or_default();
-                    return Err(format!(
-                        "member {} exited ({status}): {}",
-                        at + 1,
-                        said.lines().last().unwrap_or_default()
-                    ));
-                }
-                if begun.elapsed() > TIMEOUT {
-                    return Err(format!("member {} is not ready", at + 1));
-                }
-                std::thread::sleep(Duration::from_millis(20));
+    fn ready(&mut self) -> Result<(), String> {
+        for (at, member) in self.members.iter_mut().enumerate().filter(|(at, _)| Some(*at) != self.absent) {
+            let is_ready = || matches!(request(self.ports[2 * at], "GET", "/readyz", b""), Some((200, _)));
+            poll(SOON, || (!member.is_running() || is_ready()).then_some(())).ok_or(format!("member {} is not ready", at + 1))?;
+            if !member.is_running() {
+                let (status, log) = (member.end(), member.log_text());
+                return Err(format!(
+                    "member {} exited ({status}): {}",
+                    at + 1,
+                    log.lines().last().unwrap_or_default()
+                ));
             }
         }
         Ok(())
     }
-}
-
-fn log_file(dir: &Path, at: usize) -> PathBuf {
-    place(dir).join(format!("member-{}.log", at + 1))
 }
 
 /// Returns the status and body, or `None` if the connection failed.
@@ -201,7 +175,7 @@ fn request_with(port: u16, method: &str, target: &str, more: &str, body: &[u8]) 
 pub fn append(name: &str, dir: &Path, seed: u64, sync: bool) {
     fs::create_dir_all(dir).unwrap();
     let mut cluster = Cluster::start(name, dir, sync, None, 0);
-    cluster.ready(dir).unwrap();
+    cluster.ready().unwrap();
     // Resume by repeating the newest operation found in any value, because the power failure may have interrupted it. Repeating its
     // completed writes is harmless.
     let newest = (0..KEYS).filter_map(|key| op_of(&read(cluster.ports[0], key)?)).max();
@@ -217,7 +191,7 @@ pub fn append(name: &str, dir: &Path, seed: u64, sync: bool) {
         if name.ends_with(CHANGING) {
             drop(cluster);
             cluster = Cluster::start(name, dir, sync, None, op);
-            cluster.ready(dir).unwrap();
+            cluster.ready().unwrap();
         }
     }
 }
@@ -250,7 +224,7 @@ pub fn verify(name: &str, dir: &Path, seed: u64, acknowledged: u64) -> String {
     // Start only two members. Any majority must have all data, and the third member could mask a loss.
     let absent = acknowledged as usize % MEMBERS;
     let mut cluster = Cluster::start(name, dir, true, Some(absent), acknowledged);
-    if let Err(why) = cluster.ready(dir) {
+    if let Err(why) = cluster.ready() {
         return format!("refused: {why}");
     }
     let present: Vec<u16> = (0..MEMBERS).filter(|at| *at != absent).map(|at| cluster.ports[2 * at]).collect();
@@ -273,7 +247,7 @@ pub fn verify(name: &str, dir: &Path, seed: u64, acknowledged: u64) -> String {
         }
     }
     cluster.start_member(name, dir, true, absent);
-    if let Err(why) = cluster.ready(dir) {
+    if let Err(why) = cluster.ready() {
         return format!("refused: {why}");
     }
     let hash = |at: usize| request(cluster.ports[2 * at], "GET", "/v1/hash", b"");

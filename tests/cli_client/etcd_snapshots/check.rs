@@ -13,7 +13,7 @@ use serde_json::json;
 
 use super::etcd::{Etcd, has_etcd, ok};
 use super::{path, post};
-use crate::support::{Done, Server, free_port, metcd, nowhere, run, succeeds};
+use crate::support::{Done, Server, metcd, nowhere, run, succeeds};
 
 fn check(data_dir: &str, flags: &[&str]) -> Done {
     run(metcd().args(["etcd", "check", "--data-dir", data_dir]).args(flags), b"")
@@ -270,7 +270,7 @@ fn the_advised_deletion_and_compaction_make_the_data_convertible() {
     etcd.stop();
     let restored = path(dir.path(), "restored");
     succeeds(metcd().args(["snapshot", "restore", &data_dir, "--data-dir", &restored]));
-    let server = Server::with(free_port(), free_port(), &["--data-dir", &restored]);
+    let server = Server::spawn(&["--data-dir", &restored]);
     server.ready();
     server.ok(&["put", "new", "1"]);
     assert_eq!(server.ok(&["ls"]), "another\nkept\nnew\n");

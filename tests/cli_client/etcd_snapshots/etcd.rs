@@ -1,12 +1,12 @@
 //! Runs the installed etcd and its tools, of any release from 3.4.
 
-use std::io::Write as _;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use metcd_harness::program;
+use metcd_harness::{ServerProcess, not_tested, program};
 
-use crate::support::{Done, Running, nowhere, run, until};
+use crate::launcher::url_flags;
+use crate::support::{Done, nowhere, run, succeeds, until};
 
 pub fn is_installed(name: &str) -> bool {
     std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).any(|directory| directory.join(name).is_file())
@@ -16,10 +16,7 @@ pub fn is_installed(name: &str) -> bool {
 pub fn has_etcd(test: &str) -> bool {
     let has_both = is_installed("etcd") && is_installed("etcdctl");
     if !has_both {
-        let _ = writeln!(
-            std::io::stderr(),
-            "!!! NOT TESTED: {test}. It needs the packages etcd-server and etcd-client"
-        );
+        not_tested(&format!("{test}. It needs the packages etcd-server and etcd-client"));
     }
     has_both
 }
@@ -51,9 +48,7 @@ pub fn ok(url: &str, line: &str) -> String {
 
 /// Runs a command that etcd 3.6 moved from etcdctl to etcdutl. Asserts success and returns stdout.
 pub fn offline(args: &[&str]) -> String {
-    let done = run(tool(if is_installed("etcdutl") { "etcdutl" } else { "etcdctl" }).args(args), b"");
-    assert_eq!(done.code, 0, "{args:?}: {}", done.stderr);
-    done.text()
+    succeeds(tool(if is_installed("etcdutl") { "etcdutl" } else { "etcdctl" }).args(args)).text()
 }
 
 /// Verifies the pages of a snapshot and returns its revision.
@@ -65,7 +60,7 @@ pub fn revision_of(snapshot: &str) -> u64 {
 /// A single member of etcd.
 pub struct Etcd {
     pub url: String,
-    process: Running,
+    process: ServerProcess,
 }
 
 impl Etcd {
@@ -77,34 +72,19 @@ impl Etcd {
     pub fn start_with(data_dir: &Path, snapshot: Option<&str>, flags: &[&str]) -> Etcd {
         let (url, peer) = (nowhere(), nowhere());
         let cluster = format!("default={peer}");
-        let member = [
-            "--data-dir",
-            data_dir.to_str().unwrap(),
-            "--initial-advertise-peer-urls",
-            &peer,
-            "--initial-cluster",
-            &cluster,
-        ];
+        let (data_dir, peer_url) = (
+            format!("--data-dir={}", data_dir.display()),
+            format!("--initial-advertise-peer-urls={peer}"),
+        );
+        let member = [&data_dir, &peer_url, "--initial-cluster", &cluster];
         if let Some(snapshot) = snapshot {
             revision_of(snapshot);
             offline(&[&["snapshot", "restore", snapshot][..], &member].concat());
         }
-        let child = tool("etcd")
-            .args(member)
-            .args([
-                "--listen-client-urls",
-                &url,
-                "--advertise-client-urls",
-                &url,
-                "--listen-peer-urls",
-                &peer,
-            ])
-            .args(["--bcrypt-cost=4", "--heartbeat-interval=20", "--election-timeout=200"])
-            .args(flags)
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn();
-        let process = Running(child.unwrap());
+        let mut command = tool("etcd");
+        command.args(member).args(url_flags(&url, &peer));
+        command.args(["--bcrypt-cost=4", "--heartbeat-interval=20", "--election-timeout=200"]);
+        let process = ServerProcess::spawn(command.args(flags));
         let health = format!("{url}/health");
         until("etcd is healthy", || {
             run(tool("curl").args(["-sf", "--max-time", "5", &health]), b"").code == 0
@@ -114,7 +94,6 @@ impl Etcd {
 
     /// Shuts etcd down gracefully.
     pub fn stop(mut self) {
-        assert_eq!(run(tool("kill").arg(self.process.0.id().to_string()), b"").code, 0);
-        self.process.end();
+        self.process.stop();
     }
 }

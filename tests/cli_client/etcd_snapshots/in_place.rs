@@ -3,18 +3,17 @@
 mod copies;
 mod runbooks;
 
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use metcd_harness::{metcd_path, program, wait_for};
+use metcd_harness::{REQUEST_TIMEOUT, ServerProcess, metcd_path, not_tested, program, signal, wait_for};
 use serde_json::{Value, json};
 
 use super::etcd::{has_etcd, is_installed, minor_release, offline, ok};
-use crate::launcher::{fetch, launch, url_flags};
-use crate::support::{Done, Running, metcd, nowhere, run, until};
+use crate::launcher::{fetch, url_flags};
+use crate::support::{Done, metcd, nowhere, run, succeeds, until};
 
 #[derive(Clone, Copy, PartialEq)]
 enum Program {
@@ -30,7 +29,7 @@ struct Member {
     peer_url: String,
     flags: Vec<String>,
     token: String,
-    process: Option<Running>,
+    process: ServerProcess,
 }
 
 fn encoded(text: &str) -> String {
@@ -48,21 +47,20 @@ impl Member {
         Member {
             name: name.to_owned(),
             flags: flags.split(' ').map(str::to_owned).chain(url_flags(&url, &peer_url)).collect(),
+            process: ServerProcess::new(dir.with_extension("log")),
             dir,
             url,
             peer_url,
             token: String::new(),
-            process: None,
         }
     }
 
     fn spawn(&mut self, command: &mut Command) -> &mut Member {
-        self.kill();
         let command = command.args(&self.flags).env_clear().env("PATH", std::env::var_os("PATH").unwrap());
         if self.name == "b" {
             command.envs([("METCD__STORE__BACKEND", "sled"), ("METCD__WAL__ENGINE", "raft-engine")]);
         }
-        self.process = Some(launch(command.stdout(Stdio::null()), &self.dir.with_extension("log")));
+        self.process.start(command.envs([REQUEST_TIMEOUT]));
         self
     }
 
@@ -74,30 +72,25 @@ impl Member {
     }
 
     fn kill(&mut self) {
-        self.process = None;
+        self.process.kill();
     }
 
     fn log(&self) -> String {
-        std::fs::read_to_string(self.dir.with_extension("log")).unwrap()
+        self.process.last_log()
     }
 
     fn has_exited(&mut self) -> bool {
-        self.process.as_mut().unwrap().0.try_wait().unwrap().is_some()
+        !self.process.is_running()
     }
 
     #[track_caller]
     fn reports(&mut self, text: &str) {
-        until(text, || {
-            let (has_exited, log) = (self.has_exited(), self.log());
-            assert!(log.contains(text) || !has_exited, "{text}: {log}");
-            log.contains(text)
-        });
+        self.process.logs(text);
     }
 
     #[track_caller]
     fn exits(&mut self, text: &str) {
-        assert!(!self.process.as_mut().unwrap().end().success());
-        assert!(self.log().contains(text), "{text}: {}", self.log());
+        self.process.fails_with(text);
     }
 
     fn try_call(&self, path: &str, body: &Value) -> Option<Value> {
@@ -484,7 +477,7 @@ fn a_kill_at_each_change_of_the_owner_loses_no_write() {
         return;
     }
     if !is_installed("strace") {
-        let _ = writeln!(std::io::stderr(), "!!! NOT TESTED: a conversion that is killed. It needs strace");
+        not_tested("a conversion that is killed. It needs strace");
         return;
     }
     let root = tempfile::tempdir().unwrap();
@@ -558,8 +551,8 @@ fn is_killed(member: &mut Member, strace: &mut Command, is_revert: bool) -> bool
     }
     // The member would outlive strace.
     let pid = std::fs::read_to_string(member.own("LOCK")).unwrap();
-    metcd_harness::signal(pid.trim().parse().unwrap(), "KILL");
-    member.process.as_mut().unwrap().end();
+    signal(pid.trim().parse().unwrap(), "KILL");
+    member.process.end();
     false
 }
 
@@ -634,7 +627,7 @@ fn check_fails_until_the_keys_of_the_v2_api_are_deleted() {
         return;
     }
     if minor_release() > 5 {
-        let _ = writeln!(std::io::stderr(), "!!! NOT TESTED: keys of the v2 API. It needs etcd 3.4 or 3.5");
+        not_tested("keys of the v2 API. It needs etcd 3.4 or 3.5");
         return;
     }
     // The keys are in the log, or in a snapshot file.
@@ -879,8 +872,7 @@ fn check_and_start_accept_the_databases_on_which_etcd_runs() {
     }
     let root = tempfile::tempdir().unwrap();
     let shell = |script: &str| {
-        let done = run(program("sh").args(["-ec", script]).current_dir(root.path()), b"");
-        assert_eq!(done.code, 0, "{script}: {}", done.stderr);
+        succeeds(program("sh").args(["-ec", script]).current_dir(root.path()));
     };
     let mut a = Member::new(root.path(), "a");
     a.start(Etcd).put("first");

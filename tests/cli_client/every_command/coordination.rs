@@ -49,7 +49,7 @@ pub(super) const CASES: &[Case] = &[
         },
         |stage| {
             let mut holder = stage.server().command();
-            let _holder = Running(holder.args(["lock", "held"]).stdout(Stdio::null()).spawn().unwrap());
+            let _holder = Running::spawn(holder.args(["lock", "held"]).stdout(Stdio::null()));
             until("the lock is held", || stage.ok(&["ls", "held/", "--count"]) == "1\n");
             stage.fails(3, &["lock", "held", "--wait", "300ms", "--", "true"], "held by process");
         },
@@ -72,7 +72,7 @@ fn lease_keepalive(stage: &mut Stage) {
     let begin = |ends: Stdio| {
         let mut keepalive = stage.server().command();
         let keepalive = keepalive.args(["lease", "keepalive", &id, "--forever"]);
-        let mut keepalive = Running(keepalive.stdout(Stdio::piped()).stderr(ends).spawn().unwrap());
+        let mut keepalive = Running::spawn(keepalive.stdout(Stdio::piped()).stderr(ends));
         let lines = BufReader::new(keepalive.0.stdout.take().unwrap()).lines();
         (keepalive, lines.map(Result::unwrap))
     };

@@ -1,10 +1,11 @@
 //! The commands that work on local files or start their own server.
 
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+
+use metcd_harness::{ServerProcess, free_ports, member_flags, serve_args};
 
 use super::{Case, Stage, succeeds};
-use crate::support::{Running, free_port, metcd, run, until};
+use crate::support::{free_port, metcd, run, until};
 
 pub(super) const CASES: &[Case] = &[
     (
@@ -91,8 +92,7 @@ pub(super) const CASES: &[Case] = &[
         "backup restore",
         |stage| {
             let (source, target) = (stage.path("continuous"), stage.path("from-backup"));
-            let done = run(metcd().args(["backup", "restore", &source, "--data-dir", &target]), b"");
-            assert_eq!(done.code, 0, "{}", done.stderr);
+            let done = metcd_harness::succeeds(metcd().args(["backup", "restore", &source, "--data-dir", &target]));
             let restored = done.text();
             assert!(restored.contains("is member 1 of the new cluster"), "{restored}");
         },
@@ -140,40 +140,25 @@ pub(super) const CASES: &[Case] = &[
 fn serve(stage: &mut Stage) {
     let client = free_port();
     let mut server = metcd();
-    server.args(["serve", "--data-dir", &stage.path("alone")]);
-    server.args([
-        "--listen-client",
-        &format!("127.0.0.1:{client}"),
-        "--listen-peer",
-        &format!("127.0.0.1:{}", free_port()),
-    ]);
-    let mut server = Running(server.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+    server
+        .args(serve_args(client, free_port()))
+        .args(["--data-dir", &stage.path("alone")]);
+    let mut server = ServerProcess::spawn(&mut server);
     let url = format!("http://127.0.0.1:{client}");
     until("it is healthy", || {
         run(metcd().args(["--endpoints", &url, "--timeout", "1s", "health"]), b"").code == 0
     });
-    let pid = server.0.id().to_string();
-    assert!(Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
-    assert_eq!(server.end().code(), Some(0));
+    assert_eq!(server.stop().code(), Some(0));
 }
 
 /// Runs a member until its continuous backup is verified.
 fn backup_list(stage: &mut Stage) {
-    let (directory, [client, peer]) = (
-        stage.path("continuous"),
-        [free_port(), free_port()].map(|port| format!("127.0.0.1:{port}")),
-    );
+    let directory = stage.path("continuous");
     std::fs::create_dir(&directory).unwrap();
     let mut server = metcd();
-    server.args([
-        "serve",
-        "--data-dir",
-        &stage.path("backed-up"),
-        "--set",
-        &format!("backup.url={directory}"),
-    ]);
-    server.args(["--listen-client", &client, "--listen-peer", &peer]);
-    let _server = Running(server.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+    server.args(serve_args(free_port(), free_port()));
+    server.args(["--data-dir", &stage.path("backed-up"), "--set", &format!("backup.url={directory}")]);
+    let _server = ServerProcess::spawn(&mut server);
     until("the backup is verified", || {
         run(metcd().args(["backup", "list", &directory]), b"")
             .text()
@@ -183,19 +168,12 @@ fn backup_list(stage: &mut Stage) {
 
 /// Starts a witness whose peers never start.
 fn witness(stage: &mut Stage) {
-    let [client, peer] = [free_port(), free_port()].map(|port| format!("127.0.0.1:{port}"));
+    let [client, peers @ ..] = free_ports::<4>();
     let mut server = metcd();
     server.args(["witness", "--id", "3", "--data-dir", &stage.path("witness")]);
-    server.args(["--listen-client", &client, "--listen-peer", &peer]);
-    for (id, address) in [
-        (1, format!("127.0.0.1:{}", free_port())),
-        (2, format!("127.0.0.1:{}", free_port())),
-        (3, peer),
-    ] {
-        server.args(["--member", &format!("{id}=http://{address}")]);
-    }
-    let _server = Running(server.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
-    let url = format!("http://{client}");
+    server.args(&serve_args(client, peers[2])[1..]).args(member_flags(peers));
+    let _server = ServerProcess::spawn(&mut server);
+    let url = format!("http://127.0.0.1:{client}");
     until("the status names the witness", || {
         let done = run(metcd().args(["--endpoints", &url, "--timeout", "1s", "status", "-o", "json"]), b"");
         done.text().contains("\"witness\":true")

@@ -4,7 +4,7 @@ use metcd_harness::request;
 
 use super::{Fault, Source, TXN, assert_result, command, enable_auth, port_of, prepare, proxy, restore, result_of, revision_of, values};
 use crate::import::imports;
-use crate::support::{Server, advised_commands, as_printed, free_port, is_one_error, metcd, run, succeeds, until};
+use crate::support::{Server, advised_commands, as_printed, is_one_error, metcd, run, succeeds, until};
 
 /// The state before an accident.
 struct Good {
@@ -154,7 +154,7 @@ fn advice_keeps_the_credentials_of_local_only_for_the_local_cluster() {
     let config = dir.path().join("metcd.toml");
     std::fs::write(&config, format!("[node]\ndata_dir = {:?}", dir.path().join("data"))).unwrap();
     let local = format!("--local={}", config.display());
-    let own = Server::with(free_port(), free_port(), &["--config", config.to_str().unwrap()]);
+    let own = Server::spawn(&["--config", config.to_str().unwrap()]);
     own.ready();
     let other = Server::start();
     for server in [&other, &own] {

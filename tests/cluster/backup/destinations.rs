@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use metcd_harness::{Cluster, SOON, Setup, copy_dir, eventually};
-use reqwest::Method;
+use metcd_harness::{Cluster, SOON, Setup, copy_dir, eventually, soon};
 use serde_json::{Value, json};
 
 use super::bucket::Content;
@@ -24,8 +23,7 @@ async fn members_with_another_or_no_destination_are_reported_and_a_follower_uplo
     let (store, other) = (Store::directory(), Store::directory());
     let mut cluster = Cluster::prepare(Setup::of(3).steady().set("backup.max_lag=200ms")).await;
     cluster.node(2).add_env("METCD__BACKUP__URL", &store.url);
-    cluster.nodes.iter_mut().for_each(|node| node.start());
-    cluster.all_ready().await;
+    cluster.start_all().await;
     cluster.have_lead(1, 1).await;
     reports(&cluster, 2, "error", "backup.url is not set on member 1 and member 3").await;
     assert!(cluster.get(2, "metrics").await.1.contains("metcd_backup_failing 1"));
@@ -56,17 +54,16 @@ async fn an_idle_cluster_lists_once_per_check_and_reports_read_only_credentials(
     .await;
     let mut cluster = Cluster::prepare(store.configure(Setup::of(3).steady())).await;
     cluster.node(3).add_env("AWS_ACCESS_KEY_ID", "member3");
-    cluster.nodes.iter_mut().for_each(|node| node.start());
-    cluster.all_ready().await;
+    cluster.start_all().await;
     cluster.have_lead(1, 1).await;
     caught_up(&cluster).await;
     reports(&cluster, 3, "error", "AccessDenied").await;
     store.bucket().read_only.clear();
     // Each check of the uploader has two HEAD requests. An election or a write starts the measurement again.
-    eventually("three checks with one listing each", SOON, async || {
+    soon("three checks with one listing each", async || {
         store.bucket().requests.clear();
-        eventually("three checks", SOON, async || (store.bucket().count("head") >= 6).then_some(())).await;
-        (store.bucket().count("list") <= 3).then_some(())
+        soon("three checks", async || store.bucket().count("head") >= 6).await;
+        store.bucket().count("list") <= 3
     })
     .await;
 
@@ -99,8 +96,7 @@ async fn shutdown_uploads_in_time() -> bool {
     for node in cluster.nodes.iter_mut().filter(|node| node.id != follower) {
         node.kill();
     }
-    cluster.node(follower).terminate();
-    assert!(cluster.node(follower).ended(SOON).await.success());
+    cluster.stop(follower).await;
     if cluster.node(follower).log_text().contains("backup of the last changes timed out") {
         return false;
     }
@@ -134,7 +130,7 @@ async fn a_failing_retention_is_reported_and_abandoned_parts_make_room() {
     store.bucket().archived.insert(first[1].clone());
     store.bucket().is_locked = false;
     let exists = |name: &String| store.bucket().objects.contains_key(name);
-    eventually("a deletion", SOON, async || (!exists(&first[1])).then_some(())).await;
+    soon("a deletion", async || !exists(&first[1])).await;
     assert!(exists(&first[0]));
 
     cluster.node(1).kill();
@@ -214,12 +210,11 @@ async fn objects_of_two_histories_form_no_chain() {
         for key in keys {
             match *key {
                 // An entry without a revision.
-                "lease" => drop(cluster.call(Method::POST, 1, "/v1/leases", Some(json!({"ttl": 600}))).await),
+                "lease" => drop(cluster.post(1, "/v1/leases", json!({"ttl": 600})).await),
                 key => _ = put(&cluster, key, "v").await,
             }
         }
-        cluster.node(1).terminate();
-        assert!(cluster.node(1).ended(SOON).await.success());
+        cluster.stop(1).await;
     };
     run(&["base"]).await;
     copy_dir(&data_dir, &volume);
@@ -259,16 +254,12 @@ async fn a_comparison_without_history_and_a_time_without_timestamps_are_errors()
     put(&cluster, "k", "good").await;
     let now = || metcd::backup::format_time(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64);
     let moment = now();
-    eventually("a later millisecond", SOON, async || (now() != moment).then_some(())).await;
+    soon("a later millisecond", async || now() != moment).await;
     put(&cluster, "k", "bad").await;
-    assert_eq!(
-        cluster.call(Method::POST, 1, "/v1/compact", Some(json!({"revision": 3}))).await.0,
-        200
-    );
+    assert_eq!(cluster.post(1, "/v1/compact", json!({"revision": 3})).await.0, 200);
     let error = store.backup("verify", &["--endpoints", &cluster.url(1)]).await.unwrap_err();
     assert!(error.contains("compacted") && error.contains("--offline"), "{error}");
-    cluster.node(1).terminate();
-    assert!(cluster.node(1).ended(SOON).await.success());
+    cluster.stop(1).await;
     let error = store.restore(&["--at", &moment]).await.unwrap_err();
     assert!(error.contains("feature level 1") && error.contains("--revision 1"), "{error}");
     assert_eq!(store.restore(&["--at", &now()]).await.unwrap().0, 3);
@@ -306,7 +297,7 @@ async fn objects_are_deleted_singly_only_if_the_store_rejects_checksums() {
         let cluster = Cluster::start(setup).await;
         put(&cluster, "k", "v").await;
         let has_deleted = || store.bucket().deleted > 0;
-        eventually("a deletion", SOON, async || has_deleted().then_some(())).await;
+        soon("a deletion", async || has_deleted()).await;
         assert_eq!(store.bucket().single_deletions > 0, rejects_checksums);
     }
 }

@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
 use metcd_harness::load::Writers;
-use metcd_harness::{Cluster, SOON, Setup, copy_dir, eventually, noise};
+use metcd_harness::{Cluster, SOON, Setup, copy_dir, eventually, noise, soon};
 use reqwest::Method;
 use serde_json::json;
 
@@ -123,9 +123,7 @@ async fn outages(mut store: Store) {
         revision = put(&cluster, "large", &format!("{number}{}", noise(20_000))).await;
     }
     status_where(&cluster, "a gap", |status| status["gaps"] == 1).await;
-    let (status, _) = cluster
-        .call(Method::POST, 1, "/v1/compact", Some(json!({"revision": revision})))
-        .await;
+    let (status, _) = cluster.post(1, "/v1/compact", json!({"revision": revision})).await;
     assert_eq!(status, 200);
     store.inject(None);
     let last = put(&cluster, "k", "after the gap").await;
@@ -196,10 +194,7 @@ async fn corrupted_objects(store: Store) {
             Some(store.names("full").await).filter(|full| full.len() == 1 && full != other_than)
         })
         .await;
-        eventually("the old parts to be deleted", SOON, async || {
-            (store.names("parts").await.len() == 1).then_some(())
-        })
-        .await;
+        soon("the old parts to be deleted", async || store.names("parts").await.len() == 1).await;
         full
     };
     let second = only_full(&first).await;
@@ -243,16 +238,15 @@ async fn kills_and_changes(store: Store) {
         writers.progress(20 + seed.below(100) as usize).await;
         cluster.node(leader).kill();
         writers.progress(20).await;
-        cluster.node(leader).start();
-        cluster.ready(leader).await;
+        cluster.start_member(leader).await;
     }
     let (status, response) = cluster.call(Method::PUT, 1, "/v1/auth/users/alice", Some(json!({}))).await;
     assert_eq!(status, 201, "{response}");
     cluster.joiner(Some(4)).start();
     voters_are(&cluster, 1, &[1, 2, 3, 4]).await;
     cluster.have_lead(1, 4).await;
-    eventually("member 3 to be removed", SOON, async || {
-        matches!(remove(&cluster, 1, 3).await.0, 200..300 | 404).then_some(())
+    soon("member 3 to be removed", async || {
+        matches!(remove(&cluster, 1, 3).await.0, 200..300 | 404)
     })
     .await;
     writers.progress(20).await;

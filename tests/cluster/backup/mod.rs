@@ -55,10 +55,7 @@ pub async fn caught_up(cluster: &Cluster) -> u64 {
 /// Writes a key, retrying across elections, and returns the revision afterwards.
 async fn put(cluster: &Cluster, key: &str, value: &str) -> u64 {
     let id = cluster.ids()[0];
-    eventually("a put", SOON, async || {
-        cluster.put(id, key, value).await.ok()?.is_success().then_some(())
-    })
-    .await;
+    cluster.put_soon(id, key, value).await;
     live_hash(cluster, None).await.0
 }
 

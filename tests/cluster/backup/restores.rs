@@ -1,7 +1,7 @@
 //! The commands that read a backup, and the status of a healthy backup.
 
 use metcd_harness::load::Writers;
-use metcd_harness::{Cluster, SOON, Setup, eventually};
+use metcd_harness::{Cluster, SOON, Setup, eventually, nowhere, soon};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -27,10 +27,7 @@ async fn a_moment_is_restored_into_a_new_cluster_of_three() {
     caught_up(&cluster).await;
     let (status, _) = cluster.call(Method::PUT, 1, "/expired?ttl=100ms", None).await;
     assert_eq!(status, 201);
-    eventually("the lease to expire", SOON, async || {
-        (cluster.get(1, "expired").await.0 == 404).then_some(())
-    })
-    .await;
+    soon("the lease to expire", async || cluster.get(1, "expired").await.0 == 404).await;
     let good = put(&cluster, "config", "a confidential value").await;
     let (time, expected) = (time_of(&cluster, good).await, live_hash(&cluster, Some(good)).await.1);
     // The next change needs a later millisecond.
@@ -85,17 +82,16 @@ async fn a_moment_is_restored_into_a_new_cluster_of_three() {
         cluster_ids.push(restored["cluster_id"].to_string());
     }
     assert!(cluster_ids.iter().all(|id| *id == cluster_ids[0]), "{cluster_ids:?}");
-    cluster.nodes.iter_mut().for_each(|node| node.start());
-    cluster.all_ready().await;
+    cluster.start_all().await;
     assert_eq!(live_hash(&cluster, None).await.1, expected);
     assert_eq!(cluster.get(3, "config").await.1, "a confidential value");
     put(&cluster, "config", "after the restore").await;
     caught_up(&cluster).await;
     // The followers find the directory of their cluster.
     for id in 1..=3 {
-        eventually("the backup in the status of each member", SOON, async || {
+        soon("the backup in the status of each member", async || {
             let status = cluster.status(id).await;
-            (status["backup"]["revision"] == status["revision"] && status["backup"]["error"].is_null()).then_some(())
+            status["backup"]["revision"] == status["revision"] && status["backup"]["error"].is_null()
         })
         .await;
     }
@@ -139,8 +135,7 @@ async fn a_graceful_shutdown_uploads_the_last_changes() {
     writers.progress(20).await;
     writers.stop().await;
     let expected = live_hash(&cluster, None).await;
-    cluster.node(1).terminate();
-    assert!(cluster.node(1).ended(SOON).await.success());
+    cluster.stop(1).await;
     let is_in_time = !cluster.node(1).log_text().contains("backup of the last changes timed out");
     assert!(store.restore(&[]).await == Ok(expected) || !is_in_time);
 }
@@ -157,10 +152,7 @@ async fn all_members_report_a_verification_on_demand() {
         (&verified["hash"], &verified["compared_with"]),
         (&json!(live_hash(&cluster, None).await.1), &json!("running cluster"))
     );
-    let error = store
-        .backup("verify", &["--endpoints", &metcd_harness::nowhere()])
-        .await
-        .unwrap_err();
+    let error = store.backup("verify", &["--endpoints", &nowhere()]).await.unwrap_err();
     assert!(error.contains("--offline"), "{error}");
     for id in cluster.ids() {
         let reported = async || (cluster.status(id).await["backup"]["verified_revision"] == revision).then_some(());
@@ -194,7 +186,7 @@ async fn one_prefix_is_restored_with_ordinary_transactions() {
         let puts: Vec<Value> = (0..100)
             .map(|number| json!({"put": {"key": format!("app/n/{batch:02}{number:02}"), "value": "old"}}))
             .collect();
-        assert_eq!(cluster.call(Method::POST, 1, "/v1/txn", Some(json!({"then": puts}))).await.0, 200);
+        assert_eq!(cluster.post(1, "/v1/txn", json!({"then": puts})).await.0, 200);
     }
     for key in ["app/changed", "app/lock?ttl=1h", "app/%FF", "other"] {
         put(&cluster, key, "old").await;
@@ -246,10 +238,7 @@ async fn a_clock_jump_causes_one_full_backup_and_deletes_no_recent_one() {
     for (offset, fulls) in [("+3650d", 2), ("-3650d", 3)] {
         put(&cluster, "k", offset).await;
         clock.set(offset);
-        eventually("a verified full backup", SOON, async || {
-            (store.names("checks").await.len() == fulls).then_some(())
-        })
-        .await;
+        soon("a verified full backup", async || store.names("checks").await.len() == fulls).await;
     }
     let last = put(&cluster, "k", "last").await;
     caught_up(&cluster).await;

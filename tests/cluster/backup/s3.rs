@@ -1,11 +1,11 @@
 //! A real S3-compatible server (SeaweedFS), and a proxy that injects faults.
 
 use std::io::Write as _;
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Output};
 use std::sync::Arc;
 use std::time::Duration;
 
-use metcd_harness::{Running, SOON, eventually, free_ports, program};
+use metcd_harness::{ServerProcess, free_ports, not_tested, program, soon};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -21,7 +21,7 @@ pub struct S3Server {
     pub port: u16,
     /// Ports that appear in the names of the server's Unix sockets.
     grpc_ports: [u16; 4],
-    _process: Running,
+    _process: ServerProcess,
     _dir: tempfile::TempDir,
 }
 
@@ -29,8 +29,7 @@ impl S3Server {
     /// Returns `None` if SeaweedFS is not installed.
     pub async fn start() -> Option<S3Server> {
         if Command::new("weed").arg("version").output().is_err() {
-            // Write to stderr directly, because the test harness hides the output of passing tests.
-            let _ = std::io::stderr().write_all(b"!!! NOT TESTED: backups to S3. They need `weed` of SeaweedFS in PATH\n");
+            not_tested("backups to S3. They need `weed` of SeaweedFS in PATH");
             return None;
         }
         let dir = tempfile::tempdir().unwrap();
@@ -66,23 +65,15 @@ impl S3Server {
         {
             command.args([format!("-{service}.port={port}"), format!("-{service}.port.grpc={grpc}")]);
         }
-        let process = command
-            .current_dir(dir.path())
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null());
         let server = S3Server {
             port,
             grpc_ports,
-            _process: Running(process.spawn().unwrap()),
+            _process: ServerProcess::spawn(command.current_dir(dir.path())),
             _dir: dir,
         };
-        eventually("the bucket", SOON, async || {
-            server.curl("backups", &["-XPUT"]).status.success().then_some(())
-        })
-        .await;
-        eventually("a volume", SOON, async || {
-            server.curl("backups/probe", &["-XPUT", "-d", "x"]).status.success().then_some(())
+        soon("the bucket", async || server.curl("backups", &["-XPUT"]).status.success()).await;
+        soon("a volume", async || {
+            server.curl("backups/probe", &["-XPUT", "-d", "x"]).status.success()
         })
         .await;
         Some(server)

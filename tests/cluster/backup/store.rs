@@ -6,7 +6,7 @@ use std::process::Output;
 use std::sync::Arc;
 
 use futures_util::TryStreamExt as _;
-use metcd_harness::{Setup, SmallDisk, binary, program};
+use metcd_harness::{Setup, SmallDisk, binary, program, until};
 use object_store::aws::AmazonS3Builder;
 use object_store::local::LocalFileSystem;
 use object_store::prefix::PrefixStore;
@@ -169,7 +169,7 @@ impl Store {
         match previous {
             Some(Fault::Unavailable) => {
                 // A write in flight can have created the directory again.
-                metcd_harness::until("the directory is back", || {
+                until("the directory is back", || {
                     let _ = std::fs::remove_dir_all(path);
                     std::fs::rename(&away, path).is_ok()
                 });

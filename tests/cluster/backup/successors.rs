@@ -4,7 +4,7 @@ use metcd_harness::{Cluster, Setup};
 
 use super::store::Store;
 use super::{caught_up, live_hash, put, status_where};
-use crate::identity::{back_up, metcd, recover, restore, wipe};
+use crate::identity::{back_up, metcd, recover, restore};
 
 /// A cluster, and the revision and the hash at the end of its backup.
 struct Written {
@@ -44,10 +44,10 @@ pub(super) async fn later_clusters(mut store: Store) {
     written.push(write(&mut cluster, "from the backup").await);
     recover(&mut cluster, 1);
     written.push(write(&mut cluster, "recovered").await);
-    wipe(&mut cluster, 1);
+    cluster.wipe(1);
     restore(&mut cluster, 1, &file, &[]);
     written.push(write(&mut cluster, "from a snapshot").await);
-    wipe(&mut cluster, 1);
+    cluster.wipe(1);
     written.push(write(&mut cluster, "empty by mistake").await);
     assert_eq!(store.top_level().await, objects);
 

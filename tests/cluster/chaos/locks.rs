@@ -187,7 +187,7 @@ impl Contender {
         command.args(["lock", NAME, "--timeout", "20s", "--ttl", &format!("{}s", TTL.as_secs())]);
         command.args(["--endpoints", &urls.join(",")]);
         command.envs(self.credentials.iter().flat_map(Credentials::environment));
-        let mut process = Running(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
+        let mut process = Running::spawn(command.stdout(Stdio::piped()).stderr(Stdio::null()));
         let output = BufReader::new(process.0.stdout.take().unwrap());
         let line = spawn_blocking(|| output.lines().next()).await.unwrap()?.unwrap();
         let token = line.strip_prefix("acquired, fencing token ").unwrap().parse().unwrap();
@@ -294,8 +294,7 @@ async fn contend_under_leader_crashes(acquisitions: u64, per_crash: u64, seed: u
         crashes += 1;
         let survivors: Vec<u64> = cluster.ids().into_iter().filter(|id| *id != leader).collect();
         cluster.leader_of(&survivors).await;
-        cluster.node(leader).start();
-        cluster.ready(leader).await;
+        cluster.start_member(leader).await;
     }
     let longest_gap = contenders.finish(&cluster).await;
     println!("{crashes} leader crashes in {:?}", begun.elapsed());

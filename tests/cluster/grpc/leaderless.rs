@@ -1,6 +1,6 @@
 //! The error `no leader` of the lease calls, after which a holder can resign.
 
-use metcd_harness::{Cluster, SOON, Setup, eventually};
+use metcd_harness::{Cluster, SOON, Setup, eventually, soon};
 use serde_json::json;
 
 const NO_LEADER: &str = "etcdserver: no leader";
@@ -17,8 +17,8 @@ async fn call(cluster: &Cluster, id: u64, method: &str, timeout: Option<&str>) -
 
 async fn start_with_lease(setup: Setup) -> Cluster {
     let cluster = Cluster::start(setup).await;
-    eventually("the lease", SOON, async || {
-        call(&cluster, 1, "grant", None).await.contains("already exists").then_some(())
+    soon("the lease", async || {
+        call(&cluster, 1, "grant", None).await.contains("already exists")
     })
     .await;
     cluster

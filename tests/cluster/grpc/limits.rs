@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use metcd_harness::eventually;
 use reqwest::Method;
 use serde_json::json;
 
@@ -20,9 +21,7 @@ pub(super) async fn enable_authentication(cluster: &Cluster) -> [String; 2] {
                 Some(json!({ "roles": roles })),
             )
             .await;
-        let (_, created) = cluster
-            .call(Method::POST, 1, "/v1/auth/tokens?timeout=60s", Some(json!({ "user": user })))
-            .await;
+        let (_, created) = cluster.post(1, "/v1/auth/tokens?timeout=60s", json!({ "user": user })).await;
         tokens.push(created["token"].as_str().unwrap().to_owned());
     }
     assert_eq!(
@@ -140,7 +139,7 @@ async fn rule_31_an_open_stream_creates_no_watch_while_an_authentication_change_
     let stream = client.open(WATCH);
     client.send(stream, WATCH_A);
     client.expect_messages(stream, 1);
-    metcd_harness::eventually("a change that member 1 cannot commit", metcd_harness::SOON, async || {
+    eventually("a change that member 1 cannot commit", metcd_harness::SOON, async || {
         cluster.node(2).resume();
         cluster.have_lead(1, 1).await;
         cluster.node(2).pause();
@@ -171,8 +170,8 @@ async fn alarm_list_has_the_alarms_of_each_member_that_responds() {
     cluster.all_ready().await;
     assert_eq!(cluster.put(1, "a", &"v".repeat(2000)).await.unwrap(), 201);
     cluster.node(3).pause();
-    metcd_harness::eventually("member 1 to report the alarm of member 2", metcd_harness::SOON, async || {
-        let (_, listed) = cluster.call(Method::POST, 1, "/v3/maintenance/alarm", Some(json!({}))).await;
+    eventually("member 1 to report the alarm of member 2", metcd_harness::SOON, async || {
+        let (_, listed) = cluster.post(1, "/v3/maintenance/alarm", json!({})).await;
         (listed["alarms"] == json!([{"memberID": "2", "alarm": "NOSPACE"}])).then_some(())
     })
     .await;
@@ -189,7 +188,7 @@ async fn alarm_list_has_the_alarms_of_each_member_that_responds() {
             response.messages[0].ends_with(b"\x12\x04\x08\x02\x10\x01")
         };
         assert_eq!(has_alarm(true), id == 2);
-        metcd_harness::eventually("the next list to be complete", metcd_harness::SOON, async || {
+        eventually("the next list to be complete", metcd_harness::SOON, async || {
             has_alarm(false).then_some(())
         })
         .await;

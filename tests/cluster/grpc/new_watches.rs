@@ -115,7 +115,7 @@ async fn new_watch_on_a_lagging_member_gets_no_event_after_a_revocation() {
     let mut messages = std::iter::repeat_with(|| next(&mut client, stream));
     assert_eq!(messages.find(|kind| *kind != "created"), Some("canceled"));
     let is_audit = |line: &str| line.contains("Watch/Watch") && line.contains("refused");
-    metcd_harness::eventually("the audit record", metcd_harness::SOON, async || {
+    eventually("the audit record", metcd_harness::SOON, async || {
         cluster.node(1).log_text().lines().any(is_audit).then_some(())
     })
     .await;

@@ -2,7 +2,7 @@
 
 use std::io::Read as _;
 
-use metcd_harness::{SOON, eventually};
+use metcd_harness::soon;
 
 use super::client::*;
 use super::*;
@@ -106,10 +106,7 @@ async fn health_is_serving_without_a_quorum_and_during_startup() {
         response.messages.last().is_some_and(|status| status == SERVING)
     });
     cluster.node(2).kill();
-    eventually("quorum loss", SOON, async || {
-        (cluster.get(1, "readyz").await.0 == 503).then_some(())
-    })
-    .await;
+    soon("quorum loss", async || cluster.get(1, "readyz").await.0 == 503).await;
     assert_eq!(client.call(HEALTH, b"").messages, [SERVING]);
     let watch = client.open("/grpc.health.v1.Health/Watch");
     client.send(watch, b"");
@@ -120,10 +117,7 @@ async fn health_is_serving_without_a_quorum_and_during_startup() {
 
     // Without a quorum, a joining member cannot complete its startup.
     cluster.joiner(Some(3)).start();
-    eventually("the listener", SOON, async || {
-        (cluster.get(3, "livez").await.0 == 200).then_some(())
-    })
-    .await;
+    soon("the listener", async || cluster.get(3, "livez").await.0 == 200).await;
     assert_eq!(Client::connect(cluster.node(3).client_port).call(HEALTH, b"").messages, [SERVING]);
     assert!(!super::is_ready(cluster.node(3).client_port));
 }

@@ -22,7 +22,7 @@ fn start_load(urls: &[String], connections: u32, duration: Duration) -> Running 
         format!("--connections={connections}"),
         format!("--duration={}s", duration.as_secs()),
     ]);
-    Running(command.stdout(Stdio::piped()).spawn().unwrap())
+    Running::spawn(command.stdout(Stdio::piped()))
 }
 
 #[derive(Debug, Default)]

@@ -5,7 +5,7 @@ mod goals;
 use std::time::{Duration, Instant};
 
 use metcd_harness::load::{Record, Writers, check, value_of};
-use metcd_harness::{Cluster, SOON, Setup, binary, eventually, program};
+use metcd_harness::{Cluster, SOON, Setup, eventually, soon};
 use reqwest::Method;
 use serde_json::json;
 
@@ -22,9 +22,9 @@ async fn add_learners(cluster: &mut Cluster) {
     cluster.links.set_remote_site(&LEARNERS, ROUND_TRIP);
     for id in LEARNERS {
         let learner = json!({"id": id, "peer_url": cluster.joiner(Some(id)).peer_url, "role": "learner"});
-        eventually("the learner to be added", SOON, async || {
-            let (status, _) = cluster.call(Method::POST, 1, "/members", Some(learner.clone())).await;
-            matches!(status, 200 | 201).then_some(())
+        soon("the learner to be added", async || {
+            let (status, _) = cluster.post(1, "/members", learner.clone()).await;
+            matches!(status, 200 | 201)
         })
         .await;
         cluster.node(id).start();
@@ -54,9 +54,9 @@ async fn planned_move(cluster: &mut Cluster) -> Record {
     let writers = Writers::start_slow(&LEARNERS.map(|id| cluster.url(id)), 8, "move/", PAUSE);
     writers.progress(8).await;
     for id in LEARNERS {
-        eventually("the promotion", SOON, async || {
+        soon("the promotion", async || {
             let (status, _) = cluster.call(Method::POST, 1, &format!("/members/{id}/promote"), None).await;
-            (status == 200).then_some(())
+            status == 200
         })
         .await;
     }
@@ -109,16 +109,11 @@ async fn takeover(cluster: &mut Cluster) -> Takeover {
         cluster.node(id).ended(SOON).await;
     }
     let node = cluster.node(id);
-    let mut recover = program(binary());
-    recover.args(["recover", "--force-new-cluster", "--data-dir"]).arg(&node.data_dir);
-    let recovered = recover.output().unwrap();
-    assert!(recovered.status.success(), "{recovered:?}");
+    let recovered = node.recover();
+    assert_eq!(recovered.code, 0, "{}", recovered.stderr);
     node.drop_args("--join");
     node.start();
-    eventually("a write at the second site", SOON, async || {
-        cluster.put(id, "recovered", "yes").await.ok()?.is_success().then_some(())
-    })
-    .await;
+    cluster.put_soon(id, "recovered", "yes").await;
     let outage = lost_at.elapsed();
 
     // The recovered writes are a prefix of the acknowledged writes, and include all that the learner has served.
@@ -145,13 +140,13 @@ async fn confirmed_after(cluster: &Cluster, id: u64, time: Instant) {
 
 /// Checks that a member lacks the write of `k`, and that each report of its age admits this for longer than one confirmation takes.
 async fn assert_stale(cluster: &Cluster, id: u64, old: &str, written: Instant) {
-    eventually("the age to grow", SOON, async || {
+    soon("the age to grow", async || {
         let elapsed = written.elapsed();
         let (value, age) = read_locally(cluster, id, "k").await;
         let of_status = cluster.status(id).await["data_age_seconds"].as_f64().unwrap();
         assert!(value == old && age.unwrap() >= elapsed, "{value}: {age:?} after {elapsed:?}");
         assert!(of_status >= elapsed.as_secs_f64());
-        (elapsed > Duration::from_millis(1200)).then_some(())
+        elapsed > Duration::from_millis(1200)
     })
     .await;
     assert!(sample(cluster, id, "metcd_data_age_seconds").await.unwrap() > 1.2);
@@ -201,8 +196,7 @@ async fn age_covers_each_missing_write_and_the_first_site_does_not_wait() {
 async fn planned_move_from_a_site_with_a_witness_loses_no_write() {
     let mut cluster = Cluster::prepare(Setup::routine(3).proxied()).await;
     cluster.node(3).add_args(&["--set", "node.witness=true"]);
-    cluster.nodes.iter_mut().for_each(|node| node.start());
-    cluster.all_ready().await;
+    cluster.start_all().await;
     add_learners(&mut cluster).await;
     assert!(cluster.status(3).await["data_age_seconds"].is_null());
     let id = cluster.status(1).await["cluster_id"].clone();
@@ -214,7 +208,7 @@ async fn planned_move_from_a_site_with_a_witness_loses_no_write() {
 async fn takeover_keeps_a_prefix_of_the_writes_and_survives_the_return_of_the_first_site() {
     let mut cluster = Cluster::start(Setup::default().engines("raft-engine", "sled").proxied()).await;
     add_learners(&mut cluster).await;
-    let (_, lease) = cluster.call(Method::POST, 1, "/v1/leases", Some(json!({"ttl": 3600}))).await;
+    let (_, lease) = cluster.post(1, "/v1/leases", json!({"ttl": 3600})).await;
     let Takeover { id, .. } = takeover(&mut cluster).await;
     let lease = format!("v1/leases/{}", lease["id"].as_str().unwrap());
     assert_eq!(cluster.get(id, &lease).await.0, 200);
@@ -223,23 +217,23 @@ async fn takeover_keeps_a_prefix_of_the_writes_and_survives_the_return_of_the_fi
     put(&cluster, "k", "only at the first site").await;
     cluster.links.heal();
     let claim = cluster.node(id).data_dir.join("listed-by.toml");
-    eventually("the conflict", SOON, async || {
-        (claim.exists() && cluster.get(id, "recovered").await.0 == 503).then_some(())
+    soon("the conflict", async || {
+        claim.exists() && cluster.get(id, "recovered").await.0 == 503
     })
     .await;
     assert_eq!(cluster.get(1, "recovered").await.0, 404);
     VOTERS.iter().for_each(|&id| cluster.node(id).kill());
-    eventually("the new cluster to serve again", SOON, async || {
+    soon("the new cluster to serve again", async || {
         // A probe in flight can record the conflict again.
         let _ = std::fs::remove_file(&claim);
-        (cluster.get(id, "recovered").await.1 == "yes").then_some(())
+        cluster.get(id, "recovered").await.1 == "yes"
     })
     .await;
 
     cluster.node(1).start();
-    eventually("a restarted old member to reject requests", SOON, async || {
+    soon("a restarted old member to reject requests", async || {
         let (status, body) = cluster.get(1, "k?consistency=serializable").await;
-        (status == 503 && body.contains("`metcd recover` has replaced")).then_some(())
+        status == 503 && body.contains("`metcd recover` has replaced")
     })
     .await;
     assert!(cluster.put(id, "k", "new").await.unwrap().is_success());

@@ -5,7 +5,7 @@ mod kills;
 mod roles;
 
 use metcd_harness::load::{Writers, check};
-use metcd_harness::{Cluster, SOON, Setup, eventually, metcd_path, noise, program};
+use metcd_harness::{Cluster, Done, SOON, Setup, eventually, metcd_path, noise, program, run, soon};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -18,8 +18,7 @@ const AS_WITNESS: [&str; 2] = ["--set", "node.witness=true"];
 async fn start_pair(setup: Setup) -> Cluster {
     let mut cluster = Cluster::prepare(setup).await;
     cluster.node(WITNESS).add_args(&AS_WITNESS);
-    cluster.nodes.iter_mut().for_each(|node| node.start());
-    cluster.all_ready().await;
+    cluster.start_all().await;
     wait_for_witness(&cluster).await;
     cluster
 }
@@ -51,13 +50,8 @@ async fn wait_for_standby(cluster: &Cluster) {
 
 /// Runs a client command against a member, and returns its stdout and stderr.
 fn command(cluster: &Cluster, id: u64, args: &[&str]) -> (String, String) {
-    let output = program(metcd_path())
-        .args(["--endpoints", &cluster.url(id)])
-        .args(args)
-        .output()
-        .unwrap();
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    (text(&output.stdout), text(&output.stderr))
+    let done = run(program(metcd_path()).args(["--endpoints", &cluster.url(id)]).args(args), b"");
+    (done.text(), done.stderr)
 }
 
 fn assert_error(response: &(u16, Value), status: u16, text: &str) {
@@ -77,8 +71,7 @@ async fn writes_that_exist_only_on_the_witness_reach_the_returning_member() {
     // The entries must be on the disk of the witness.
     cluster.node(WITNESS).kill();
     cluster.node(WITNESS).start();
-    cluster.node(2).start();
-    cluster.ready(2).await;
+    cluster.start_member(2).await;
     check(&cluster, 2, "w", &record).await;
     assert!(cluster.put(2, "after", "x").await.unwrap().is_success());
     assert_eq!(cluster.leader_of(&[2, WITNESS]).await, 2);
@@ -100,14 +93,11 @@ async fn member_that_lags_behind_the_log_of_the_witness_waits_for_its_peer() {
     assert!(cluster.put(1, "key", "new").await.unwrap().is_success());
     cluster.node(1).kill();
     cluster.node(2).start();
-    wait_for_log(&mut cluster, WITNESS, "no reachable member has caught up").await;
+    cluster.logs(WITNESS, "no reachable member has caught up").await;
     let (status, body) = cluster.get(2, "key?timeout=300ms").await;
     assert!(matches!(status, 503 | 504), "{status} {body}");
     assert_eq!(cluster.get(WITNESS, "readyz").await.0, 503);
-    eventually("no leader", SOON, async || {
-        cluster.status(2).await["leader"].is_null().then_some(())
-    })
-    .await;
+    soon("no leader", async || cluster.status(2).await["leader"].is_null()).await;
     let (table, warning) = command(&cluster, 2, &["status", "--timeout", "30s"]);
     assert!(table.contains("witness, not ready"), "{table}");
     assert!(warning.contains("no data member is the leader"), "{warning}");
@@ -142,10 +132,10 @@ async fn joining_witness_gets_no_keys_and_serves_no_data() {
     ] {
         assert_error(&cluster.call(method, WITNESS, path, None).await, 503, "witness");
     }
-    let listed = cluster.call(Method::POST, 1, "/v3/cluster/member/list", Some(json!({}))).await.1;
+    let listed = cluster.post(1, "/v3/cluster/member/list", json!({})).await.1;
     let has_url = |position: usize| listed["members"][position]["clientURLs"][0].is_string();
     assert_eq!([0, 1, 2].map(has_url), [true, true, false], "{listed}");
-    let transfer = cluster.call(Method::POST, 1, "/leader", Some(json!({"id": WITNESS}))).await;
+    let transfer = cluster.post(1, "/leader", json!({"id": WITNESS})).await;
     assert_error(&transfer, 409, "witness");
     assert_eq!(cluster.call(Method::DELETE, 1, "/members/2", None).await.0 / 100, 2);
     assert_error(&cluster.call(Method::DELETE, 1, "/members/1", None).await, 409, "stores data");
@@ -156,11 +146,8 @@ async fn joining_witness_gets_no_keys_and_serves_no_data() {
         let bytes = std::fs::read(file.unwrap().path()).unwrap();
         assert!(!String::from_utf8_lossy(&bytes).contains("confidential"));
     }
-    let mut recover = program(metcd_path());
-    recover.args(["recover", "--force-new-cluster", "--data-dir"]).arg(&node.data_dir);
-    let output = recover.output().unwrap();
-    let error = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && error.contains("belongs to a witness"), "{error}");
+    let Done { code, stderr, .. } = node.recover();
+    assert!(code != 0 && stderr.contains("belongs to a witness"), "{stderr}");
     node.drop_args("--set");
     node.start();
     assert_eq!(node.ended(SOON).await.code(), Some(2));
@@ -176,21 +163,15 @@ async fn witness_without_data_members_does_not_start() {
     assert!(node.log_text().contains("a witness needs two members"));
 }
 
-async fn wait_for_log(cluster: &mut Cluster, id: u64, text: &str) {
-    let node = cluster.node(id);
-    eventually(text, SOON, async || node.log_text().contains(text).then_some(())).await;
-}
-
 #[tokio::test]
 async fn witness_does_not_join_below_feature_level_3() {
     let mut cluster = Cluster::prepare(Setup::of(2)).await;
     cluster.node(2).add_args(&["--set", "cluster.feature_level=2"]);
-    cluster.nodes.iter_mut().for_each(|node| node.start());
-    cluster.all_ready().await;
+    cluster.start_all().await;
     let node = cluster.joiner(Some(WITNESS));
     node.add_args(&AS_WITNESS);
     node.start();
-    wait_for_log(&mut cluster, WITNESS, "needs feature level 3").await;
+    cluster.logs(WITNESS, "needs feature level 3").await;
     let list = cluster.get_json(1, "/members").await.unwrap();
     assert_eq!(list["members"].as_array().map(Vec::len), Some(2), "{list}");
 }
@@ -215,14 +196,14 @@ async fn lost_member_is_replaced_only_by_a_member_with_its_role() {
         let peer_url = cluster.node(id).peer_url.clone();
         let body = json!({ "peer_url": peer_url, "incarnation": "77", "witness": is_witness });
         let response = eventually("the incarnation of the member", SOON, async || {
-            let response = cluster.call(Method::POST, 1, "/members", Some(body.clone())).await;
+            let response = cluster.post(1, "/members", body.clone()).await;
             (response.0 == 409).then_some(response)
         })
         .await;
         assert_error(&response, 409, text);
     }
     let manual = json!({ "peer_url": "http://127.0.0.1:1", "witness": true });
-    assert_error(&cluster.call(Method::POST, 1, "/members", Some(manual)).await, 400, "metcd witness");
+    assert_error(&cluster.post(1, "/members", manual).await, 400, "metcd witness");
 }
 
 #[tokio::test]
@@ -230,17 +211,15 @@ async fn lost_member_is_replaced_only_by_a_member_with_its_role() {
 async fn removed_data_member_can_be_recovered() {
     let mut cluster = start_pair(Setup::default()).await;
     assert!(cluster.put(2, "key", "value").await.unwrap().is_success());
-    eventually("the removal", SOON, async || {
-        matches!(crate::membership::remove(&cluster, 1, 2).await.0, 200 | 404).then_some(())
+    soon("the removal", async || {
+        matches!(crate::membership::remove(&cluster, 1, 2).await.0, 200 | 404)
     })
     .await;
     cluster.node(2).ended(SOON).await;
     cluster.nodes.iter_mut().for_each(|node| node.kill());
     let node = cluster.node(2);
-    let mut recover = program(metcd_path());
-    recover.args(["recover", "--force-new-cluster", "--data-dir"]).arg(&node.data_dir);
-    let output = recover.output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let recovered = node.recover();
+    assert_eq!(recovered.code, 0, "{}", recovered.stderr);
     node.start();
     cluster.ready(2).await;
     assert_eq!(cluster.get(2, "key").await, (200, "value".to_owned()));

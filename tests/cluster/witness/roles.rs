@@ -1,10 +1,10 @@
 //! Membership changes, commands and the disk check respect the role of a witness.
 
-use metcd_harness::{Cluster, SOON, Setup, SmallDisk, eventually, metcd_path, program};
+use metcd_harness::{Cluster, SOON, Setup, SmallDisk, metcd_path, program, soon, succeeds};
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use super::{AS_WITNESS, WITNESS, assert_error, command, start_pair, wait_for_log};
+use super::{AS_WITNESS, WITNESS, assert_error, command, start_pair};
 use crate::membership::voters_are;
 
 /// Changes the keys of a prefix, and reverts the changes with `metcd restore` through the members `ids`.
@@ -16,8 +16,7 @@ async fn assert_online_restore(cluster: &Cluster, ids: &[u64]) {
     let endpoints = Vec::from_iter(ids.iter().map(|&id| cluster.url(id))).join(",");
     let mut restore = program(metcd_path());
     restore.args(["--endpoints", &endpoints, "restore", "--revision", &revision]);
-    let output = restore.args(["--prefix=app/", "--delete-new", "--timeout=60s"]).output().unwrap();
-    assert!(output.status.success(), "{ids:?}: {}", String::from_utf8_lossy(&output.stderr));
+    succeeds(restore.args(["--prefix=app/", "--delete-new", "--timeout=60s"]));
     for id in [1, 2] {
         assert_eq!(cluster.get(id, "app/changed").await, (200, "old".to_owned()), "{ids:?}");
         assert_eq!(cluster.get(id, "app/created").await.0, 404, "{ids:?}");
@@ -48,15 +47,13 @@ async fn witness_does_not_replace_a_data_member() {
     let node = cluster.joiner(Some(4));
     node.add_args(&AS_WITNESS);
     let replace = json!({"remove": 2, "add": {"id": 4, "peer_url": node.peer_url}});
-    eventually("the registration of the replacement", SOON, async || {
-        let response = cluster
-            .call(Method::POST, 1, "/members/replace?timeout=1s", Some(replace.clone()))
-            .await;
-        (response.0 == 202).then_some(())
+    soon("the registration of the replacement", async || {
+        let response = cluster.post(1, "/members/replace?timeout=1s", replace.clone()).await;
+        response.0 == 202
     })
     .await;
     cluster.node(4).start();
-    wait_for_log(&mut cluster, 4, "is a witness and cannot replace member 2").await;
+    cluster.logs(4, "is a witness and cannot replace member 2").await;
     let list = cluster.get_json(1, "/members").await.unwrap();
     let roles: Vec<&Value> = list["members"].as_array().unwrap().iter().map(|member| &member["role"]).collect();
     assert_eq!(roles, ["voter", "voter", "voter", "learner"]);
@@ -73,18 +70,14 @@ async fn witnesses_never_become_a_majority() {
     let removal = cluster.call(Method::DELETE, 1, "/members/2?force=true", None).await;
     assert_error(&removal, 409, "2 of 3 voters would be witnesses");
     for id in [WITNESS, 2] {
-        eventually("a removal", SOON, async || {
+        soon("a removal", async || {
             let status = cluster.call(Method::DELETE, 1, &format!("/members/{id}"), None).await.0;
-            (status / 100 == 2 || status == 404).then_some(())
+            status / 100 == 2 || status == 404
         })
         .await;
     }
     let second = json!({"peer_url": "http://127.0.0.1:1", "incarnation": "77", "witness": true});
-    assert_error(
-        &cluster.call(Method::POST, 1, "/members", Some(second)).await,
-        409,
-        "would be witnesses",
-    );
+    assert_error(&cluster.post(1, "/members", second).await, 409, "would be witnesses");
 }
 
 #[tokio::test]

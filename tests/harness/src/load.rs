@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
-use crate::{Cluster, Credentials, SOON, client_with, eventually};
+use crate::{Cluster, Credentials, client_with, soon};
 
 /// Outcomes of the writes to one key prefix.
 #[derive(Default)]
@@ -97,7 +97,7 @@ impl Writers {
     /// Waits for `more` further acknowledgements.
     pub async fn progress(&self, more: usize) {
         let goal = self.acknowledged() + more;
-        eventually("acknowledgements", SOON, async || (self.acknowledged() >= goal).then_some(())).await;
+        soon("acknowledgements", async || self.acknowledged() >= goal).await;
     }
 
     pub async fn stop(mut self) -> Record {

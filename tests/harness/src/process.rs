@@ -1,9 +1,9 @@
-//! The harness for tests that start the real program: processes, signals, readiness and waits with a deadline.
+//! Processes, signals and waits with a deadline.
 
 use std::ffi::OsStr;
 use std::io::{Read, Write as _};
 use std::net::{Ipv4Addr, TcpStream};
-use std::process::{Child, Command, ExitStatus, Output};
+use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, LazyLock, Once};
 use std::time::{Duration, Instant};
@@ -13,6 +13,12 @@ use signal_hook::low_level::signal_name;
 
 /// Deadline for conditions. It is generous because the machine may be busy.
 pub const SOON: Duration = Duration::from_secs(120);
+pub(crate) const POLL: Duration = Duration::from_millis(20);
+
+/// Reports a test that cannot run. It bypasses the output capture, which hides the output of passing tests.
+pub fn not_tested(what: &str) {
+    let _ = writeln!(std::io::stderr(), "!!! NOT TESTED: {what}");
+}
 
 /// Returns the program of this build.
 pub fn metcd_path() -> &'static str {
@@ -29,17 +35,43 @@ pub fn metcd_path() -> &'static str {
     &PATH
 }
 
-/// Polls until the closure returns `Some`. Panics with `what` at the deadline.
-#[track_caller]
-pub fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + SOON;
+/// Polls until the closure returns `Some`. Returns `None` after `within`.
+pub fn poll<T>(within: Duration, mut look: impl FnMut() -> Option<T>) -> Option<T> {
+    let begin = Instant::now();
     loop {
-        if let Some(found) = poll() {
+        let found = look();
+        if found.is_some() || begin.elapsed() > within {
             return found;
         }
-        assert!(Instant::now() < deadline, "timed out after {SOON:?}: {what}");
-        std::thread::sleep(Duration::from_millis(20));
+        // Most client commands exit within a few milliseconds.
+        std::thread::sleep((begin.elapsed() / 8).clamp(POLL / 4, POLL));
     }
+}
+
+/// Like [`poll`], in an asynchronous test. Panics with `what` after `within`.
+pub async fn eventually<T>(what: &str, within: Duration, mut look: impl AsyncFnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + within;
+    loop {
+        if let Some(found) = look().await {
+            return found;
+        }
+        assert!(Instant::now() < deadline, "timed out after {within:?} waiting for {what}");
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+/// Like [`until`], in an asynchronous test.
+pub async fn soon(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    eventually(what, SOON, async || condition().await.then_some(())).await;
+}
+
+/// Polls until the closure returns `Some`. Panics with `what` at the deadline.
+#[track_caller]
+pub fn wait_for<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
+    let Some(found) = poll(SOON, look) else {
+        panic!("timed out after {SOON:?}: {what}")
+    };
+    found
 }
 
 /// Polls until the condition is true.
@@ -58,12 +90,6 @@ pub fn program(path: impl AsRef<OsStr>) -> Command {
         }
     });
     Command::new(path)
-}
-
-/// Returns the arguments of a server on these loopback ports.
-pub fn serve_args(client: u16, peer: u16) -> [String; 5] {
-    let [client, peer] = [client, peer].map(|port| format!("127.0.0.1:{port}"));
-    ["serve", "--listen-client", &client, "--listen-peer", &peer].map(str::to_owned)
 }
 
 /// Sends `line`, such as `GET /key`, on a new connection. Returns the complete response, or `None` if the connection failed.
@@ -95,15 +121,10 @@ impl Drop for Running {
 }
 
 impl Running {
-    /// Waits until the server responds to `GET probe` with 200. Returns the exit status if the process exits first.
     #[track_caller]
-    pub fn ready(&mut self, port: u16, probe: &str) -> Result<(), ExitStatus> {
-        wait_for("the server is not ready", || match self.0.try_wait().unwrap() {
-            Some(status) => Some(Err(status)),
-            None => request(port, &format!("GET {probe}"), "")?
-                .starts_with("HTTP/1.1 200")
-                .then_some(Ok(())),
-        })
+    pub fn spawn(command: &mut Command) -> Running {
+        let started = command.spawn();
+        Running(started.unwrap_or_else(|error| panic!("cannot run {:?} ({error}): install it", command.get_program())))
     }
 
     /// Sends a signal, such as `TERM`.
@@ -140,19 +161,12 @@ impl Running {
 
 /// Waits for a process to exit. Kills it and panics after the timeout.
 pub fn end_of(child: &mut Child) -> ExitStatus {
-    let deadline = Instant::now() + SOON;
-    loop {
-        if let Some(status) = child.try_wait().unwrap() {
-            return status;
-        }
-        if Instant::now() > deadline {
-            // Killing the process also unblocks the readers of its output.
-            let _ = child.kill();
-            let _ = child.wait();
-            panic!("process {} did not exit within {SOON:?}", child.id());
-        }
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    poll(SOON, || child.try_wait().unwrap()).unwrap_or_else(|| {
+        // Killing the process also unblocks the readers of its output.
+        let _ = child.kill();
+        let _ = child.wait();
+        panic!("process {} did not exit within {SOON:?}", child.id());
+    })
 }
 
 /// Like [`end_of`], and also collects the piped output.
@@ -174,4 +188,54 @@ fn read_all(mut pipe: impl Read + Send + 'static) -> std::thread::JoinHandle<Vec
         pipe.read_to_end(&mut bytes).unwrap();
         bytes
     })
+}
+
+/// The result of a command.
+pub struct Done {
+    pub code: i32,
+    pub stdout: Vec<u8>,
+    pub stderr: String,
+}
+
+impl Done {
+    pub fn text(&self) -> String {
+        String::from_utf8(self.stdout.clone()).unwrap()
+    }
+}
+
+/// Runs a command with this standard input, and a deadline.
+pub fn run(command: &mut Command, input: &[u8]) -> Done {
+    let mut child = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut stdin = child.stdin.take().unwrap();
+    let input = input.to_vec();
+    let feeder = std::thread::spawn(move || {
+        // A command that does not read its input is fine.
+        let _ = stdin.write_all(&input);
+    });
+    let Output { status, stdout, stderr } = output_of(child);
+    feeder.join().unwrap();
+    Done {
+        code: status.code().unwrap_or(-1),
+        stdout,
+        stderr: String::from_utf8_lossy(&stderr).into_owned(),
+    }
+}
+
+/// Asserts that a command succeeds.
+#[track_caller]
+pub fn succeeds(command: &mut Command) -> Done {
+    let done = run(command, b"");
+    assert_eq!(
+        done.code,
+        0,
+        "{command:?}: {}{}",
+        String::from_utf8_lossy(&done.stdout),
+        done.stderr
+    );
+    done
 }

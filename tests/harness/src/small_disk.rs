@@ -1,13 +1,13 @@
 //! A small file system that a test can fill. Mounting it requires root.
 
-use std::io::{ErrorKind, Read as _, Write as _};
+use std::io::{ErrorKind, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::process::Command;
 
 use rustix::fs::{FallocateFlags, fallocate};
 
-use crate::Cluster;
+use crate::{Cluster, not_tested};
 
 /// Name of the file that fills the disk.
 pub const FILLER: &str = "filler";
@@ -35,10 +35,7 @@ impl SmallDisk {
         {
             return Some(SmallDisk(disk));
         }
-        let _ = writeln!(
-            std::io::stderr(),
-            "!!! NOT TESTED: a full {file_system}. It needs root, loop devices and mkfs.{file_system}"
-        );
+        not_tested(&format!("a full {file_system}. It needs root, loop devices and mkfs.{file_system}"));
         None
     }
 
@@ -52,10 +49,7 @@ impl SmallDisk {
         if mounted.is_ok_and(|output| output.status.success()) {
             return Some(SmallDisk(disk));
         }
-        // Write to stderr directly, because the test harness hides the output of passing tests.
-        let _ = std::io::stderr().write_all(
-            b"!!! NOT TESTED: a full disk. It needs a tmpfs, so run this as root: sudo -E cargo test --test cluster full_disk\n",
-        );
+        not_tested("a full disk. It needs a tmpfs, so run this as root: sudo -E cargo test --test cluster full_disk");
         None
     }
 

@@ -49,7 +49,7 @@ fn secrets_do_not_appear_in_logs_data_or_responses() {
         ["metcd.log", "access.log", "audit.log"].into_iter().all(is_written)
     });
     // A running server could replace files while they are read.
-    guarded.server.kill();
+    guarded.server.process.kill();
     let mut directories = vec![logs.path().to_owned(), guarded.server.data_dir()];
     while let Some(directory) = directories.pop() {
         for entry in std::fs::read_dir(directory).unwrap() {

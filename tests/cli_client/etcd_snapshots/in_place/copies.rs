@@ -21,8 +21,7 @@ fn a_repair_deletes_only_the_copies_of_earlier_repairs() {
     let mut a = Member::new(root.path(), "a");
     repair(a.start(Metcd));
     a.kill();
-    let recovered = run(metcd().args(["recover", "--force-new-cluster", "--data-dir"]).arg(&a.dir), b"");
-    assert_eq!(recovered.code, 0, "{}", recovered.stderr);
+    crate::support::succeeds(metcd().args(["recover", "--force-new-cluster", "--data-dir"]).arg(&a.dir));
     assert_eq!(copies(&a), [1, 2]);
     repair(a.start(Metcd));
     a.reports("deleted the copy of an earlier repair");

@@ -8,9 +8,10 @@ mod warnings;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::fs::{File, OpenOptions};
+use std::fs::File;
+use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
@@ -18,15 +19,12 @@ use reqwest::StatusCode;
 use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::{Running, SOON, free_port, metcd_path, program, serve_args};
+use crate::process::POLL;
+use crate::{Done, REQUEST_TIMEOUT, Running, SOON, ServerProcess, eventually, free_port, metcd_path, program, run, serve_args, soon};
 use host::HostMonitor;
 pub use proxy::{Link, Links, PeerTls};
 pub use secrets::Credentials;
 use secrets::Secrets;
-
-/// Default request timeout, long enough for repeated elections on a busy machine. `--set` overrides it.
-const REQUEST_TIMEOUT: (&str, &str) = ("METCD__LIMITS__REQUEST_TIMEOUT", "60s");
-const POLL: Duration = Duration::from_millis(20);
 
 /// Clusters that run at once. They mostly wait for elections and disks.
 const CONCURRENT_CLUSTERS: u32 = 4;
@@ -154,13 +152,12 @@ pub struct Node {
     /// Advertised peer URL, either direct or through the proxy.
     pub peer_url: String,
     pub data_dir: PathBuf,
-    pub log: PathBuf,
     /// `ulimit` arguments for the open file limit. `None` inherits the limit.
     pub open_files: Option<String>,
     args: Vec<String>,
     envs: Vec<(&'static str, OsString)>,
     program: OsString,
-    child: Option<Running>,
+    process: ServerProcess,
     /// The program of each start, and the length of the log before it.
     starts: Vec<(OsString, usize)>,
     /// The number of starts before each SIGKILL.
@@ -176,17 +173,23 @@ pub struct Run {
     pub follows_kill: bool,
 }
 
+impl Deref for Node {
+    type Target = ServerProcess;
+
+    fn deref(&self) -> &ServerProcess {
+        &self.process
+    }
+}
+
+impl DerefMut for Node {
+    fn deref_mut(&mut self) -> &mut ServerProcess {
+        &mut self.process
+    }
+}
+
 impl Node {
     pub fn url(&self) -> String {
         format!("{}://127.0.0.1:{}", self.scheme, self.client_port)
-    }
-
-    pub fn is_running(&mut self) -> bool {
-        self.child.as_mut().is_some_and(|child| matches!(child.0.try_wait(), Ok(None)))
-    }
-
-    pub fn pid(&self) -> u32 {
-        self.child.as_ref().map(|child| child.0.id()).expect("the member was started")
     }
 
     /// Injects a fault of strace into some system calls of one thread, and writes these calls to `trace`. Drop the result before the
@@ -194,17 +197,13 @@ impl Node {
     pub async fn trace_thread(&self, name: &str, calls: &str, fault: &str, trace: &Path) -> Running {
         let mut threads = std::fs::read_dir(format!("/proc/{}/task", self.pid())).unwrap().flatten();
         let thread = threads.find(|thread| std::fs::read_to_string(thread.path().join("comm")).is_ok_and(|found| found.trim() == name));
-        let strace = Command::new("strace")
-            .args(["-e", &format!("trace={calls}"), "-e", &format!("inject={calls}:{fault}"), "-p"])
-            .arg(thread.expect(name).file_name())
-            .stderr(std::fs::File::create(trace).unwrap())
-            .spawn();
-        let strace = Running(strace.expect("strace"));
-        eventually("strace", SOON, async || {
-            std::fs::read_to_string(trace).unwrap().contains("attached").then_some(())
-        })
-        .await;
-        strace
+        let (calls, fault) = (format!("trace={calls}"), format!("inject={calls}:{fault}"));
+        attach_strace(
+            &["-e", &calls, "-e", &fault],
+            thread.expect(name).file_name().to_str().unwrap(),
+            trace,
+        )
+        .await
     }
 
     /// Replaces the flags with those of etcd, which derives the IDs from the sorted names in `initial_cluster`.
@@ -220,10 +219,6 @@ impl Node {
             .extend([("METCD__WAL__ENGINE", wal.into()), ("METCD__STORE__BACKEND", store.into())]);
     }
 
-    pub fn log_text(&self) -> String {
-        std::fs::read_to_string(&self.log).unwrap_or_default()
-    }
-
     /// Returns each start of this member, newest first.
     pub fn runs(&self) -> Vec<Run> {
         let mut text = self.log_text();
@@ -237,8 +232,6 @@ impl Node {
 
     pub fn start(&mut self) {
         assert!(!self.is_running(), "member {} is already running", self.id);
-        let log = OpenOptions::new().create(true).append(true).open(&self.log).unwrap();
-        self.starts.push((self.program.clone(), log.metadata().unwrap().len() as usize));
         let mut command = match &self.open_files {
             Some(limit) => {
                 let mut shell = program("/bin/sh");
@@ -249,64 +242,33 @@ impl Node {
             }
             None => program(&self.program),
         };
-        let child = command
-            .args(&self.args)
-            .env_clear()
-            .envs(self.envs.iter().cloned())
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().unwrap())
-            .stderr(log)
-            .spawn()
-            .unwrap();
-        self.host.watch(child.id());
-        self.child = Some(Running(child));
-    }
-
-    fn signal(&self, name: &str) {
-        self.child.as_ref().expect("the member was started").signal(name);
-    }
-
-    pub fn pause(&self) {
-        self.child.as_ref().expect("the member was started").pause();
-    }
-
-    pub fn resume(&self) {
-        self.signal("CONT");
-    }
-
-    pub fn terminate(&self) {
-        self.signal("TERM");
-    }
-
-    /// Sends SIGHUP, like a closed terminal.
-    pub fn hang_up(&self) {
-        self.signal("HUP");
-    }
-
-    /// Sends SIGINT, like Ctrl-C.
-    pub fn interrupt(&self) {
-        self.signal("INT");
+        self.process
+            .start(command.args(&self.args).env_clear().envs(self.envs.iter().cloned()));
+        self.starts.push((self.program.clone(), self.log_offset));
+        self.host.watch(self.pid());
     }
 
     /// Sends SIGKILL and waits for the exit.
     pub fn kill(&mut self) {
-        if self.child.take().is_some() {
+        if self.process.kill() {
             self.kills.push(self.starts.len());
         }
     }
 
     /// Waits for the process to exit.
     pub async fn ended(&mut self, within: Duration) -> ExitStatus {
-        let deadline = Instant::now() + within;
-        loop {
-            let child = self.child.as_mut().expect("the member was started");
-            if let Some(status) = child.0.try_wait().unwrap() {
-                self.child = None;
-                return status;
-            }
-            assert!(Instant::now() < deadline, "member {} did not exit within {within:?}", self.id);
-            tokio::time::sleep(POLL).await;
-        }
+        let what = format!("member {} to exit", self.id);
+        eventually(&what, within, async || (!self.is_running()).then_some(())).await;
+        let status = self.end();
+        // A later kill must not count as a crash.
+        self.process.kill();
+        status
+    }
+
+    /// Runs `metcd recover --force-new-cluster` on the data directory.
+    pub fn recover(&self) -> Done {
+        let flags = ["recover", "--force-new-cluster", "--data-dir"];
+        run(program(binary()).args(flags).arg(&self.data_dir), b"")
     }
 
     pub fn add_args(&mut self, args: &[&str]) {
@@ -338,24 +300,10 @@ impl Node {
         }
     }
 
-    /// Resets the peak resident set size. See `clear_refs` in proc(5).
-    pub fn forget_peak(&self) {
-        std::fs::write(format!("/proc/{}/clear_refs", self.pid()), "5").unwrap();
-    }
-
-    /// Returns the resident bytes, peak resident bytes and open descriptors from /proc.
-    pub fn figures(&self) -> (u64, u64, usize) {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap_or_default();
-        let field = |name: &str| {
-            let line = status.lines().find(|line| line.starts_with(name)).unwrap_or_default();
-            line.split_whitespace()
-                .nth(1)
-                .and_then(|text| text.parse::<u64>().ok())
-                .unwrap_or(0)
-                * 1024
-        };
-        let descriptors = std::fs::read_dir(format!("/proc/{}/fd", self.pid())).map_or(0, Iterator::count);
-        (field("VmRSS:"), field("VmHWM:"), descriptors)
+    /// Replaces all values of a flag.
+    pub fn set_arg(&mut self, flag: &str, value: &str) {
+        self.drop_args(flag);
+        self.add_args(&[flag, value]);
     }
 }
 
@@ -377,12 +325,7 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         for node in &mut self.nodes {
             node.kill();
-            if std::thread::panicking() {
-                let text = node.log_text();
-                let from = text.len().saturating_sub(6_000);
-                let from = (from..text.len()).find(|&at| text.is_char_boundary(at)).unwrap_or(0);
-                println!("---- the end of the log of member {} ----\n{}", node.id, &text[from..]);
-            }
+            node.name = format!("member {}", node.id);
         }
         if self.setup.is_routine && !std::thread::panicking() {
             self.assert_only_permitted_warnings();
@@ -393,7 +336,7 @@ impl Drop for Cluster {
 impl Cluster {
     /// Returns the warnings of all members that neither `warnings.rs` nor the setup permits.
     pub fn unexpected_warnings(&self) -> Vec<String> {
-        let logs: Vec<String> = self.nodes.iter().map(Node::log_text).collect();
+        let logs: Vec<String> = self.nodes.iter().map(|node| node.log_text()).collect();
         let unexpected = warnings::unexpected(&logs, &self.setup.permitted_warnings, |time| self.host.was_overloaded_at(time));
         unexpected.into_iter().map(str::to_owned).collect()
     }
@@ -416,11 +359,38 @@ impl Cluster {
     /// Bootstraps a cluster and waits until every member is ready.
     pub async fn start(setup: Setup) -> Cluster {
         let mut cluster = Cluster::prepare(setup).await;
-        for node in &mut cluster.nodes {
-            node.start();
-        }
-        cluster.all_ready().await;
+        cluster.start_all().await;
         cluster
+    }
+
+    /// Starts all members, and waits until they are ready.
+    pub async fn start_all(&mut self) {
+        self.nodes.iter_mut().for_each(Node::start);
+        self.all_ready().await;
+    }
+
+    /// Starts a member, and waits until it is ready.
+    pub async fn start_member(&mut self, id: u64) {
+        self.node(id).start();
+        self.ready(id).await;
+    }
+
+    /// Shuts a member down gracefully, and asserts its success.
+    pub async fn stop(&mut self, id: u64) {
+        self.node(id).terminate();
+        let status = self.node(id).ended(SOON).await;
+        assert!(status.success(), "member {id}: {status}");
+    }
+
+    /// Kills a member and deletes its data directory.
+    pub fn wipe(&mut self, id: u64) {
+        self.node(id).kill();
+        std::fs::remove_dir_all(&self.node(id).data_dir).unwrap();
+    }
+
+    /// Waits until the log of a member contains `text`.
+    pub async fn logs(&mut self, id: u64, text: &str) {
+        soon(text, async || self.node(id).log_text().contains(text)).await;
     }
 
     /// Configures a cluster without starting its processes.
@@ -492,7 +462,6 @@ impl Cluster {
             peer_port,
             peer_url,
             data_dir,
-            log: self.dir.path().join(format!("{name}.log")),
             open_files: None,
             args,
             envs: [REQUEST_TIMEOUT]
@@ -501,7 +470,7 @@ impl Cluster {
                 .map(|&(name, value)| (name, value.into()))
                 .collect(),
             program: binary(),
-            child: None,
+            process: ServerProcess::new(self.dir.path().join(format!("{name}.log"))),
             starts: Vec::new(),
             kills: Vec::new(),
             host: self.host.clone(),
@@ -529,8 +498,7 @@ impl Cluster {
         let node = self.node(id);
         (node.peer_port, node.peer_url) = (port, url.clone());
         for (flag, value) in [("--listen-peer", format!("127.0.0.1:{port}")), ("--advertise-peer-url", url)] {
-            node.drop_args(flag);
-            node.add_args(&[flag, &value]);
+            node.set_arg(flag, &value);
         }
         let founders = 1..=self.setup.founders;
         let founders = || self.nodes.iter().filter(|node| founders.contains(&node.id));
@@ -578,16 +546,8 @@ impl Cluster {
     }
 
     pub async fn all_ready(&mut self) {
-        let running: Vec<u64> = {
-            let mut ids = Vec::new();
-            for node in &mut self.nodes {
-                if node.is_running() {
-                    ids.push(node.id);
-                }
-            }
-            ids
-        };
-        for id in running {
+        let running = self.nodes.iter_mut().filter_map(|node| node.is_running().then_some(node.id));
+        for id in Vec::from_iter(running) {
             self.ready(id).await;
         }
     }
@@ -641,11 +601,10 @@ impl Cluster {
 
     /// Transfers leadership to `id`. Retries, because the target can be briefly unresponsive or an election can intervene.
     pub async fn have_lead(&self, requested: u64, id: u64) {
-        eventually(&format!("member {id} to lead"), SOON, async || {
-            let body = Some(serde_json::json!({ "id": id }));
-            let (status, response) = self.call(reqwest::Method::POST, requested, "/leader", body).await;
+        soon(&format!("member {id} to lead"), async || {
+            let (status, response) = self.post(requested, "/leader", serde_json::json!({ "id": id })).await;
             assert!(status != 200 || response["id"] == id, "{response}");
-            (status == 200 && self.status(requested).await["leader"] == id).then_some(())
+            status == 200 && self.status(requested).await["leader"] == id
         })
         .await;
     }
@@ -677,6 +636,16 @@ impl Cluster {
             Ok(response) => (response.status().as_u16(), response.json().await.unwrap_or(Value::Null)),
             Err(error) => (0, Value::String(error.to_string())),
         }
+    }
+
+    pub async fn post(&self, id: u64, path: &str, body: Value) -> (u16, Value) {
+        self.call(reqwest::Method::POST, id, path, Some(body)).await
+    }
+
+    /// Repeats a put until it succeeds.
+    pub async fn put_soon(&self, id: u64, key: &str, value: &str) {
+        let is_written = async || self.put(id, key, value).await.is_ok_and(|status| status.is_success());
+        soon(&format!("a put of {key} on member {id}"), is_written).await;
     }
 
     /// Returns the value and version of each key with the prefix, from one linearizable read on member `id`.
@@ -740,16 +709,16 @@ pub fn client_with(credentials: Option<&Credentials>) -> reqwest::Client {
         .unwrap()
 }
 
-/// Polls until the closure returns `Some`, and panics after `within`.
-pub async fn eventually<T>(what: &str, within: Duration, mut look: impl AsyncFnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + within;
-    loop {
-        if let Some(found) = look().await {
-            return found;
-        }
-        assert!(Instant::now() < deadline, "timed out after {within:?} waiting for {what}");
-        tokio::time::sleep(POLL).await;
-    }
+/// Attaches strace to a process or thread, and writes the calls to `trace`.
+pub async fn attach_strace(options: &[&str], pid: &str, trace: &Path) -> Running {
+    let strace = Running::spawn(
+        Command::new("strace")
+            .args(options)
+            .args(["-p", pid])
+            .stderr(File::create(trace).unwrap()),
+    );
+    soon("strace", async || std::fs::read_to_string(trace).unwrap().contains("attached")).await;
+    strace
 }
 
 /// Copies a directory recursively.
@@ -761,7 +730,7 @@ pub fn copy_dir(from: &Path, to: &Path) {
         if entry.file_type().unwrap().is_dir() {
             copy_dir(&entry.path(), &target);
         } else {
-            std::io::copy(&mut File::open(entry.path()).unwrap(), &mut File::create(target).unwrap()).unwrap();
+            std::fs::copy(entry.path(), target).unwrap();
         }
     }
 }

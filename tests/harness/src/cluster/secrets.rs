@@ -8,7 +8,7 @@ use reqwest::header::{AUTHORIZATION, HeaderMap};
 use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
-use crate::program;
+use crate::{program, succeeds};
 
 /// The files of `metcd cert new`.
 pub struct Secrets(PathBuf);
@@ -25,13 +25,7 @@ impl Secrets {
     /// Creates the files in `dir`.
     pub fn create(dir: &Path, metcd: &OsStr) -> Secrets {
         let dir = dir.join("secure");
-        let made = program(metcd)
-            .args(["cert", "new"])
-            .arg(&dir)
-            .args(["--member", "1=127.0.0.1"])
-            .output()
-            .unwrap();
-        assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+        succeeds(program(metcd).args(["cert", "new"]).arg(&dir).args(["--member", "1=127.0.0.1"]));
         Secrets(dir)
     }
 

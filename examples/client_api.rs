@@ -68,9 +68,12 @@ fields!(NewToken {
     user: String,
     token: String
 });
-fields!(Problem {
-    status: u16, code: String, detail: String, outcome: Option<Outcome>, compacted_revision: Option<u64>, current_revision: Option<u64>,
-});
+const _: fn(Problem) = |problem| {
+    let _: (u16, String, String, Option<Outcome>) = (problem.status, problem.code, problem.detail, problem.outcome);
+    let _: [Option<u64>; 2] = [problem.compacted_revision, problem.current_revision];
+    let _: Option<String> = problem.waited_for;
+    let _: Option<[String; 3]> = problem.shortage.map(|shortage| [shortage.limit, shortage.cause, shortage.remedy]);
+};
 
 fn traits() {
     fn json<T: Clone + Debug + PartialEq + Serialize + DeserializeOwned>() {}

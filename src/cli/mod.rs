@@ -160,6 +160,9 @@ fn command() -> clap::Command {
 }
 
 fn run(cli: &Cli) -> Result<(), CliError> {
+    if matches!(cli.command, Command::Cert(_)) {
+        client::advice::use_flags(String::new());
+    }
     if !matches!(cli.command, Command::Client(_) | Command::Cert(cert::CertCommand::Show { .. })) {
         cli.client
             .check_elsewhere(matches!(cli.command, Command::Version), misleading_flags(cli))?;

@@ -12,7 +12,7 @@ pub(crate) const WITNESS_BYTES: u64 = 240 << 20;
 const MIN_FREED_BYTES: u64 = 1 << 20;
 /// The further disk space with which a failed attempt is repeated. The log alone varies by less.
 const MIN_GAINED_BYTES: u64 = 8 << 20;
-/// `metcd status` of each release recognizes this text.
+/// `metcd status` of 0.8.0 recognizes this text.
 pub(crate) const TOO_SMALL: &str = "the disk is too small for a snapshot of the keys, so the log will fill it: enlarge the disk";
 
 /// Returns the default of `limits.min_free_disk`, the space for deletions and their compaction. A small volume must still accept writes.
@@ -23,9 +23,9 @@ pub(crate) fn default_min_free(total: u64) -> u64 {
 /// Returns the reason why the store must not grow.
 pub(crate) fn shortage(free: u64, total: u64, min_free: u64, frees_in_place: bool) -> Option<Shortage> {
     (free < min_free).then_some(match frees_in_place {
-        _ if total <= min_free => Shortage::DiskSize(free, min_free, total),
-        true => Shortage::Disk(free, min_free),
-        false => Shortage::DiskForCopy(free, min_free),
+        _ if total <= min_free => Shortage::DiskSize { free, min_free, total },
+        true => Shortage::Disk { free, min_free },
+        false => Shortage::DiskForCopy { free, min_free },
     })
 }
 
@@ -84,9 +84,16 @@ mod tests {
     #[test]
     fn writes_fail_below_the_limit() {
         assert_eq!(shortage(10, 100, 10, true), None);
-        assert_eq!(shortage(9, 100, 10, true), Some(Shortage::Disk(9, 10)));
-        assert_eq!(shortage(9, 100, 10, false), Some(Shortage::DiskForCopy(9, 10)));
-        assert_eq!(shortage(9, 10, 10, true), Some(Shortage::DiskSize(9, 10, 10)));
+        assert_eq!(shortage(9, 100, 10, true), Some(Shortage::Disk { free: 9, min_free: 10 }));
+        assert_eq!(shortage(9, 100, 10, false), Some(Shortage::DiskForCopy { free: 9, min_free: 10 }));
+        assert_eq!(
+            shortage(9, 10, 10, true),
+            Some(Shortage::DiskSize {
+                free: 9,
+                min_free: 10,
+                total: 10
+            })
+        );
     }
 
     #[test]

@@ -29,5 +29,6 @@ mod shortage;
 pub(crate) mod turns;
 mod verdicts;
 
-pub(crate) use shortage::Shortage;
-pub(crate) use verdicts::Verdicts;
+pub use shortage::Shortage;
+pub(crate) use shortage::{Commands, StoreWarning};
+pub(crate) use verdicts::{NEARLY_FULL_PERCENT, Verdicts};

@@ -1,121 +1,185 @@
-//! The rejections for lack of memory or disk space, with their messages.
+//! The rejections and warnings for lack of memory or disk space.
+//!
+//! Responses contain these values beside their messages. The command line writes the messages again with its own [`Commands`], so a variant
+//! or field keeps its name and meaning.
 
-use serde_json::{Value, json};
+use std::fmt;
 
-const DELETE_KEYS: &str = "delete keys and compact the history with `metcd compact --all`";
-const FREE_ON_DISK: &str = "bytes are free on this member's disk and limits.min_free_disk is";
-const RAISE_QUOTA: &str = "raise the quota with `metcd quota set";
-pub(super) const SHRINK_STORE: &str =
-    "find the largest prefixes with `metcd du`, then delete keys and compact the history with `metcd compact --all`";
-const NO_MEMORY: &str = "this member has too little free memory for";
-const IN_BATCHES: &str = "delete fewer keys at once (`metcd del --prefix P --batches`)";
+use serde::{Deserialize, Serialize};
 
-/// The cause of a 507. Each message is a cause, a colon and advice. The command line of 0.6.0 looks for `compact` in that advice.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Shortage {
-    #[error("{cause}: {RAISE_QUOTA} {arguments}`, or {DELETE_KEYS}")]
+use super::disk::TOO_SMALL;
+
+/// The variable parts of the commands that a message advises.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Commands<'a> {
+    /// The program with the flags that select the cluster.
+    pub(crate) metcd: &'a str,
+    /// The arguments that select the keys of a rejected deletion.
+    pub(crate) deleted: &'a str,
+}
+
+impl Commands<'_> {
+    /// The commands in the messages of a member.
+    pub(crate) const PLAIN: Commands<'static> = Commands {
+        metcd: "metcd",
+        deleted: "--prefix P",
+    };
+
+    fn delete_keys(self) -> String {
+        format!("delete keys and compact the history with `{} compact --all`", self.metcd)
+    }
+
+    fn shrink_store(self) -> String {
+        format!("find the largest prefixes with `{} du`, then {}", self.metcd, self.delete_keys())
+    }
+}
+
+/// The cause of a 507.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub enum Shortage {
+    /// The quota of a prefix. The `arguments` of `metcd quota set` raise it.
     Prefix { cause: String, arguments: String },
-    #[error("the store holds {0} bytes and limits.max_store_bytes is {1}: raise the limit, or {SHRINK_STORE}")]
-    Store(u64, u64),
-    #[error("the store has filled this member's {0} MiB of memory before it reached limits.max_store_bytes: {SHRINK_STORE}, or add memory")]
-    StoreInMemory(u64),
-    #[error("{NO_MEMORY} the sorted or filtered list or transaction: select a smaller range, or use a plain list")]
+    /// `limits.max_store_bytes`.
+    Store { bytes: u64, max_bytes: u64 },
+    /// The store has filled the memory.
+    StoreInMemory { mebibytes: u64 },
+    /// The memory for a sorted or filtered list.
     List,
-    #[error("{NO_MEMORY} the keys that the transaction selects: set a lower limit, narrow the range, or add memory")]
+    /// The memory for the keys that a transaction selects.
     Selection,
-    #[error("{NO_MEMORY} the deletion: {IN_BATCHES}, or add memory")]
+    /// The memory for a deletion.
     Deletion,
-    #[error(
-        "{NO_MEMORY} the deletion, because deleted keys need memory until their compaction: {IN_BATCHES}. If that also fails, add memory, \
-         or discard all history with `metcd compact {0}`"
-    )]
-    DeletionInMemory(u64),
-    #[error("{0} {FREE_ON_DISK} {1}: {DELETE_KEYS}, or free disk space to resume writes")]
-    Disk(u64, u64),
-    /// Only RocksDB frees space without a copy of the remaining keys.
-    #[error("{0} {FREE_ON_DISK} {1}: {DELETE_KEYS} until the rest fits into the free space, or free disk space to resume writes")]
-    DiskForCopy(u64, u64),
-    #[error("{0} {FREE_ON_DISK} {1}, but the disk size is only {2}: lower or unset limits.min_free_disk")]
-    DiskSize(u64, u64, u64),
+    /// The memory for a deletion in a store that keeps the deleted keys in memory.
+    DeletionInMemory { revision: u64 },
+    /// `limits.min_free_disk`.
+    Disk { free: u64, min_free: u64 },
+    /// The same, for a store that frees space only with a copy of the remaining keys.
+    DiskForCopy { free: u64, min_free: u64 },
+    /// `limits.min_free_disk` exceeds the disk.
+    DiskSize { free: u64, min_free: u64, total: u64 },
 }
 
 impl Shortage {
-    /// Returns the case that writes this message. The public error types cannot change, and carry only the message.
-    pub(crate) fn read(message: &str) -> Option<Shortage> {
-        // Only this message contains text of a user.
-        if let Some(rest) = message.strip_suffix(&format!("`, or {DELETE_KEYS}")) {
-            let (cause, arguments) = rest.rsplit_once(&format!(": {RAISE_QUOTA} "))?;
-            let (cause, arguments) = (cause.into(), arguments.into());
-            return Some(Self::Prefix { cause, arguments });
-        }
-        let mut numbers = message.split([' ', ':', ',', '`']).filter_map(|word| word.parse().ok());
-        let [a, b, c] = [(); 3].map(|()| numbers.next().unwrap_or(0));
-        let of_store = [Self::Store(a, b), Self::StoreInMemory(a)].into_iter();
-        let of_disk = [Self::Disk(a, b), Self::DiskForCopy(a, b), Self::DiskSize(a, b, c)];
-        let of_request = [Self::List, Self::Selection, Self::Deletion, Self::DeletionInMemory(a)];
-        of_store.chain(of_disk).chain(of_request).find(|case| case.to_string() == message)
-    }
-
     /// Returns whether only this request exceeds the free memory, so that others still succeed.
     pub(crate) fn is_of_request(&self) -> bool {
-        matches!(self, Self::List | Self::Selection | Self::Deletion | Self::DeletionInMemory(_))
+        matches!(self, Self::List | Self::Selection | Self::Deletion | Self::DeletionInMemory { .. })
     }
 
-    /// Returns the field `shortage` of an error or the status. Its remedy deletes nothing, because a restore needs the history.
-    pub(crate) fn field(&self) -> Value {
-        let message = self.to_string();
-        let (cause, advice) = message.split_once(": ").unwrap_or_default();
-        let (limit, cause, remedy) = match self {
-            Self::Prefix { cause, arguments } => ("prefix_quota", &cause[..], &format!("{RAISE_QUOTA} {arguments}`")[..]),
-            Self::Store(..) => ("store", cause, "restart each member with a higher limits.max_store_bytes"),
-            Self::Disk(..) | Self::DiskForCopy(..) => ("disk", cause, "free disk space or enlarge the disk"),
-            Self::DiskSize(..) => ("disk", cause, advice),
-            Self::StoreInMemory(_) | Self::List | Self::Selection | Self::Deletion | Self::DeletionInMemory(_) => {
-                ("memory", cause, "add memory")
+    /// Returns whether the member rejects all writes that need space.
+    pub(crate) fn stops_writes(&self) -> bool {
+        !self.is_of_request() && !matches!(self, Self::Prefix { .. })
+    }
+
+    pub(crate) fn limit(&self) -> &'static str {
+        match self {
+            Self::Prefix { .. } => "prefix_quota",
+            Self::Store { .. } => "store",
+            Self::Disk { .. } | Self::DiskForCopy { .. } | Self::DiskSize { .. } => "disk",
+            Self::StoreInMemory { .. } | Self::List | Self::Selection | Self::Deletion | Self::DeletionInMemory { .. } => "memory",
+        }
+    }
+
+    pub(crate) fn cause(&self) -> String {
+        const NO_MEMORY: &str = "this member has too little free memory for";
+        const FREE: &str = "bytes are free on this member's disk and limits.min_free_disk is";
+        match self {
+            Self::Prefix { cause, .. } => cause.clone(),
+            Self::Store { bytes, max_bytes } => format!("the store holds {bytes} bytes and limits.max_store_bytes is {max_bytes}"),
+            Self::StoreInMemory { mebibytes } => {
+                format!("the store has filled this member's {mebibytes} MiB of memory before it reached limits.max_store_bytes")
             }
+            Self::List => format!("{NO_MEMORY} the sorted or filtered list or transaction"),
+            Self::Selection => format!("{NO_MEMORY} the keys that the transaction selects"),
+            Self::Deletion => format!("{NO_MEMORY} the deletion"),
+            Self::DeletionInMemory { .. } => format!("{NO_MEMORY} the deletion, because deleted keys need memory until their compaction"),
+            Self::Disk { free, min_free } | Self::DiskForCopy { free, min_free } => format!("{free} {FREE} {min_free}"),
+            Self::DiskSize { free, min_free, total } => format!("{free} {FREE} {min_free}, but the disk size is only {total}"),
+        }
+    }
+
+    /// Returns all remedies.
+    pub(crate) fn advice(&self, commands: Commands<'_>) -> String {
+        let (Commands { metcd, deleted }, delete_keys, shrink_store) = (commands, commands.delete_keys(), commands.shrink_store());
+        let in_batches = format!("delete fewer keys at once (`{metcd} del {deleted} --batches`)");
+        match self {
+            Self::Prefix { .. } => format!("{}, or {delete_keys}", self.remedy(commands)),
+            Self::Store { .. } => format!("raise the limit, or {shrink_store}"),
+            Self::StoreInMemory { .. } => format!("{shrink_store}, or add memory"),
+            Self::List => "select a smaller range, or use a plain list".to_owned(),
+            Self::Selection => "set a lower limit, narrow the range, or add memory".to_owned(),
+            Self::Deletion => format!("{in_batches}, or add memory"),
+            Self::DeletionInMemory { revision } => {
+                format!("{in_batches}. If that also fails, add memory, or discard all history with `{metcd} compact {revision}`")
+            }
+            Self::Disk { .. } => format!("{delete_keys}, or free disk space to resume writes"),
+            Self::DiskForCopy { .. } => {
+                format!("{delete_keys} until the rest fits into the free space, or free disk space to resume writes")
+            }
+            Self::DiskSize { .. } => self.remedy(commands),
+        }
+    }
+
+    /// Returns a remedy that deletes nothing, because a restore needs the history.
+    pub(crate) fn remedy(&self, commands: Commands<'_>) -> String {
+        let remedy = match self {
+            Self::Prefix { arguments, .. } => return format!("raise the quota with `{} quota set {arguments}`", commands.metcd),
+            Self::Store { .. } => "restart each member with a higher limits.max_store_bytes",
+            Self::Disk { .. } | Self::DiskForCopy { .. } => "free disk space or enlarge the disk",
+            Self::DiskSize { .. } => "lower or unset limits.min_free_disk",
+            Self::StoreInMemory { .. } | Self::List | Self::Selection | Self::Deletion | Self::DeletionInMemory { .. } => "add memory",
         };
-        json!({"limit": limit, "cause": cause, "remedy": remedy})
+        remedy.to_owned()
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::Shortage::*;
-    use super::*;
+impl fmt::Display for Shortage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.cause(), self.advice(Commands::PLAIN))
+    }
+}
 
-    #[test]
-    fn each_case_is_read_from_its_message() {
-        let prefix = |text: &str| Prefix {
-            cause: format!("the prefix `{text}` would exceed its quota of 1B"),
-            arguments: format!("'{text}' 2B"),
+/// A store that will soon reject writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct NearlyFull {
+    pub(super) percent: u64,
+    /// The memory of the member, if it is the limit.
+    pub(super) mebibytes: Option<u64>,
+}
+
+impl NearlyFull {
+    pub(crate) fn message(self, commands: Commands<'_>) -> String {
+        let shrink_store = commands.shrink_store();
+        let limit_and_advice = match self.mebibytes {
+            None => format!("limits.max_store_bytes: raise the limit, or {shrink_store}"),
+            Some(mebibytes) => format!("its space in this member's {mebibytes} MiB of memory: {shrink_store}, or add memory"),
         };
-        for (case, limit, is_of_request) in [
-            (prefix("a"), "prefix_quota", false),
-            (prefix(&Deletion.to_string()), "prefix_quota", false),
-            (prefix(": raise the quota with memory"), "prefix_quota", false),
-            (Store(7, 5), "store", false),
-            (StoreInMemory(192), "memory", false),
-            (List, "memory", true),
-            (Selection, "memory", true),
-            (Deletion, "memory", true),
-            (DeletionInMemory(9), "memory", true),
-            (Disk(0, u64::MAX), "disk", false),
-            (DiskForCopy(1, 2), "disk", false),
-            (DiskSize(1, 3, 2), "disk", false),
-        ] {
-            let (message, field) = (case.to_string(), case.field());
-            assert_eq!(Shortage::read(&message).as_ref(), Some(&case));
-            let text = |name: &str| field[name].as_str().unwrap();
-            assert_eq!((text("limit"), case.is_of_request()), (limit, is_of_request), "{message}");
-            assert!(message.starts_with(&format!("{}: ", text("cause"))), "{field}");
-            assert!(!text("remedy").contains("compact"), "{field}");
+        format!("the store is nearly full, it uses {} % of {limit_and_advice}", self.percent)
+    }
+}
+
+/// A warning about the store of a member.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub(crate) enum StoreWarning {
+    FailedRead { reason: String },
+    SmallDisk { nearly_full: Option<NearlyFull> },
+    NearlyFull(NearlyFull),
+}
+
+impl StoreWarning {
+    pub(crate) fn message(&self, commands: Commands<'_>) -> String {
+        match self {
+            Self::FailedRead { reason } => reason.clone(),
+            Self::SmallDisk { nearly_full: None } => TOO_SMALL.to_owned(),
+            Self::SmallDisk { nearly_full: Some(full) } => format!("{TOO_SMALL}. Also, {}", full.message(commands)),
+            Self::NearlyFull(full) => full.message(commands),
         }
     }
+}
 
-    #[test]
-    fn other_text_is_no_shortage() {
-        for text in ["", "no memory: add memory", "the store holds 7 bytes", DELETE_KEYS] {
-            assert_eq!(Shortage::read(text), None);
-        }
+impl fmt::Display for StoreWarning {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message(Commands::PLAIN))
     }
 }

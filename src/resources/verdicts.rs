@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::RwLock;
 
 use super::memory::MemoryUse;
-use super::shortage::{SHRINK_STORE, Shortage};
+use super::shortage::{Commands, NearlyFull, Shortage};
 use super::turns::Turns;
 
 /// The threshold of the warning, equal to that of the alert in `config/prometheus`.
-const NEARLY_FULL_PERCENT: u64 = 80;
+pub(crate) const NEARLY_FULL_PERCENT: u64 = 80;
 
 #[derive(Default)]
 pub(crate) struct Verdicts {
@@ -38,24 +38,30 @@ impl Verdicts {
 
     pub(crate) fn full_store(&self, bytes: u64) -> Option<Shortage> {
         if self.max_store_bytes > 0 && bytes >= self.max_store_bytes {
-            return Some(Shortage::Store(bytes, self.max_store_bytes));
+            return Some(Shortage::Store {
+                bytes,
+                max_bytes: self.max_store_bytes,
+            });
         }
         let memory = self.memory.read();
-        memory.rejects_writes.then(|| Shortage::StoreInMemory(memory.limit_bytes >> 20))
+        memory.rejects_writes.then(|| Shortage::StoreInMemory {
+            mebibytes: memory.limit_bytes >> 20,
+        })
     }
 
     /// Returns the warning if a store of size `bytes` is nearly full, but not full.
     pub(crate) fn warning(&self, bytes: u64) -> Option<String> {
+        self.nearly_full(bytes).map(|full| full.message(Commands::PLAIN))
+    }
+
+    pub(crate) fn nearly_full(&self, bytes: u64) -> Option<NearlyFull> {
         let of_quota = bytes.saturating_mul(100).checked_div(self.max_store_bytes).unwrap_or(0);
         let memory = *self.memory.read();
         let (percent, mebibytes) = (of_quota.max(memory.percent), memory.limit_bytes >> 20);
         if percent < NEARLY_FULL_PERCENT || self.full_store(bytes).is_some() {
             return None;
         }
-        let limit_and_advice = match percent == of_quota {
-            true => format!("limits.max_store_bytes: raise the limit, or {SHRINK_STORE}"),
-            false => format!("its space in this member's {mebibytes} MiB of memory: {SHRINK_STORE}, or add memory"),
-        };
-        Some(format!("the store is nearly full, it uses {percent} % of {limit_and_advice}"))
+        let mebibytes = (percent != of_quota).then_some(mebibytes);
+        Some(NearlyFull { percent, mebibytes })
     }
 }

@@ -55,7 +55,11 @@ fn masked(value: &Value) -> Value {
             masked.dedup_by(|a, b| (*a, *b) == ('#', '#'));
             String::from_iter(masked).into()
         }
-        Value::Object(fields) => fields.iter().map(|(name, value)| (name.clone(), masked(value))).collect(),
+        Value::Object(fields) => {
+            // The command line turns the details into its advice, which its own tests follow.
+            let texts = fields.iter().filter(|(name, _)| *name != "details");
+            texts.map(|(name, value)| (name.clone(), masked(value))).collect()
+        }
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::Array(_) => value.clone(),
     }
 }

@@ -286,9 +286,10 @@ fn an_idempotency_key_replays_the_first_response() {
     replayed.refused(404, "not_found");
     assert_eq!(replayed.header("idempotent-replayed"), "true");
     for bad in ["", &"k".repeat(65), "\u{e9}"] {
-        server
-            .send("PUT", "/a", &[("Idempotency-Key", bad)], b"")
-            .refused(400, "invalid_request");
+        for (method, target) in [("PUT", "/a"), ("DELETE", "/v1/auth/roles/none")] {
+            let response = server.send(method, target, &[("Idempotency-Key", bad)], b"");
+            response.refused(400, "invalid_request");
+        }
     }
 }
 

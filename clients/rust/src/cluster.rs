@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::encode::Target;
 use super::request::ClientRequest;
 use super::{ByteStream, Client, ClientError, Health, Membership, Status, json};
-use crate::v1::{AddMember, Compact, Leader, Member, MemberList, Members, NewMember, ReplaceMember, Transfer};
+use crate::v1::{AddMember, Compact, Leader, Member, Members, NewMember, ReplaceMember, Transfer};
 
 impl Client {
     /// Lists the members as seen by the leader or, with serializable reads, by the responding member.
@@ -23,12 +23,6 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn members(&self) -> Result<Members, ClientError> {
-        self.fetch(&self.reading(Target::new("/members"))).await
-    }
-
-    /// Like [`members`](Self::members), and marks the witnesses.
-    #[doc(hidden)]
-    pub async fn member_list(&self) -> Result<MemberList, ClientError> {
         self.fetch(&self.reading(Target::new("/members"))).await
     }
 

@@ -17,6 +17,7 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 use tokio::time::Instant;
 
 use super::socket::{self, WithSockets};
+use crate::remedy::Remedies;
 use crate::text::root_cause;
 use crate::tls::connect::Connector;
 use crate::tls::trust::{Trust, handshake_failure, verdict_of};
@@ -76,7 +77,14 @@ impl Connections {
     }
 
     /// Sends a request and returns when the response headers have arrived.
-    pub(super) async fn open(&self, url: &str, method: &Method, headers: HeaderMap, body: Bytes) -> Result<Response<Incoming>, Failure> {
+    pub(super) async fn open(
+        &self,
+        url: &str,
+        method: &Method,
+        headers: HeaderMap,
+        body: Bytes,
+        remedies: &Remedies,
+    ) -> Result<Response<Incoming>, Failure> {
         let mut request = Request::builder()
             .method(method)
             .uri(url)
@@ -88,7 +96,7 @@ impl Connections {
         pool.request(request).await.map_err(|error| {
             let is_unsent = error.is_connect() || verdict_of(Some(&error)).is_some();
             match is_unsent {
-                true => Failure::NotConnected(handshake_failure(&error).unwrap_or_else(|| root_cause(&error))),
+                true => Failure::NotConnected(handshake_failure(&error, remedies).unwrap_or_else(|| root_cause(&error))),
                 false => Failure::Broken(root_cause(&error)),
             }
         })

@@ -5,8 +5,8 @@ use std::time::Duration;
 use http::{HeaderMap, StatusCode, header};
 use serde::Deserialize;
 
-use crate::remedy;
 use crate::tls::trust::TLS_FAILED;
+use crate::{Shortage, remedy};
 
 /// Outcome of a failed write. Always `NotApplied` for reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -56,7 +56,10 @@ pub enum ClientError {
 fn unreachable(reasons: &str) -> String {
     match reasons.contains(TLS_FAILED) {
         true => format!("cannot connect to {reasons}"),
-        false => format!("no endpoint is reachable ({reasons}): is the server running? {}", remedy::ENDPOINTS),
+        false => format!(
+            "no endpoint is reachable ({reasons}): is the server running? {}",
+            remedy::current().endpoints
+        ),
     }
 }
 
@@ -69,7 +72,7 @@ fn doubt(outcome: Outcome) -> &'static str {
 
 fn more_time(outcome: Outcome) -> String {
     match outcome {
-        Outcome::NotApplied => format!(": {}", remedy::TIMEOUT),
+        Outcome::NotApplied => format!(": {}", remedy::current().timeout),
         Outcome::Unknown => doubt(outcome).to_owned(),
     }
 }
@@ -145,6 +148,7 @@ impl ClientError {
 /// Problem details of a server error (RFC 9457).
 #[derive(Debug, Clone, PartialEq, Deserialize, thiserror::Error)]
 #[error("{detail} ({code}){}", doubt(.outcome.unwrap_or(Outcome::NotApplied)))]
+#[non_exhaustive]
 pub struct Problem {
     /// The HTTP status.
     pub status: u16,
@@ -160,6 +164,10 @@ pub struct Problem {
     /// For `precondition_failed`: the key's current revision, if the key exists.
     #[serde(skip)]
     pub current_revision: Option<u64>,
+    /// For `quota_exceeded`: the limit, the cause and a remedy.
+    pub shortage: Option<Shortage>,
+    /// For `timeout`: `scan` if the member was still counting keys, and `revision` if it had not reached the requested revision.
+    pub waited_for: Option<String>,
 }
 
 /// Code for error responses without problem details, which do not come from metcd.
@@ -174,6 +182,8 @@ impl Problem {
             outcome: None,
             compacted_revision: None,
             current_revision: None,
+            shortage: None,
+            waited_for: None,
         }
     }
 

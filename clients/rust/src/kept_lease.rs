@@ -30,9 +30,6 @@ const RETRY: Duration = Duration::from_millis(200);
 pub struct KeptLease {
     client: Client,
     id: u64,
-    ttl: Duration,
-    /// The lease lasts this much longer than `ttl`, so that its holder has time to stop after the loss.
-    grace: Duration,
     /// The start of the last request that has granted or renewed the lease.
     renewed: watch::Receiver<Instant>,
     /// The reason for the loss.
@@ -52,6 +49,7 @@ impl Client {
 }
 
 impl KeptLease {
+    /// The lease lasts `grace` longer than `ttl`, so that its holder has time to stop after the loss.
     pub(super) async fn grant(client: &Client, ttl: Duration, grace: Duration) -> Result<KeptLease, ClientError> {
         let mut sent = Instant::now();
         let lease = client.grant_lease(ttl.saturating_add(grace)).await?;
@@ -70,8 +68,6 @@ impl KeptLease {
         Ok(KeptLease {
             client: client.clone(),
             id,
-            ttl,
-            grace,
             renewed,
             lost,
             renewals: tokio::spawn(async move { drop(report.send_replace(Some(renewals.await))) }),
@@ -83,11 +79,6 @@ impl KeptLease {
     #[must_use]
     pub fn id(&self) -> u64 {
         self.id
-    }
-
-    /// Grants another lease with the same times.
-    pub(super) async fn grant_another(&self) -> Result<KeptLease, ClientError> {
-        KeptLease::grant(&self.client, self.ttl, self.grace).await
     }
 
     pub(super) fn renewed(&self) -> watch::Receiver<Instant> {

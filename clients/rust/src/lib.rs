@@ -84,14 +84,11 @@ mod kv;
 mod lease;
 mod local_copy;
 mod lock;
-mod membership;
 mod request;
 mod retry;
 mod scan;
 mod session;
-mod shortage;
 mod socket;
-mod status;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -100,8 +97,8 @@ mod usage;
 mod wait;
 pub mod watch;
 
-// Shared with the server, which requires the exact version of this crate. Released `pub` items stay, also the hidden ones.
-// A new public type is `#[non_exhaustive]`.
+// Shared with the server, which requires the exact version of this crate. Hidden items can change in any release.
+// A new documented type is `#[non_exhaustive]`.
 #[doc(hidden)]
 pub mod member_url;
 #[doc(hidden)]
@@ -128,16 +125,16 @@ pub use key::Key;
 pub use kv::{Condition, GetOptions, ListOptions, Put, PutOptions, Range, delete_operation, put_operation};
 pub use local_copy::LocalCopy;
 pub use lock::{Lock, LockError, Observer};
-pub use membership::{Impairment, MemberDetail, Membership};
 pub use scan::Scan;
-pub use status::{Health, RaftRole, Status, StoreStatus};
 pub use stream::ByteStream;
 pub use tls::trust::{Trust, TrustError};
 pub use txn::{Compare, CompareOp, Keys, Op, OpResponse, Txn, TxnResponse};
 pub use wait::Waited;
 
+pub use crate::v1::status::{Health, Impairment, RaftRole, Shortage, Status, StoreStatus};
 pub use crate::v1::{
-    Changes, Deleted, KeyValue, Leader, Lease, LeaseDetail, Member, Members, NewMember, NewToken, Page, PastChange, Role, Token, User,
+    Changes, Deleted, KeyValue, Leader, Lease, LeaseDetail, Member, MemberDetail, Members, Membership, NewMember, NewToken, Page,
+    PastChange, Role, Token, User,
 };
 
 use connection::Connections;
@@ -162,7 +159,8 @@ pub struct Client {
     credentials: Option<Credentials>,
     /// The name of the lock and the fencing token that writes require.
     fence: Option<(Vec<u8>, u64)>,
-    shortages: Arc<shortage::Shortages>,
+    /// Takes precedence over the remedies of the process in TLS errors.
+    remedies: Option<&'static remedy::Remedies>,
 }
 
 impl Client {
@@ -181,7 +179,7 @@ impl Client {
             sends_idempotency_keys: true,
             credentials: None,
             fence: None,
-            shortages: Arc::default(),
+            remedies: None,
         })
     }
 
@@ -253,11 +251,18 @@ impl Client {
         self
     }
 
-    /// Applies puts, deletes and transactions only while a fencing token holds a lock. Otherwise they fail with `lock_lost`. Members of
-    /// 0.2.0 reject these writes.
+    /// Applies puts, deletes and transactions only while a fencing token holds a lock. Otherwise they fail with `lock_lost`.
     #[must_use]
     pub fn with_fence(mut self, name: &[u8], fencing_token: u64) -> Client {
         self.fence = Some((name.to_vec(), fencing_token));
+        self
+    }
+
+    /// Sets the options that the TLS errors of this client advise.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_remedies(mut self, remedies: &'static remedy::Remedies) -> Client {
+        self.remedies = Some(remedies);
         self
     }
 

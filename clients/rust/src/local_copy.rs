@@ -1,6 +1,7 @@
 //! A local copy of a key range that a task keeps current.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -38,7 +39,7 @@ pub struct LocalCopy {
 struct State {
     revision: u64,
     kvs: BTreeMap<Vec<u8>, KeyValue>,
-    /// The cluster of the revision, if a member has named it.
+    /// The cluster of the revision.
     cluster: Option<u64>,
     is_current: bool,
     /// The rejection that prevents the updates.
@@ -141,7 +142,7 @@ async fn keep_current(client: Client, range: Range, state: watch::Sender<State>)
             }
             follow(&client, &range, &state).await
         };
-        let Err(error) = update.await else { continue };
+        let Err(error) = update.await;
         update_silently(&state, |state| state.is_current = false);
         let is_rejected = !needs_list(&error) && !client.can_recover(&error);
         must_read |= is_rejected || needs_list(&error);
@@ -172,31 +173,17 @@ fn update_silently(state: &watch::Sender<State>, update: impl FnOnce(&mut State)
     });
 }
 
-/// Applies changes until the first interruption. Returns `Ok` if the keys were read again and need a new watch.
-async fn follow(client: &Client, range: &Range, state: &watch::Sender<State>) -> Result<(), ClientError> {
+/// Applies changes until the first interruption.
+async fn follow(client: &Client, range: &Range, state: &watch::Sender<State>) -> Result<Infallible, ClientError> {
     let mut options = WatchOptions::range(range.clone());
     options.from_revision = Some(state.borrow().revision + 1);
     options.outage = Duration::ZERO;
     let cluster = state.borrow().cluster;
     let mut watch = client.watch_in(cluster, options).await?;
-    // A member before 0.4.0 does not show whether the cluster is still the same after an interruption.
-    if !state.borrow().is_current && (cluster.is_none() || watch.has_old_member()) {
-        return Err(ClientError::rejection(
-            410,
-            "compacted",
-            "the cluster may have been replaced".to_owned(),
-        ));
-    }
-    let is_old = watch.has_old_member();
     loop {
         match watch.next().await? {
             Message::Open { .. } => update_silently(state, |state| state.is_current = true),
             Message::Change { revision, events } => state.send_modify(|state| apply(state, revision, events)),
-            // The watch of an old member reconnects now, and could reach another cluster unnoticed.
-            Message::Progress { .. } if is_old => {
-                replace(state, read(client, range).await?);
-                return Ok(());
-            }
             Message::Progress { revision } => update_silently(state, |state| state.revision = revision),
             Message::Interrupted { .. } => {}
         }

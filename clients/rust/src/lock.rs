@@ -1,6 +1,6 @@
 //! Locks and elections, with the keys and the order of the server's endpoints and of etcd's clients.
 //!
-//! The client runs the algorithm itself, so that it also works with members of 0.2.0. Each contender puts a leased key `NAME/LEASE`. The
+//! The client runs the algorithm itself. Each contender puts a leased key `NAME/LEASE`. The
 //! oldest key holds the lock. Every other contender watches its predecessor, so a release wakes only one of them.
 
 use std::time::Duration;
@@ -256,25 +256,14 @@ impl Lock {
     /// Joins the queue.
     #[doc(hidden)]
     pub async fn join(&mut self, value: Bytes) -> Result<(), ClientError> {
-        loop {
-            self.key = [&self.name[..], format!("/{:x}", self.lease()).as_bytes()].concat();
-            let options = PutOptions {
-                lease: Some(self.lease()),
-                condition: Condition::Absent,
-                ..PutOptions::default()
-            };
-            match self.client.put_with(&self.key, value.clone(), &options).await {
-                Ok(put) => {
-                    self.token = put.revision;
-                    return Ok(());
-                }
-                // `metcd lock` of 0.2.0 writes lease IDs in decimal, so its lease 10 has the key of lease 16.
-                Err(error) if error.code() == Some("precondition_failed") => {
-                    self.lease = self.lease.grant_another().await?;
-                }
-                Err(error) => return Err(error),
-            }
-        }
+        self.key = [&self.name[..], format!("/{:x}", self.lease()).as_bytes()].concat();
+        let options = PutOptions {
+            lease: Some(self.lease()),
+            condition: Condition::Absent,
+            ..PutOptions::default()
+        };
+        self.token = self.client.put_with(&self.key, value, &options).await?.revision;
+        Ok(())
     }
 
     /// Returns the holder, unless it is this contender.

@@ -154,16 +154,15 @@ impl RawResponse {
     }
 }
 
-/// Returns the cluster ID of a list or a watch. Members before 0.4.0 send none.
-pub(super) fn cluster_of(headers: &HeaderMap) -> Option<u64> {
-    u64::from_str_radix(headers.get("metcd-cluster")?.to_str().ok()?, 16).ok()
-}
-
-/// Fails if the response comes from another cluster than `known`, whose revisions mean nothing there.
+/// Fails if a list or a watch comes from another cluster than `known`, whose revisions mean nothing there.
 pub(super) fn require_cluster(known: &mut Option<u64>, headers: &HeaderMap) -> Result<(), ClientError> {
-    if let Some(cluster) = cluster_of(headers)
-        && *known.get_or_insert(cluster) != cluster
-    {
+    let header = headers.get("metcd-cluster").and_then(|id| id.to_str().ok());
+    let Some(cluster) = header.and_then(|id| u64::from_str_radix(id, 16).ok()) else {
+        let why = "the header Metcd-Cluster is missing, so a replaced cluster would pass unnoticed: let the proxy forward it, or upgrade \
+                   the server";
+        return Err(ClientError::Protocol(why.to_owned()));
+    };
+    if *known.get_or_insert(cluster) != cluster {
         let detail = "the endpoint now belongs to another cluster: read the keys again";
         return Err(ClientError::rejection(410, "compacted", detail.to_owned()));
     }
@@ -192,9 +191,6 @@ impl Reply for RawResponse {
         let (head, body) = opened.response.into_parts();
         let body = read_whole(body).await;
         let body = body.map_err(|failure| client.attempt_error(call, opened.endpoint, failure))?;
-        if head.status == StatusCode::INSUFFICIENT_STORAGE {
-            client.shortages.note(&body);
-        }
         classify(call, head.status, head.headers, body)
     }
 }
@@ -316,7 +312,8 @@ impl Client {
         if let Some(authorization) = authorization {
             headers.insert(header::AUTHORIZATION, authorization);
         }
-        let opened = self.connections.open(&url, &call.method, headers, call.body.clone());
+        let remedies = self.remedies.unwrap_or_else(crate::remedy::current);
+        let opened = self.connections.open(&url, &call.method, headers, call.body.clone(), remedies);
         opened.await.map_err(|failure| self.attempt_error(call, endpoint, failure))
     }
 

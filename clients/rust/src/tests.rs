@@ -26,6 +26,7 @@ enum Step {
     AnswerFirst,
 }
 
+const CLUSTER: &str = "metcd-cluster: a\r\n";
 const CREATED: Step = Step::Answer(201, "metcd-revision: 7\r\n", "");
 const NO_LEADER: Step = Step::Answer(503, "", r#"{"status":503,"code":"no_leader","detail":"d","outcome":"not_applied"}"#);
 const OVERLOADED: Step = Step::Answer(
@@ -336,7 +337,7 @@ async fn requests_conform_to_the_http_api() {
 #[tokio::test]
 async fn truncated_list_is_an_error() {
     let cut = "{\"key\":\"a\",\"value\":\"1\",\"mod_revision\":2}\n";
-    let server = Scripted::new(&[Step::Answer(200, "", cut)]).await;
+    let server = Scripted::new(&[Step::Answer(200, CLUSTER, cut)]).await;
     let mut scan = client(&[&server.url])
         .scan(&Range::Prefix(Vec::new()), &ListOptions::default())
         .await
@@ -349,10 +350,10 @@ async fn truncated_list_is_an_error() {
 async fn long_watch_interruption_is_reported_once() {
     const FIRST: &str = "{\"type\":\"open\",\"revision\":4}\n";
     const THEN: &str = "{\"type\":\"open\",\"revision\":4}\n{\"type\":\"change\",\"revision\":5,\"events\":[]}\n";
-    let mut steps = vec![Step::Answer(200, "", FIRST)];
+    let mut steps = vec![Step::Answer(200, CLUSTER, FIRST)];
     // More errors than the first reconnect can consume, even with the shortest backoff.
     steps.resize(20, NO_LEADER);
-    steps.push(Step::Answer(200, "", THEN));
+    steps.push(Step::Answer(200, CLUSTER, THEN));
     let server = Scripted::new(&steps).await;
     let client = client(&[&server.url]).with_timeout(Duration::from_secs(5));
     let mut watch = client.watch(WatchOptions::key(b"a")).await.unwrap();
@@ -373,10 +374,10 @@ async fn watch_resumes_after_interruption_and_fails_on_compaction() {
                           {\"type\":\"error\",\"code\":\"shutting_down\",\"detail\":\"d\"}\n";
     const THIRD: &str = "{\"type\":\"error\",\"code\":\"compacted\",\"detail\":\"d\",\"compacted_revision\":9}\n";
     let server = Scripted::new(&[
-        Step::Answer(200, "", FIRST),
+        Step::Answer(200, CLUSTER, FIRST),
         NO_LEADER,
-        Step::Answer(200, "", SECOND),
-        Step::Answer(200, "", THIRD),
+        Step::Answer(200, CLUSTER, SECOND),
+        Step::Answer(200, CLUSTER, THIRD),
     ])
     .await;
     let mut watch = client(&[&server.url]).watch(WatchOptions::key(b"a")).await.unwrap();
@@ -478,7 +479,7 @@ async fn impatient_caller_leaves_a_member_that_hangs() {
 
 #[tokio::test]
 async fn watch_resumes_although_each_call_is_dropped() {
-    let server = Scripted::new(&[Step::Answer(200, "", OPEN), PAGE, Step::Answer(200, "", CHANGE)]).await;
+    let server = Scripted::new(&[Step::Answer(200, CLUSTER, OPEN), PAGE, Step::Answer(200, CLUSTER, CHANGE)]).await;
     let mut watch = client(&[&server.url]).watch(WatchOptions::key(b"a")).await.unwrap();
     let change = async {
         while !matches!(
@@ -504,8 +505,8 @@ async fn errors_name_no_flags() {
 #[tokio::test]
 async fn stream_of_a_watch_ends_at_another_cluster() {
     let steps = [
-        Step::Answer(200, "metcd-cluster: a\r\n", OPEN),
-        Step::Answer(200, "metcd-cluster: a\r\n", CHANGE),
+        Step::Answer(200, CLUSTER, OPEN),
+        Step::Answer(200, CLUSTER, CHANGE),
         Step::Answer(200, "metcd-cluster: b\r\n", CHANGE),
     ];
     let server = Scripted::new(&steps).await;
@@ -515,6 +516,13 @@ async fn stream_of_a_watch_ends_at_another_cluster() {
         matches!(&items[..], [Ok(_), Ok(_), Err(error)] if error.code() == Some("compacted")),
         "{items:?}"
     );
+}
+
+#[tokio::test]
+async fn watch_without_the_cluster_header_is_an_error() {
+    let server = Scripted::new(&[Step::Answer(200, "", OPEN)]).await;
+    let error = client(&[&server.url]).key("a").watch().await.unwrap_err();
+    assert!(error.to_string().contains("Metcd-Cluster is missing"), "{error}");
 }
 
 #[tokio::test]
@@ -549,7 +557,7 @@ fn watch_has_no_time_limit_by_default() {
 #[tokio::test]
 async fn local_copy_reports_a_rejection_once_and_resumes() {
     const DENIED: Step = Step::Answer(403, "", r#"{"status":403,"code":"permission_denied"}"#);
-    const EMPTY: Step = Step::Answer(200, "", r#"{"revision":4,"kvs":[],"count":0,"more":false,"next":null}"#);
+    const EMPTY: Step = Step::Answer(200, CLUSTER, r#"{"revision":4,"kvs":[],"count":0,"more":false,"next":null}"#);
     let server = Scripted::new(&[EMPTY, DENIED, DENIED, EMPTY, Step::Hang]).await;
     let mut copy = client(&[&server.url]).local_copy(Range::prefix("a")).await.unwrap();
     assert_eq!(copy.changed().await.unwrap_err().code(), Some("permission_denied"));
@@ -563,7 +571,7 @@ async fn membership_marks_a_witness() {
         {"id":1,"name":"a","peer_url":"http://a:1","client_url":"http://a:2","role":"voter","healthy":null},
         {"id":2,"name":"b","peer_url":"http://b:1","client_url":"","role":"voter","healthy":false,"match_index":7,"witness":true,
          "impairment":{"member":2,"resource":"disk","stalled":true,"seconds":4,"detail":"d"},"version":null}]}"#;
-    let server = Scripted::new(&[Step::Answer(200, "", LIST)]).await;
+    let server = Scripted::new(&[Step::Answer(200, CLUSTER, LIST)]).await;
     let client = Client::new([&server.url]).unwrap().with_timeout(TIMEOUT);
     let members = client.membership().await.unwrap().members;
     assert!(!members[0].witness && members[0].impairment.is_none());

@@ -12,7 +12,7 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use super::encode::Target;
 use super::error::Problem;
-use super::request::{ClientRequest, Streaming, cluster_of, require_cluster};
+use super::request::{ClientRequest, Streaming, require_cluster};
 use super::stream::{ByteStream, Lines};
 use super::{Client, ClientError, Range, json};
 pub use crate::v1::{Event, EventKind};
@@ -124,7 +124,7 @@ pub struct Watch {
     client: Client,
     options: WatchOptions,
     link: Link,
-    /// The cluster of the revisions, if a member has named it.
+    /// The cluster of the revisions, from the first response on.
     cluster: Option<u64>,
     /// The [`Stream`] has ended.
     has_failed: bool,
@@ -159,8 +159,6 @@ struct Connection {
     silence: Pin<Box<Sleep>>,
     /// The length of the incomplete line when `silence` started.
     buffered: usize,
-    /// The member runs a release before 0.4.0.
-    is_old: bool,
 }
 
 impl Connection {
@@ -254,10 +252,6 @@ impl Watch {
                 }
                 Ok(Wire::Progress { revision }) => {
                     self.note(revision);
-                    // An old member reports progress without a quorum too, but then rejects a new watch.
-                    if self.has_old_member() {
-                        self.link = Link::Down;
-                    }
                     return Ok(Message::Progress { revision });
                 }
                 Ok(Wire::Error {
@@ -287,11 +281,6 @@ impl Watch {
                 Err(error) => return Err(error),
             }
         }
-    }
-
-    /// Returns whether the watch is connected to a member before 0.4.0.
-    pub(super) fn has_old_member(&self) -> bool {
-        matches!(&self.link, Link::Up(connection) if connection.is_old)
     }
 
     fn note(&mut self, revision: u64) {
@@ -326,9 +315,8 @@ impl Watch {
     }
 
     fn accept(&mut self, Streaming { response, endpoint }: Streaming) -> Result<(), ClientError> {
-        require_cluster(&mut self.cluster, response.headers())?;
+        require_cluster(&mut self.cluster, response.headers()).inspect_err(|_| self.client.leave(endpoint))?;
         self.link = Link::Up(Box::new(Connection {
-            is_old: cluster_of(response.headers()).is_none(),
             lines: Lines::new(ByteStream::new(response)),
             endpoint,
             silence: Box::pin(sleep(SILENCE)),

@@ -20,6 +20,7 @@ use tokio::sync::mpsc;
 
 use super::message::{FRAME_HEAD, frame};
 pub(crate) use super::status::{Code, Status};
+use crate::client::remedy::{self, Remedies};
 use crate::member_url::MemberUrl;
 use crate::tls::{Trust, secure};
 
@@ -35,6 +36,13 @@ const CONNECTION_WINDOW: u32 = 32 * STREAM_WINDOW;
 /// Capacity of a stream's request queue. Senders wait while it is full.
 const REQUESTS: usize = 4;
 
+/// The flags of `metcd import`, the only user of this client.
+static REMEDIES: Remedies = Remedies {
+    ca: "with --etcd-cacert FILE",
+    certificate: "with --etcd-cert FILE and --etcd-key FILE",
+    ..remedy::OF_LIBRARY
+};
+
 type Outgoing = UnsyncBoxBody<Bytes, Infallible>;
 
 /// Error of a call.
@@ -43,6 +51,9 @@ pub(crate) enum Trouble {
     /// The connection failed or was lost. The call can be retried on another server.
     #[error("{0}")]
     Lost(String),
+    /// One side rejected the TLS handshake.
+    #[error("{0}")]
+    Handshake(String),
     /// The server returned an error status.
     #[error("{} ({})", .0.message, .0.code.name())]
     Refused(Status),
@@ -79,7 +90,8 @@ impl Connection {
         // A failure affects only latency.
         let _ = tcp.set_nodelay(true);
         let socket = secure(tcp, &uri, trust).await;
-        let socket = socket.map_err(|error| crate::tls::handshake_failure(&*error).map_or_else(|| lost(&*error), Trouble::Lost))?;
+        let socket =
+            socket.map_err(|error| crate::tls::handshake_failure(&*error, &REMEDIES).map_or_else(|| lost(&*error), Trouble::Handshake))?;
         let (sender, connection) = Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
             .initial_stream_window_size(STREAM_WINDOW)

@@ -71,9 +71,9 @@ fn as_in_etcd(rejection: RequestError) -> Status {
         RequestError::QueueFull | RequestError::TooManyLogins | RequestError::TooManyRecordings | RequestError::TooManyScans => {
             known(Code::ResourceExhausted, "too many requests")
         }
+        RequestError::Shortage(shortage) if shortage.stops_writes() => known(Code::ResourceExhausted, "mvcc: database space exceeded"),
         // The text of etcd would suggest that all writes fail.
-        RequestError::PrefixQuotaExceeded(detail) => exhausted(&detail),
-        RequestError::QuotaExceeded(_) => known(Code::ResourceExhausted, "mvcc: database space exceeded"),
+        RequestError::Shortage(shortage) => exhausted(&shortage.to_string()),
         RequestError::Unavailable(Unavailable::NoLeader | Unavailable::Timeout(_)) => known(Code::Unavailable, "request timed out"),
         RequestError::Unavailable(Unavailable::ShuttingDown) => stopped(),
         RequestError::Unavailable(Unavailable::NotReady(reason)) => known(Code::Unavailable, &reason),

@@ -32,8 +32,7 @@ pub(super) fn is_temporary(rejection: &RequestError) -> bool {
         | RequestError::PutAndDeleted { .. }
         | RequestError::TooManyLeases { .. }
         | RequestError::NotCapable(_)
-        | RequestError::QuotaExceeded(_)
-        | RequestError::PrefixQuotaExceeded(_) => false,
+        | RequestError::Shortage(_) => false,
     }
 }
 

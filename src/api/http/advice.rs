@@ -217,7 +217,6 @@ impl Mistake<'_> {
         let path = self.path();
         match self.similar_request() {
             Some(request) => Some(format!("did you mean {request}?")),
-            // The command line takes the general message as a sign of an older server.
             None if ["v1", "v3", "ui", "favicon.ico"].contains(&path.split('/').next()?) => None,
             None => Some(format!(
                 "the key with this name is `/v1/kv/{path}`, and `/openapi.json` describes the API"

@@ -13,9 +13,7 @@ use serde_json::{Map, Number, Value, json};
 
 use super::conditions::ConditionHeaders;
 use super::error::{ApiError, Reply};
-use super::extract::{
-    EmptyBody, JsonBody, LenientIdempotency, LoginBody, Name, NoQuery, RawBody, Reader, Requester, TokenId, Unconditional,
-};
+use super::extract::{EmptyBody, Idempotency, JsonBody, LoginBody, Name, NoQuery, RawBody, Reader, Requester, TokenId, Unconditional};
 use super::json::{Each, Object, invalid, optional_bytes, parse, parse_with};
 use super::lease::ttl_ms;
 use super::state::App;
@@ -71,7 +69,7 @@ pub(crate) async fn enable(
     caller: Requester,
     _: NoQuery,
     _: Unconditional,
-    LenientIdempotency(idempotency): LenientIdempotency,
+    idempotency: Idempotency,
     RawBody(body): RawBody,
 ) -> Reply {
     let v1::EnableAuth { enabled } = parse(&body)?;
@@ -175,7 +173,7 @@ pub(crate) async fn put_user(
     _: NoQuery,
     method: Method,
     conditions: ConditionHeaders,
-    LenientIdempotency(idempotency): LenientIdempotency,
+    idempotency: Idempotency,
     JsonBody(update): JsonBody<v1::UserUpdate>,
 ) -> Reply {
     let context = caller.context();
@@ -233,7 +231,7 @@ pub(crate) async fn delete_user(
     caller: Requester,
     _: NoQuery,
     conditions: ConditionHeaders,
-    LenientIdempotency(idempotency): LenientIdempotency,
+    idempotency: Idempotency,
 ) -> Reply {
     let conditions = conditions.to_command();
     let idempotency = idempotency.key_for(conditions.as_ref(), b"");
@@ -271,7 +269,7 @@ pub(crate) async fn put_role(
     caller: Requester,
     _: NoQuery,
     conditions: ConditionHeaders,
-    LenientIdempotency(idempotency): LenientIdempotency,
+    idempotency: Idempotency,
     RawBody(body): RawBody,
 ) -> Reply {
     let Object(RoleJson { permissions }) = parse_with(&body, PhantomData)?;
@@ -297,7 +295,7 @@ pub(crate) async fn delete_role(
     caller: Requester,
     _: NoQuery,
     conditions: ConditionHeaders,
-    LenientIdempotency(idempotency): LenientIdempotency,
+    idempotency: Idempotency,
 ) -> Reply {
     let conditions = conditions.to_command();
     let idempotency = idempotency.key_for(conditions.as_ref(), b"");
@@ -424,7 +422,7 @@ pub(crate) async fn delete_token(
     caller: Requester,
     _: NoQuery,
     _: Unconditional,
-    LenientIdempotency(idempotency): LenientIdempotency,
+    idempotency: Idempotency,
     _: EmptyBody,
 ) -> Reply {
     let deleted = api

@@ -56,9 +56,8 @@ fn of_rejection(rejection: &RequestError) -> String {
         RequestError::Invalid(detail)
         | RequestError::State(CommandError::Conflict { detail, .. })
         | RequestError::Unavailable(Unavailable::NotReady(detail))
-        | RequestError::NotCapable(detail)
-        | RequestError::PrefixQuotaExceeded(detail)
-        | RequestError::QuotaExceeded(detail) => detail.clone(),
+        | RequestError::NotCapable(detail) => detail.clone(),
+        RequestError::Shortage(shortage) => shortage.to_string(),
         RequestError::Unavailable(Unavailable::Quarantined(reason)) => format!("this member is quarantined: {reason}"),
         RequestError::EmptyKey => "the key is empty; to list keys, use `/v1/kv?prefix=` without `/` before the `?`".to_owned(),
         RequestError::KeyTooLarge { bytes } => format!("the key has {bytes} bytes, at most {MAX_KEY_BYTES} are allowed"),

@@ -125,7 +125,7 @@ fn of_rejection(rejection: &RequestError) -> (StatusCode, &'static str) {
         RequestError::Unavailable(Unavailable::NotReady(_)) | RequestError::NotCapable(_) => (StatusCode::SERVICE_UNAVAILABLE, "not_ready"),
         RequestError::Unavailable(Unavailable::Quarantined(_)) => (StatusCode::SERVICE_UNAVAILABLE, "quarantined"),
         RequestError::Unavailable(Unavailable::Timeout(_)) => (StatusCode::GATEWAY_TIMEOUT, "timeout"),
-        RequestError::QuotaExceeded(_) | RequestError::PrefixQuotaExceeded(_) => (StatusCode::INSUFFICIENT_STORAGE, "quota_exceeded"),
+        RequestError::Shortage(_) => (StatusCode::INSUFFICIENT_STORAGE, "quota_exceeded"),
     }
 }
 

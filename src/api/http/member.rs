@@ -11,7 +11,7 @@ use serde::Serialize;
 use super::error::{ApiError, Reply};
 use super::extract::{EmptyBody, FromQuery, JsonBody, MemberId, NoQuery, Query, RawBody, Reader, Requester};
 use super::json::{Object, invalid};
-use super::ops::responses::Impairment;
+use super::ops::responses;
 use super::params::{Params, decimal};
 use super::start_command::start_command;
 use super::state::App;
@@ -20,38 +20,6 @@ use crate::config::{MAX_MEMBER_ID, MAX_NAME_BYTES};
 use crate::member_url::{Flaw, MemberUrl};
 use crate::socket_url::SocketUrl;
 use crate::v1;
-
-/// The response of `GET /members`.
-#[derive(Serialize)]
-pub(crate) struct MemberList {
-    cluster_id: String,
-    leader: Option<u64>,
-    members: Vec<ListedMember>,
-}
-
-#[derive(Serialize)]
-struct ListedMember {
-    id: u64,
-    name: String,
-    peer_url: String,
-    client_url: String,
-    role: &'static str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    wanted_role: Option<&'static str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    replaces: Option<u64>,
-    /// `null` if the leader was not queried.
-    healthy: Option<bool>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    match_index: Option<u64>,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    witness: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    impairment: Option<Impairment>,
-    /// Only with `?versions=true`, and `null` if the member did not respond.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    version: Option<Option<String>>,
-}
 
 /// The response to the change of a member that is no longer listed.
 #[derive(Serialize)]
@@ -79,32 +47,33 @@ impl FromQuery for ListOptions {
 }
 
 /// `GET /members`
-pub(crate) async fn list(State(api): State<Api>, caller: Reader, Query(options): Query<ListOptions>) -> Reply<Json<MemberList>> {
+pub(crate) async fn list(State(api): State<Api>, caller: Reader, Query(options): Query<ListOptions>) -> Reply<Json<v1::Membership>> {
     let context = caller.context();
     let found = api.members(&context).await?;
     let mut versions = match options.versions {
         true => Box::pin(api.versions(&context, &found)).await?.into_iter(),
         false => Vec::new().into_iter(),
     };
-    let members = found.members.iter().map(|(member, health)| ListedMember {
-        id: member.id,
-        name: member.name.clone(),
-        peer_url: member.peer_url.clone(),
-        client_url: member.client_url.clone(),
-        role: role(member),
-        wanted_role: wanted_role(member),
-        replaces: member.replaces,
-        healthy: health.healthy,
-        match_index: health.match_index,
-        witness: member.witness,
-        impairment: health.impairment.map(Impairment::from),
-        version: versions.next(),
-    });
-    Ok(Json(MemberList {
-        cluster_id: cluster_id(found.cluster_id),
-        leader: found.leader,
-        members: members.collect(),
-    }))
+    let mut list = v1::Membership::default();
+    list.cluster_id = cluster_id(found.cluster_id);
+    list.leader = found.leader;
+    for (member, health) in &found.members {
+        let mut listed = v1::MemberDetail::default();
+        listed.id = member.id;
+        listed.name.clone_from(&member.name);
+        listed.peer_url.clone_from(&member.peer_url);
+        listed.client_url.clone_from(&member.client_url);
+        listed.role = role(member).to_owned();
+        listed.wanted_role = wanted_role(member).map(str::to_owned);
+        listed.replaces = member.replaces;
+        listed.healthy = health.healthy;
+        listed.match_index = health.match_index;
+        listed.witness = member.witness;
+        listed.impairment = health.impairment.map(responses::impairment);
+        listed.version = versions.next();
+        list.members.push(listed);
+    }
+    Ok(Json(list))
 }
 
 /// Formats a cluster ID as 16 hexadecimal digits. Many JSON parsers would round a 64-bit number.

@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use serde_json::json;
 
-use self::responses::{Status, StatusWithoutCluster, Store, Wal, seconds};
+use self::responses::seconds;
 use super::error::{ApiError, Problem, Reply};
 use super::extract::{Command, FromQuery, NoQuery, Query, RawBody, Requester};
 use super::json::invalid;
@@ -19,11 +19,11 @@ use super::params::Params;
 use super::respond;
 use super::route::Route;
 use super::state::App;
-use crate::api::{Api, FEATURE_LEVEL, Rejected, Role};
+use crate::api::{Api, FEATURE_LEVEL, Role};
 use crate::config::{Config, Ui};
-use crate::resources::Shortage;
 use crate::telemetry::LogHandle;
 use crate::v1::Compact;
+use crate::v1::status::{RaftRole, Status, Wal};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const OPENAPI: &str = include_str!("openapi.json");
@@ -81,90 +81,73 @@ impl FromQuery for StatusOptions {
     }
 }
 
-/// The released [`Status`] cannot get a field.
-#[derive(serde::Serialize)]
-pub(crate) struct FullStatus {
-    #[serde(flatten)]
-    status: Status,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    shortage: Option<serde_json::Value>,
-}
-
 /// `GET /status`
-pub(crate) async fn status(
-    State(app): State<Arc<App>>,
-    caller: Requester,
-    Query(options): Query<StatusOptions>,
-) -> Reply<Json<FullStatus>> {
-    let status = app.api.status(caller.identity())?;
-    let samples = match options.samples {
-        true => Some(describe_each(app.api.samples(caller.identity())?)),
-        false => None,
-    };
-    let node = status.node;
-    let shortage = app.api.shortage();
-    let status = Status {
-        id: node.id,
-        name: status.name,
-        version: VERSION.to_owned(),
-        cluster_id: cluster_id(status.cluster_id),
-        role: role_name(node.role).to_owned(),
-        witness: app.config.node.witness,
-        term: node.term,
-        leader: node.leader,
-        commit_index: node.commit_index,
-        applied_index: node.applied_index,
-        revision: status.revision,
-        compacted_revision: status.compacted_revision,
-        store: Store {
-            backend: app.config.store.backend.name().to_owned(),
-            bytes: status.store_bytes,
-            max_bytes: Some(app.config.limits.max_store_bytes),
-        },
-        writes_refused: shortage.as_ref().map(Shortage::to_string),
-        store_warning: app.api.store_warning(),
-        free_memory_bytes: app.api.free_memory_bytes(),
-        free_disk_bytes: app.api.free_disk_bytes(),
-        exhausted_limits: describe_each(app.api.rejections().into_iter().filter(Rejected::is_recent).collect()),
-        wal: Wal {
-            engine: node.wal_engine.to_owned(),
-            bytes: node.wal_bytes,
-            first_index: node.first_index,
-            last_index: node.last_index,
-            syncs: node.wal_syncs,
-        },
-        ready: node.ready,
-        not_ready_reason: node.not_ready_reason,
-        quarantined: node.quarantined,
-        cluster_conflict: node.cluster_conflict,
-        impairments: describe_each(node.impairments),
-        boot_id: node.boot,
-        proposals_pending: node.proposals_pending,
-        leases: status.leases,
-        watchers: status.watchers,
-        peers: describe_each(node.peers),
-        feature_level: status.feature_level,
-        own_feature_level: status.own_feature_level,
-        data_age_seconds: status.data_age.map(seconds),
-        uptime_seconds: status.uptime.as_secs(),
-        backup: status.backup.map(Into::into),
-        samples,
-    };
-    let shortage = shortage.as_ref().map(Shortage::field);
-    Ok(Json(FullStatus { status, shortage }))
-}
-
-fn describe_each<T, U: From<T>>(items: Vec<T>) -> Vec<U> {
-    items.into_iter().map(U::from).collect()
-}
-
-fn role_name(role: Role) -> &'static str {
-    match role {
-        Role::Leader => "leader",
-        Role::Follower => "follower",
-        Role::Candidate => "candidate",
-        Role::Learner => "learner",
+pub(crate) async fn status(State(app): State<Arc<App>>, caller: Requester, Query(options): Query<StatusOptions>) -> Reply<Json<Status>> {
+    let api = &app.api;
+    let status = api.status(caller.identity())?;
+    let (node, shortage, warning) = (status.node, api.shortage(), api.store_warning());
+    let mut body = configured(&app.config, node.id, status.name, status.cluster_id);
+    if options.samples {
+        body.samples = Some(api.samples(caller.identity())?.into_iter().map(Into::into).collect());
     }
+    body.role = match node.role {
+        Role::Leader => RaftRole::Leader,
+        Role::Follower => RaftRole::Follower,
+        Role::Candidate => RaftRole::Candidate,
+        Role::Learner => RaftRole::Learner,
+    };
+    body.term = node.term;
+    body.leader = node.leader;
+    body.commit_index = node.commit_index;
+    body.applied_index = node.applied_index;
+    body.revision = status.revision;
+    body.compacted_revision = status.compacted_revision;
+    body.store.bytes = status.store_bytes;
+    body.writes_refused = shortage.as_ref().map(ToString::to_string);
+    body.shortage = shortage.as_ref().map(responses::shortage);
+    body.store_warning = warning.as_ref().map(ToString::to_string);
+    body.store_warning_details = warning.map(|warning| json!(warning));
+    body.free_memory_bytes = api.free_memory_bytes();
+    body.free_disk_bytes = api.free_disk_bytes();
+    body.exhausted_limits = api.exhausted_limits().map(Into::into).collect();
+    body.wal = Wal {
+        engine: node.wal_engine.to_owned(),
+        bytes: node.wal_bytes,
+        first_index: node.first_index,
+        last_index: node.last_index,
+        syncs: node.wal_syncs,
+    };
+    body.ready = node.ready;
+    body.not_ready_reason = node.not_ready_reason;
+    body.quarantined = node.quarantined;
+    body.cluster_conflict = node.cluster_conflict;
+    body.impairments = node.impairments.into_iter().map(responses::impairment).collect();
+    body.boot_id = node.boot;
+    body.proposals_pending = node.proposals_pending;
+    body.leases = status.leases as u64;
+    body.watchers = status.watchers as u64;
+    body.peers = node.peers.into_iter().map(responses::peer).collect();
+    body.feature_level = status.feature_level;
+    body.data_age_seconds = status.data_age.map(seconds);
+    body.uptime_seconds = status.uptime.as_secs();
+    body.backup = status.backup.map(Into::into);
+    Ok(Json(body))
+}
+
+/// Returns the part of the status that is known before the first start.
+fn configured(config: &Config, id: u64, name: String, cluster: u64) -> Status {
+    let mut body = Status::default();
+    body.id = id;
+    body.name = name;
+    body.version = VERSION.to_owned();
+    body.cluster_id = cluster_id(cluster);
+    body.role = RaftRole::Follower;
+    body.witness = config.node.witness;
+    body.store.backend = config.store.backend.name().to_owned();
+    body.store.max_bytes = config.limits.max_store_bytes;
+    body.wal.engine = config.wal.engine.name().to_owned();
+    body.own_feature_level = FEATURE_LEVEL;
+    body
 }
 
 /// Responds to `GET /status` and `GET /metrics` while the first start waits. Returns `None` for all other routes.
@@ -177,25 +160,8 @@ pub(crate) fn without_cluster(route: Route, config: &Config, id: u64, reason: &s
     if route != Route::Status {
         return None;
     }
-    let body = StatusWithoutCluster {
-        id,
-        name: config.name().unwrap_or_default(),
-        version: VERSION,
-        cluster_id: cluster_id(0),
-        role: role_name(Role::Follower),
-        witness: config.node.witness,
-        store: Store {
-            backend: config.store.backend.name().to_owned(),
-            ..Store::default()
-        },
-        wal: Wal {
-            engine: config.wal.engine.name().to_owned(),
-            ..Wal::default()
-        },
-        not_ready_reason: format!("this member has no cluster yet: {reason}"),
-        own_feature_level: FEATURE_LEVEL,
-        ..StatusWithoutCluster::default()
-    };
+    let mut body = configured(config, id, config.name().unwrap_or_default(), 0);
+    body.not_ready_reason = Some(format!("this member has no cluster yet: {reason}"));
     Some(Json(body).into_response())
 }
 

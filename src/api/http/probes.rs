@@ -16,12 +16,13 @@ use serde_json::json;
 use self::check::Check;
 use super::error::{ApiError, Problem, Reply};
 use super::extract::{FromQuery, Placeholder, Query, Requester};
-use super::ops::responses::Health;
+use super::ops::responses;
 use super::params::Params;
 use super::respond;
 use super::route::Route;
 use super::state::App;
 use crate::api::{Api, Caller, Limit, RequestError, Unavailable};
+use crate::v1::status::Health;
 
 /// The query of a probe. As in etcd, a probe ignores options and excluded names that do not apply to it.
 pub(crate) struct Options {
@@ -165,13 +166,15 @@ pub(crate) async fn health(
 /// A member that is out of space still serves reads, so it is healthy even without `?exclude=NOSPACE`.
 fn healthy(api: &Api) -> Response {
     // Like a full store, this limit fails writes on all members. The other limits concern one member or one user.
-    let exhausted = Some(api.rejections()[Limit::Idempotency as usize]).filter(|limit| limit.is_recent());
-    let body = Health {
-        health: true,
-        writes_refused: api.quota_error(),
-        store_warning: api.store_warning(),
-        exhausted_limits: exhausted.into_iter().map(Into::into).collect(),
-    };
+    let exhausted = api.exhausted_limits().filter(|limit| *limit == Limit::Idempotency);
+    let (shortage, warning) = (api.shortage(), api.store_warning());
+    let mut body = Health::default();
+    body.health = true;
+    body.writes_refused = shortage.as_ref().map(ToString::to_string);
+    body.shortage = shortage.as_ref().map(responses::shortage);
+    body.store_warning = warning.as_ref().map(ToString::to_string);
+    body.store_warning_details = warning.map(|warning| json!(warning));
+    body.exhausted_limits = exhausted.map(Into::into).collect();
     Json(body).into_response()
 }
 

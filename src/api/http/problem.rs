@@ -8,7 +8,9 @@ use serde::Serialize;
 use super::advice;
 use super::error::{ApiError, Problem};
 use super::objects::LockEntry;
-use crate::resources::Shortage;
+use super::ops::responses;
+use crate::api::{RequestError, TimeoutCause, Unavailable};
+use crate::v1::status::Shortage;
 
 #[derive(Serialize)]
 struct Document<'a> {
@@ -29,7 +31,9 @@ struct Document<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     waiter: Option<LockEntry<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    shortage: Option<serde_json::Value>,
+    shortage: Option<Shortage>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    waited_for: Option<&'static str>,
     #[serde(flatten)]
     health: Option<Unhealthy<'a>>,
 }
@@ -54,6 +58,7 @@ impl<'a> Document<'a> {
             holder: None,
             waiter: None,
             shortage: None,
+            waited_for: None,
             health: None,
         };
         if is_write {
@@ -63,8 +68,15 @@ impl<'a> Document<'a> {
             document.holder = Some(LockEntry::of(&held.holder));
             document.waiter = held.waiter.as_ref().map(LockEntry::of);
         }
-        if code == "quota_exceeded" {
-            document.shortage = Shortage::read(&error.problem.detail()).as_ref().map(Shortage::field);
+        if let Problem::Refused(RequestError::Shortage(shortage)) = &error.problem {
+            document.shortage = Some(responses::shortage(shortage));
+        }
+        if let Problem::Refused(RequestError::Unavailable(Unavailable::Timeout(cause))) = &error.problem {
+            document.waited_for = match cause {
+                TimeoutCause::Scan => Some("scan"),
+                TimeoutCause::Behind => Some("revision"),
+                TimeoutCause::Command | TimeoutCause::Result | TimeoutCause::Leader | TimeoutCause::Here | TimeoutCause::Read => None,
+            };
         }
         if error.health {
             document.health = Some(Unhealthy {
@@ -92,7 +104,7 @@ mod tests {
     use http::HeaderValue;
 
     use super::*;
-    use crate::api::{CommandError, RequestError, TimeoutCause, Unavailable};
+    use crate::api::CommandError;
 
     fn body(error: ApiError, mutation: bool) -> serde_json::Value {
         serde_json::to_value(Document::new(&error, mutation, &error.problem.detail())).unwrap()

@@ -90,9 +90,11 @@ fn no_memory(shared: &NodeShared, selected_bytes: u64) -> FailedRequest {
     let shortage = match selected_bytes {
         1.. => Shortage::Selection,
         0 if shared.store.keeps_records() => Shortage::Deletion,
-        0 => Shortage::DeletionInMemory(shared.reader.revision()),
+        0 => Shortage::DeletionInMemory {
+            revision: shared.reader.revision(),
+        },
     };
-    RequestError::of_memory(&shortage).into()
+    RequestError::Shortage(shortage).into()
 }
 
 /// Waits for the response budget of the gets of a write, whose result can neither wait nor be read again. Returns the memory in which

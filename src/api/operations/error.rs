@@ -58,10 +58,8 @@ pub enum RequestError {
     TooManyLeases { max: u64 },
     /// The request needs a higher feature level. Contains the remedy.
     NotCapable(String),
-    /// The store or the disk is full.
-    QuotaExceeded(String),
-    /// The write would take a prefix beyond its quota. The message names the prefix.
-    PrefixQuotaExceeded(String),
+    /// The store, the disk, a prefix or the memory is full.
+    Shortage(Shortage),
     /// A bug or a disk failure. The cause is logged, and not returned to the client.
     Internal,
 }
@@ -78,14 +76,9 @@ pub enum Outcome {
 }
 
 impl RequestError {
-    /// Unlike `QuotaExceeded`, this variant keeps its text in etcd's API, and does not suggest that all writes fail.
-    pub(super) fn of_memory(shortage: &Shortage) -> RequestError {
-        RequestError::PrefixQuotaExceeded(shortage.to_string())
-    }
-
-    /// Returns whether the request exceeds the free memory. This released enum cannot get a variant for that.
+    /// Returns whether the request exceeds the free memory.
     pub(super) fn lacks_memory(&self) -> bool {
-        matches!(self, RequestError::PrefixQuotaExceeded(message) if Shortage::read(message).is_some_and(|found| found.is_of_request()))
+        matches!(self, RequestError::Shortage(shortage) if shortage.is_of_request())
     }
 
     /// Returns whether the store has failed a read, so that only another member can serve the request.
@@ -133,8 +126,7 @@ impl RequestError {
             | RequestError::NotCapable(_)
             | RequestError::TooManyRecordings
             | RequestError::TooManyScans
-            | RequestError::PrefixQuotaExceeded(_)
-            | RequestError::QuotaExceeded(_) => Outcome::NotApplied,
+            | RequestError::Shortage(_) => Outcome::NotApplied,
             RequestError::Unavailable(Unavailable::Timeout(
                 TimeoutCause::Command | TimeoutCause::Result | TimeoutCause::Leader | TimeoutCause::Here,
             ))
@@ -182,8 +174,7 @@ impl From<ProposeError> for FailedRequest {
             ProposeError::Unavailable(cause) => RequestError::Unavailable(cause),
             ProposeError::Overloaded => RequestError::QueueFull,
             ProposeError::NotCapable(not_yet) => RequestError::NotCapable(not_yet.to_string()),
-            ProposeError::PrefixQuota(detail) => RequestError::PrefixQuotaExceeded(detail),
-            ProposeError::Quota(detail) => RequestError::QuotaExceeded(detail),
+            ProposeError::Shortage(shortage) => RequestError::Shortage(shortage),
         }
         .into()
     }
@@ -199,7 +190,7 @@ impl From<ReadError> for FailedRequest {
                 RequestError::Unavailable(Unavailable::of_failed_read())
             }
             ReadError::State(StateError::Store(StoreError::Io { source, .. })) if source.kind() == std::io::ErrorKind::OutOfMemory => {
-                RequestError::of_memory(&Shortage::List)
+                RequestError::Shortage(Shortage::List)
             }
             ReadError::State(cause) => {
                 tracing::error!(%cause, "read failed");

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{Api, CommandError, RequestError};
+use crate::resources::Shortage;
 
 /// Time after its last rejection for which a limit counts as exhausted. Also the minimum time between two of its log lines.
 const REPORTED_FOR: Duration = Duration::from_secs(60);
@@ -31,10 +32,12 @@ pub enum Limit {
     Logins,
     /// Threads and memory for lists.
     Scans,
+    /// The free memory, for one request.
+    Memory,
 }
 
 impl Limit {
-    const ALL: [Limit; 8] = [
+    const ALL: [Limit; 9] = [
         Limit::Idempotency,
         Limit::PendingWrites,
         Limit::Watchers,
@@ -43,6 +46,7 @@ impl Limit {
         Limit::PrefixQuota,
         Limit::Logins,
         Limit::Scans,
+        Limit::Memory,
     ];
 
     /// Returns the name in the status and in metrics.
@@ -56,6 +60,7 @@ impl Limit {
             Limit::PrefixQuota => "prefix_quota",
             Limit::Logins => "logins",
             Limit::Scans => "scans",
+            Limit::Memory => "memory",
         }
     }
 
@@ -76,6 +81,7 @@ impl Limit {
             Limit::Scans => {
                 "too many lists or large deletions are in progress, large ones fail: find the clients with `metcd top`, and let them use watches"
             }
+            Limit::Memory => "a deletion or a sorted or filtered list exceeds the free memory and fails: select fewer keys, or add memory",
         }
     }
 
@@ -86,7 +92,8 @@ impl Limit {
             RequestError::QueueFull => Some(Limit::PendingWrites),
             RequestError::TooManyWatchers { .. } => Some(Limit::Watchers),
             RequestError::TooManyLeases { .. } => Some(Limit::Leases),
-            RequestError::PrefixQuotaExceeded(_) => Some(Limit::PrefixQuota),
+            RequestError::Shortage(Shortage::Prefix { .. }) => Some(Limit::PrefixQuota),
+            RequestError::Shortage(shortage) if shortage.is_of_request() => Some(Limit::Memory),
             RequestError::TooManyLogins => Some(Limit::Logins),
             RequestError::TooManyScans => Some(Limit::Scans),
             _ => None,
@@ -94,80 +101,56 @@ impl Limit {
     }
 }
 
-/// The index of the free memory, which is no [`Limit`], because that released enum cannot get a further variant.
-const MEMORY: usize = Limit::ALL.len();
-const NO_MEMORY: &str = "a deletion or a sorted or filtered list exceeds the free memory and fails: select fewer keys, or add memory";
-
 /// The rejections of one limit.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Rejected {
-    pub(crate) name: &'static str,
-    pub(crate) detail: &'static str,
-    pub(crate) total: u64,
+struct Rejected {
+    total: u64,
     rejected_at: Option<Instant>,
     logged_at: Option<Instant>,
 }
 
-impl Rejected {
-    pub(crate) fn is_recent(&self) -> bool {
-        self.rejected_at.is_some_and(|at| at.elapsed() < REPORTED_FOR)
-    }
-}
-
-/// The rejections of this process, indexed by [`Limit`] and [`MEMORY`].
+/// The rejections of this process, indexed by [`Limit`].
 #[derive(Debug)]
-pub(super) struct Rejections(Mutex<[Rejected; MEMORY + 1]>);
+pub(super) struct Rejections(Mutex<[Rejected; Limit::ALL.len()]>);
 
 impl Rejections {
     pub(super) fn new() -> Rejections {
-        Rejections(Mutex::new(std::array::from_fn(|index| Rejected {
-            name: Limit::ALL.get(index).map_or("memory", |limit| limit.name()),
-            detail: Limit::ALL.get(index).map_or(NO_MEMORY, |limit| limit.detail()),
-            ..Rejected::default()
-        })))
+        Rejections(Mutex::default())
     }
 
     /// Counts the error if a limit has caused it.
     pub(super) fn note(&self, error: &RequestError) {
-        if error.lacks_memory() {
-            self.add(MEMORY, 1);
-        } else if let Some(limit) = Limit::of(error) {
-            self.add(limit as usize, 1);
+        if let Some(limit) = Limit::of(error) {
+            self.add(limit, 1);
         }
     }
 
-    fn add(&self, index: usize, rejected: u64) {
+    fn add(&self, limit: Limit, rejected: u64) {
         let now = Instant::now();
         let mut counts = self.0.lock();
-        let count = &mut counts[index];
+        let count = &mut counts[limit as usize];
         count.total += rejected;
         count.rejected_at = Some(now);
         if count.logged_at.is_none_or(|at| now - at >= REPORTED_FOR) {
             count.logged_at = Some(now);
-            let Rejected { name, detail, .. } = *count;
             drop(counts);
-            tracing::warn!(limit = name, "{detail}");
+            tracing::warn!(limit = limit.name(), "{}", limit.detail());
         }
     }
 }
 
 impl Api {
-    pub(crate) fn rejections(&self) -> [Rejected; MEMORY + 1] {
-        *self.0.access.rejections.0.lock()
-    }
-
     /// Returns the limits that have rejected a request within the last minute.
-    pub fn exhausted_limits(&self) -> Vec<Limit> {
-        Vec::from_iter(
-            Limit::ALL
-                .into_iter()
-                .filter(|&limit| self.rejections()[limit as usize].is_recent()),
-        )
+    pub(crate) fn exhausted_limits(&self) -> impl Iterator<Item = Limit> {
+        let counts = *self.0.access.rejections.0.lock();
+        let is_recent = move |limit: &Limit| counts[*limit as usize].rejected_at.is_some_and(|at| at.elapsed() < REPORTED_FOR);
+        Limit::ALL.into_iter().filter(is_recent)
     }
 
     /// Returns the number of requests that each limit has rejected since the start.
-    pub fn limit_rejections(&self) -> Vec<(Limit, u64)> {
-        Limit::ALL.map(|limit| (limit, self.rejections()[limit as usize].total)).into()
+    pub(crate) fn limit_rejections(&self) -> [(Limit, u64); Limit::ALL.len()] {
+        let counts = self.0.access.rejections.0.lock();
+        Limit::ALL.map(|limit| (limit, counts[limit as usize].total))
     }
 
     /// Follows the number of connections that the listener has rejected, until the future is dropped.
@@ -179,7 +162,7 @@ impl Api {
             let rejected = total() - counted;
             if rejected > 0 {
                 counted += rejected;
-                self.0.access.rejections.add(Limit::Connections as usize, rejected);
+                self.0.access.rejections.add(Limit::Connections, rejected);
             }
         }
     }

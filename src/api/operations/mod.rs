@@ -61,7 +61,6 @@ pub use self::context::{Authenticated, Caller, ClaimedUser, Consistency, Context
 pub use self::error::{FailedRequest, Outcome, RequestError, TxnList};
 pub use self::etcd_backup::{EtcdBackup, EtcdBackupError};
 pub use self::exhausted::Limit;
-pub(crate) use self::exhausted::Rejected;
 pub use self::kv::{GetResult, MAX_KEY_BYTES, check_key, check_key_size};
 pub use self::lease::{Lease, Leases, MAX_TTL};
 use self::lock::QueueReads;

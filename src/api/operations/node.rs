@@ -278,7 +278,7 @@ impl Node {
             return Ok(());
         }
         let failed = match self.shortage() {
-            Some(shortage) => Err(ProposeError::Quota(shortage.to_string())),
+            Some(shortage) => Err(ProposeError::Shortage(shortage)),
             None => self.shared.check_prefix_quotas(body, deadline).await,
         };
         let (Err(rejection), Some(idempotency)) = (&failed, idempotency) else {

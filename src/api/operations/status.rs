@@ -14,7 +14,7 @@ use super::readiness::NotReady;
 use super::request::Request;
 use super::{Api, BackupStatus, TimeoutCause, Unavailable, blocking};
 use crate::replication::consensus::stall_limit;
-use crate::state::command::{Body, Compact, FEATURE_LEVEL, RevisionJump};
+use crate::state::command::{Body, Compact, RevisionJump};
 use crate::state::outcome::Success;
 
 /// Interval at which [`Api::ready`] looks for a fault while it waits for its read barrier. A leadership transfer takes less time.
@@ -42,8 +42,6 @@ pub struct Status {
     pub watchers: usize,
     /// The cluster's feature level.
     pub feature_level: u32,
-    /// The highest feature level that this build supports.
-    pub own_feature_level: u32,
     /// The status of the continuous backup, if one is configured.
     pub backup: Option<BackupStatus>,
     /// The state contains all writes that were acknowledged at least this long ago. `None` until the member has caught up, and on a witness.
@@ -93,7 +91,6 @@ impl Api {
             leases: reader.lease_count(),
             watchers: self.watchers(),
             feature_level: reader.feature_level(),
-            own_feature_level: FEATURE_LEVEL,
             backup: node.shared().backup.get().map(|backup| backup.report()),
             data_age: node.shared().data_age(),
             uptime: self.0.started.elapsed(),

@@ -9,7 +9,7 @@ use super::error::{FailedRequest, RequestError};
 use super::kv::check_key_size;
 use super::request::Request;
 use super::{Api, TimeoutCause, Unavailable, blocking};
-use crate::resources::disk::TOO_SMALL;
+use crate::resources::StoreWarning;
 use crate::state::command::{Body, KeySpan, SetQuota};
 use crate::state::outcome::Success;
 use crate::state::quota::QuotaReport;
@@ -44,16 +44,17 @@ impl Api {
     }
 
     /// Returns a warning if the store is nearly full, has failed a read, or has outgrown the disk. It names no keys.
-    pub fn store_warning(&self) -> Option<String> {
+    pub(crate) fn store_warning(&self) -> Option<StoreWarning> {
         let node = self.0.access.authorized_node(&Caller::Local, Request::Status).ok()?;
         if node.reader().has_failed_read() {
-            return Some(Unavailable::of_failed_read().to_string());
+            let reason = Unavailable::of_failed_read().to_string();
+            return Some(StoreWarning::FailedRead { reason });
         }
-        let nearly_full = node.shared().resources.warning(node.reader().logical_bytes());
+        let nearly_full = node.shared().resources.nearly_full(node.reader().logical_bytes());
         if !self.is_disk_too_small() {
-            return nearly_full;
+            return nearly_full.map(StoreWarning::NearlyFull);
         }
-        Some(nearly_full.map_or(TOO_SMALL.to_owned(), |warning| format!("{TOO_SMALL}. Also, {warning}")))
+        Some(StoreWarning::SmallDisk { nearly_full })
     }
 
     /// Returns whether the next snapshot cannot fit on the disk.

@@ -257,8 +257,8 @@ fn encode_node(metrics: &MemberMetrics, encoder: &mut DescriptorEncoder<'_>) -> 
 fn encode_rejections(layers: &ApiLayers, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
     let help = "Number of requests that an exhausted limit rejected";
     let mut family = encoder.encode_descriptor("limit_rejections", help, None, MetricType::Counter)?;
-    for limit in layers.api.rejections() {
-        ConstCounter::new(limit.total).encode(family.encode_family(&[("limit", limit.name)])?)?;
+    for (limit, total) in layers.api.limit_rejections() {
+        ConstCounter::new(total).encode(family.encode_family(&[("limit", limit.name())])?)?;
     }
     Ok(())
 }

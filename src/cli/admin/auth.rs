@@ -10,8 +10,8 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::password;
-use crate::cli::client::Session;
 use crate::cli::client::args::{Keys, PrefixFlag, bytes, duration, prefix_flag, warn_of_wildcard};
+use crate::cli::client::{Session, advice};
 use crate::cli::io::output::{self, Format, argument, hint, warn};
 use crate::cli::keys::consent;
 use crate::cli::{CliError, print};
@@ -290,9 +290,10 @@ async fn check(session: &Session, user: Option<&str>, permission: &Value) -> Res
 async fn enable(session: &Session) -> Result<(), CliError> {
     let client = &session.client;
     if client.auth_status().await?["enabled"] == true {
-        return Err(CliError::failed(
-            "authentication is already enabled: use `metcd token new root` to create another token",
-        ));
+        return Err(CliError::Failed(format!(
+            "authentication is already enabled: use `{} token new root` to create another token",
+            advice::metcd()
+        )));
     }
     if client.add_user(ROOT, &[ROOT.to_owned()]).await?.is_none() {
         grant(client, ROOT, ROOT).await?;
@@ -327,7 +328,8 @@ pub(crate) async fn user(session: &Session, command: &UserCommand) -> Result<(),
                 let separator = if name.starts_with('-') { "-- " } else { "" };
                 let typed = argument(name.as_bytes());
                 return Err(CliError::NotMet(format!(
-                    "user {name} already exists: use `metcd user grant {separator}{typed} ROLE` to add roles"
+                    "user {name} already exists: use `{} user grant {separator}{typed} ROLE` to add roles",
+                    advice::metcd()
                 )));
             };
             if *certificate {
@@ -389,7 +391,7 @@ pub(crate) async fn role(session: &Session, command: &RoleCommand) -> Result<(),
                 set_bytes(&mut as_prefix, "prefix", typed);
                 let remedy = match has_permission_for(&as_prefix) {
                     true => format!("use {} instead", prefix_flag(typed)),
-                    false => "see `metcd role list`".to_owned(),
+                    false => format!("see `{} role list`", advice::metcd()),
                 };
                 return Err(CliError::NotMet(format!(
                     "role {name} has no permission for exactly this key or prefix: {remedy}"
@@ -522,7 +524,8 @@ async fn revoke(client: &Client, name: &str, role: &str) -> Result<User, CliErro
     if !had_role.get() {
         if !client.roles().await?.iter().any(|known| known.name == role) {
             return Err(CliError::NotMet(format!(
-                "role {role} does not exist, so nothing was revoked: see `metcd user list`"
+                "role {role} does not exist, so nothing was revoked: see `{} user list`",
+                advice::metcd()
             )));
         }
         warn(&format!(

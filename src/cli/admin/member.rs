@@ -2,11 +2,11 @@
 
 use clap::{Args, Subcommand};
 
-use crate::cli::client::Session;
+use crate::cli::client::{Session, advice};
 use crate::cli::io::output::{self, Format, Table};
 use crate::cli::{CliError, print};
 use crate::client::{ClientError, Leader, Member, NewMember, peer_spelled_out, spelled_out};
-use crate::v1::{AddedMember, ListedMember, MemberList, UpdateMember};
+use crate::v1::{AddedMember, Membership, UpdateMember};
 
 /// `metcd member …`
 #[derive(Debug, Subcommand)]
@@ -158,7 +158,7 @@ fn new_member(id: Option<u64>, address: &str, described: &Described, learner: bo
 pub(crate) async fn run(session: &Session, command: &MemberCommand) -> Result<(), CliError> {
     let client = &session.client;
     match command {
-        MemberCommand::List => list(session, &client.member_list().await?),
+        MemberCommand::List => list(session, &client.membership().await?),
         MemberCommand::Add(args) => {
             let member = new_member(args.id, args.address.url(), &args.described, args.learner);
             let (added, is_new) = client.add_member_as::<AddedMember>(&member).await.map_err(change_failed)?;
@@ -214,9 +214,10 @@ fn change_failed(error: ClientError) -> CliError {
     if !is_unavailable {
         return error;
     }
+    let metcd = advice::metcd();
     CliError::Failed(format!(
         "{error}. This change cannot be made without a quorum. If a majority is permanently lost, find the surviving data member with \
-         the highest applied index in `metcd status --serializable`, stop all members, and on that member, run \
+         the highest applied index in `{metcd} status --serializable`, stop all members, and on that member, run \
          `metcd recover --force-new-cluster --data-dir DIR`"
     ))
 }
@@ -225,22 +226,34 @@ fn show(session: &Session, what: &str, member: &Member) -> Result<(), CliError> 
     match session.format {
         Format::Json => output::json(member),
         Format::Plain => print(&format!("member {} {what}\n", member.id)),
-        Format::Table => table(None, [(member, false)]),
+        Format::Table => table(None, [(member.clone(), false)]),
     }
 }
 
-fn list(session: &Session, members: &MemberList) -> Result<(), CliError> {
+fn list(session: &Session, members: &Membership) -> Result<(), CliError> {
     match session.format {
-        Format::Json => output::json(members),
+        Format::Json => {
+            let mut json = serde_json::json!(members);
+            // An unknown health is omitted, as in the output of the other commands.
+            for member in json["members"]
+                .as_array_mut()
+                .into_iter()
+                .flatten()
+                .filter_map(serde_json::Value::as_object_mut)
+            {
+                member.retain(|_, value| !value.is_null());
+            }
+            output::json(&json)
+        }
         Format::Plain | Format::Table => {
-            let rows = members.members.iter().map(|ListedMember { member, witness }| (member, *witness));
+            let rows = members.members.iter().map(|member| (member.clone().into(), member.witness));
             table(members.leader, rows)
         }
     }
 }
 
 /// Prints members. The flag marks a witness.
-fn table<'a>(leader: Option<u64>, members: impl IntoIterator<Item = (&'a Member, bool)>) -> Result<(), CliError> {
+fn table(leader: Option<u64>, members: impl IntoIterator<Item = (Member, bool)>) -> Result<(), CliError> {
     let mut table = Table::new(&["ID", "NAME", "ROLE", "HEALTHY", "CLIENT", "PEER"]);
     for (member, is_witness) in members {
         let role = match &member.wanted_role {

@@ -9,12 +9,11 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::quorum::{self, Observed, Verdict};
-use crate::api::http::ops::responses::{Health, Impairment, Status};
 use crate::cli::CliError;
 use crate::cli::client::{Session, advice};
 use crate::cli::io::output::{self, Format, Table, age, size};
-use crate::cli::io::remedies::name_flags;
-use crate::client::{Client, ClientError, Member};
+use crate::client::{Client, ClientError, Health, Impairment, MemberDetail, Shortage, Status};
+use crate::resources::{NEARLY_FULL_PERCENT, StoreWarning};
 use crate::v1::usage::Usage;
 
 /// Default time after which a member is shown as unreachable.
@@ -72,7 +71,7 @@ struct MemberRow {
     /// The unchanged response, so that the JSON output has exactly the fields of the member's release.
     json: Value,
     /// The entry in the member list, if the status request failed.
-    known: Option<Member>,
+    known: Option<MemberDetail>,
     is_witness: bool,
     /// The member responds, but with another certificate than the one that `--local` accepts.
     is_unverified: bool,
@@ -132,8 +131,8 @@ pub(crate) async fn status(session: &Session) -> Result<(), CliError> {
     }
     warn_of_conflicts(&seen);
     warn_of_witness_outage(&seen);
-    for detail in impairments(&seen).values().filter_map(|impairment| impairment.detail.as_ref()) {
-        output::warn(&format!("warning: {detail}"));
+    for impairment in impairments(&seen).values() {
+        output::warn(&format!("warning: {}", impairment.detail));
     }
     let reports = seen.iter().filter_map(|seen| Some((&seen.url, seen.status.as_ref().ok()?)));
     for (url, status) in reports.clone() {
@@ -142,11 +141,12 @@ pub(crate) async fn status(session: &Session) -> Result<(), CliError> {
         }
     }
     let mut fullest = reports.filter_map(|(url, status)| {
-        let problem = store_problem(status.writes_refused.as_deref(), status.store_warning.as_deref())?;
+        let full = full_store(status.writes_refused.as_deref(), status.shortage.as_ref());
+        let problem = full.or_else(|| store_warning(status.store_warning.as_deref(), status.store_warning_details.as_ref()))?;
         Some((url, problem, status.writes_refused.is_some()))
     });
     if let Some((url, problem, _)) = fullest.clone().find(|(_, _, is_full)| *is_full).or_else(|| fullest.next()) {
-        warn_of_full_store(session, &format!("{url}: {problem}")).await;
+        problem.warn(session, &format!("{url}: ")).await;
     }
     if session.format != Format::Json {
         table(&seen)?;
@@ -168,8 +168,8 @@ pub(crate) async fn status(session: &Session) -> Result<(), CliError> {
                 Some(member) if seen.is_unverified => {
                     json!({"endpoint": seen.url, "id": member.id, "name": member.name, "healthy": seen.reported_health()})
                 }
-                Some(member) => json!({"endpoint": seen.url, "id": member.id, "name": member.name, "error": name_flags(error)}),
-                None => json!({"endpoint": seen.url, "error": name_flags(error)}),
+                Some(member) => json!({"endpoint": seen.url, "id": member.id, "name": member.name, "error": error.to_string()}),
+                None => json!({"endpoint": seen.url, "error": error.to_string()}),
             },
         })
         .collect();
@@ -227,23 +227,45 @@ fn note_releases(seen: &[MemberRow]) {
     }
 }
 
-/// Returns the warning for a response of `/status` or `/health` if the store or the disk is full or nearly full.
-fn store_problem(writes_refused: Option<&str>, store_warning: Option<&str>) -> Option<String> {
-    let full = writes_refused.map(|reason| format!("writes fail, {reason}"));
-    full.or_else(|| store_warning.map(str::to_owned))
+/// A warning about the store, from `/status` or `/health`.
+struct StoreProblem {
+    message: String,
+    is_failed_read: bool,
 }
 
-/// Prints the warning, and the largest prefixes if the user can read all keys and the scan is fast.
-async fn warn_of_full_store(session: &Session, problem: &str) {
-    output::warn_in_steps(&advice::with_flags(format!("warning: {problem}"), &session.flags));
-    if is_failed_read(problem) {
-        return;
-    }
-    let client = session.client.clone().with_serializable_reads(true);
-    if let Ok(usage) = client.usage(&Usage::overview()).await
-        && !usage.entries.is_empty()
-    {
-        output::warn(&format!("largest: {}", usage.largest()));
+fn full_store(text: Option<&str>, shortage: Option<&Shortage>) -> Option<StoreProblem> {
+    let text = text?;
+    let reason = advice::with_commands(|commands| advice::of_shortage(text, shortage, commands));
+    Some(StoreProblem {
+        message: format!("writes fail, {reason}"),
+        is_failed_read: false,
+    })
+}
+
+fn store_warning(text: Option<&str>, details: Option<&Value>) -> Option<StoreProblem> {
+    let (text, warning) = (text?, advice::details::<StoreWarning>(details));
+    Some(StoreProblem {
+        is_failed_read: matches!(warning, Some(StoreWarning::FailedRead { .. })),
+        message: match warning {
+            Some(warning) => advice::with_commands(|commands| warning.message(commands)),
+            None => advice::of_server(text),
+        },
+    })
+}
+
+impl StoreProblem {
+    /// Prints the warning, and the largest prefixes if the user can read all keys and the scan is fast.
+    async fn warn(&self, session: &Session, place: &str) {
+        output::warn_in_steps(&format!("warning: {place}{}", self.message));
+        if self.is_failed_read {
+            return;
+        }
+        let client = session.client.clone().with_serializable_reads(true);
+        if let Ok(usage) = client.usage(&Usage::overview()).await
+            && !usage.entries.is_empty()
+        {
+            output::warn(&format!("largest: {}", usage.largest()));
+        }
     }
 }
 
@@ -317,8 +339,8 @@ fn warn_of_witness_outage(seen: &[MemberRow]) {
 
 fn reason(status: &Result<Status, ClientError>) -> String {
     match status {
-        Err(ClientError::Unreachable(reason)) => name_flags(reason),
-        Err(error) => name_flags(error),
+        Err(ClientError::Unreachable(reason)) => reason.clone(),
+        Err(error) => error.to_string(),
         Ok(_) => String::new(),
     }
 }
@@ -331,18 +353,16 @@ async fn query_all_members(session: &Session) -> Result<Vec<MemberRow>, CliError
     // Query concurrently, so that an unresponsive member does not delay other requests.
     let (seen, rest) = tokio::join!(query_status(&session.client, given.clone(), timeout), async {
         let client = session.client.clone().with_serializable_reads(true).with_timeout(timeout);
-        let listed = client.member_list().await.map(|known| known.members).unwrap_or_default();
-        let witnesses: Vec<u64> = listed.iter().filter(|one| one.witness).map(|one| one.member.id).collect();
-        let members: Vec<Member> = listed.into_iter().map(|one| one.member).collect();
-        let others: Vec<&Member> = members.iter().filter(|member| is_elsewhere(member, &given)).collect();
+        let members = client.membership().await.map(|known| known.members).unwrap_or_default();
+        let others: Vec<&MemberDetail> = members.iter().filter(|member| is_elsewhere(member, &given)).collect();
         let urls = others.iter().map(|member| member.client_url.clone()).collect();
         let left = deadline.saturating_duration_since(Instant::now()).max(LEAST_TIMEOUT);
         let looks = query_status(&session.client, urls, left).await?;
         let ids: Vec<u64> = others.iter().map(|member| member.id).collect();
-        Ok::<_, CliError>((members, witnesses, ids.into_iter().zip(looks)))
+        Ok::<_, CliError>((members, ids.into_iter().zip(looks)))
     });
     let mut seen = seen?;
-    let (members, witnesses, others) = rest?;
+    let (members, others) = rest?;
     let responded: Vec<u64> = seen.iter().filter_map(MemberRow::reported_id).collect();
     // Skip members that already responded at another URL.
     seen.extend(others.filter(|(id, _)| !responded.contains(id)).map(|(_, seen)| seen));
@@ -364,7 +384,7 @@ async fn query_all_members(session: &Session) -> Result<Vec<MemberRow>, CliError
         is_unverified: false,
     }));
     for seen in &mut seen {
-        seen.is_witness |= seen.known.as_ref().is_some_and(|member| witnesses.contains(&member.id));
+        seen.is_witness |= seen.known.as_ref().is_some_and(|member| member.witness);
     }
     seen.sort_by_key(|seen| {
         seen.reported_id()
@@ -383,7 +403,7 @@ async fn ask_about_unverified(client: &Client, seen: &mut [MemberRow], timeout: 
     }
     // Only the leader knows the health. Without a leader, it stays unknown.
     let client = client.clone().with_serializable_reads(false).with_timeout(timeout);
-    let members = client.members().await.map(|list| list.members).unwrap_or_default();
+    let members = client.membership().await.map(|list| list.members).unwrap_or_default();
     for seen in unverified {
         seen.is_unverified = true;
         seen.status = Err(ClientError::Invalid(PINNED.to_owned()));
@@ -396,12 +416,12 @@ async fn ask_about_unverified(client: &Client, seen: &mut [MemberRow], timeout: 
     }
 }
 
-fn is_at(member: &Member, url: &str) -> bool {
+fn is_at(member: &MemberDetail, url: &str) -> bool {
     member.client_url.trim_end_matches('/') == url.trim_end_matches('/')
 }
 
 /// Returns whether the member has a client URL that is not in `urls`.
-fn is_elsewhere(member: &Member, urls: &[String]) -> bool {
+fn is_elsewhere(member: &MemberDetail, urls: &[String]) -> bool {
     !member.client_url.is_empty() && !urls.iter().any(|url| is_at(member, url))
 }
 
@@ -475,7 +495,7 @@ fn table(seen: &[MemberRow]) -> Result<(), CliError> {
             seen.url.clone(),
             status.id.to_string(),
             status.name.clone(),
-            status.role.clone(),
+            json!(status.role).as_str().unwrap_or_default().to_owned(),
             status.term.to_string(),
             status.revision.to_string(),
             status.commit_index.to_string(),
@@ -489,13 +509,15 @@ fn table(seen: &[MemberRow]) -> Result<(), CliError> {
     table.print()
 }
 
-/// Whether a warning about the store has another cause than its size.
-fn is_failed_read(warning: &str) -> bool {
-    warning.contains("cannot read its store")
-}
-
-fn is_small_disk(warning: &str) -> bool {
-    warning.starts_with(crate::resources::disk::TOO_SMALL)
+fn note_of_warning(status: &Status) -> &'static str {
+    let percent = status.store.bytes.saturating_mul(100).checked_div(status.store.max_bytes);
+    match advice::details(status.store_warning_details.as_ref()) {
+        Some(StoreWarning::FailedRead { .. }) => "store cannot be read",
+        Some(StoreWarning::SmallDisk { .. }) => "disk too small",
+        Some(StoreWarning::NearlyFull(_)) => "store nearly full",
+        None if percent >= Some(NEARLY_FULL_PERCENT) => "store nearly full",
+        None => "see the warning",
+    }
 }
 
 /// Returns the problem that a member reports, if any.
@@ -509,9 +531,7 @@ fn note(status: &Status) -> String {
         (None, None) if status.leader.is_none() => "no leader".to_owned(),
         (None, None) if status.writes_refused.is_some() => "full, writes are rejected".to_owned(),
         (None, None) if !limits.is_empty() => format!("limit reached: {}", limits.join(", ")),
-        (None, None) if status.store_warning.as_deref().is_some_and(is_failed_read) => "store cannot be read".to_owned(),
-        (None, None) if status.store_warning.as_deref().is_some_and(is_small_disk) => "disk too small".to_owned(),
-        (None, None) if status.store_warning.is_some() => "store nearly full".to_owned(),
+        (None, None) if status.store_warning.is_some() => note_of_warning(status).to_owned(),
         (None, None) => {
             let Some(backup) = &status.backup else { return String::new() };
             let errors = [&backup.error, &backup.verification_error, &backup.retention_error];
@@ -532,8 +552,9 @@ pub(crate) async fn health(session: &Session, args: &HealthArgs) -> Result<(), C
     for limit in &health.exhausted_limits {
         output::warn(&format!("warning: {}", limit.detail));
     }
-    if let Some(problem) = store_problem(health.writes_refused.as_deref(), health.store_warning.as_deref()) {
-        warn_of_full_store(session, &problem).await;
+    let full = full_store(health.writes_refused.as_deref(), health.shortage.as_ref());
+    if let Some(problem) = full.or_else(|| store_warning(health.store_warning.as_deref(), health.store_warning_details.as_ref())) {
+        problem.warn(session, "").await;
     }
     Ok(())
 }

@@ -4,8 +4,7 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
-use crate::client::Client;
-use crate::v1::ListedMember;
+use crate::client::{Client, MemberDetail};
 
 /// Covers the round trips among the members for a linearizable read, also between continents.
 const CONFIRMATION: Duration = Duration::from_millis(500);
@@ -54,7 +53,7 @@ impl Verdict {
     pub(super) async fn ask(client: Client, observed: &Observed, timeout: Duration) -> Option<Verdict> {
         let client = client.with_timeout(timeout);
         let asked_at = Instant::now();
-        let known = || async { client.clone().with_serializable_reads(true).member_list().await.ok() };
+        let known = || async { client.clone().with_serializable_reads(true).membership().await.ok() };
         let (mut list, mut limit) = (None, timeout);
         if observed.has_silent_member || !observed.has_leader {
             list = Some(known().await?);
@@ -63,21 +62,21 @@ impl Verdict {
         // The leader decides, because a firewall can hide a healthy member from this command.
         let confirming = client.clone().with_serializable_reads(false).with_timeout(limit);
         if observed.has_leader
-            && let Ok(list) = confirming.member_list().await
+            && let Ok(list) = confirming.membership().await
         {
-            return Verdict::of(&list.members, |voter| voter.member.healthy != Some(false), State::Available);
+            return Verdict::of(&list.members, |voter| voter.healthy != Some(false), State::Available);
         }
         let list = match list {
             Some(list) => list,
             None => known().await?,
         };
         let state = if observed.has_leader { State::Unknown } else { State::NoLeader };
-        Verdict::of(&list.members, |voter| observed.responding.contains(&voter.member.id), state)
+        Verdict::of(&list.members, |voter| observed.responding.contains(&voter.id), state)
     }
 
-    fn of(members: &[ListedMember], is_healthy: impl Fn(&ListedMember) -> bool, state: State) -> Option<Verdict> {
-        let voters = members.iter().filter(|listed| listed.member.role == "voter");
-        let (healthy, missing): (Vec<&ListedMember>, Vec<&ListedMember>) = voters.partition(|voter| is_healthy(voter));
+    fn of(members: &[MemberDetail], is_healthy: impl Fn(&MemberDetail) -> bool, state: State) -> Option<Verdict> {
+        let voters = members.iter().filter(|listed| listed.role == "voter");
+        let (healthy, missing): (Vec<&MemberDetail>, Vec<&MemberDetail>) = voters.partition(|voter| is_healthy(voter));
         let voters = healthy.len() + missing.len();
         if voters == 0 {
             return None;
@@ -95,7 +94,7 @@ impl Verdict {
             state,
             voters,
             needed,
-            missing: missing.iter().map(|voter| voter.member.id).collect(),
+            missing: missing.iter().map(|voter| voter.id).collect(),
             tolerated_failures: (state == State::Available).then(|| (healthy.len() - needed).min(spare_copies)),
         })
     }

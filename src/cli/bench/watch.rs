@@ -15,7 +15,6 @@ use super::args::WatchArgs;
 use super::report::{Kind, Tally};
 use crate::cli::CliError;
 use crate::cli::io::process::interrupted;
-use crate::cli::io::remedies::name_flags;
 use crate::client::Client;
 use crate::client::watch::{Message, WatchOptions};
 
@@ -128,7 +127,7 @@ async fn put(client: Client, key: String, value: Vec<u8>, from: Instant, tally: 
     let latency = from.elapsed();
     let (revision, result) = match answered {
         Ok(put) => (put.revision, Ok(if put.created { 201 } else { 204 })),
-        Err(error) => (0, error.problem().map(|problem| problem.status).ok_or_else(|| name_flags(&error))),
+        Err(error) => (0, error.problem().map(|problem| problem.status).ok_or_else(|| error.to_string())),
     };
     tally.lock().await.note(Kind::Put, result, revision > 0, latency);
     revision

@@ -1,87 +1,147 @@
-//! Adapts the remedies in error messages, so that they work as printed.
+//! The advice of the command line. It follows from the codes and fields of a response, and the text of a server is never changed.
 
-use clap::Subcommand as _;
+use std::sync::OnceLock;
 
-use super::ClientCommand;
-use crate::cli::CliError;
-use crate::cli::io::remedies::name_flags;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 
-/// Remedies in server errors, with their command line equivalents.
-const ADVICE: [(&str, &str); 7] = [
-    // The wording of release 0.1.
-    ("there is nothing here; the API is described at `/openapi.json`", UNSUPPORTED),
-    ("unknown route; `/openapi.json` describes the API", UNSUPPORTED),
-    ("`?timeout=`", "--timeout"),
-    ("`?consistency=serializable`", "--serializable"),
-    ("`GET /status`", "`metcd status`"),
-    ("`POST /v1/leases`", "`metcd lease grant TTL`"),
-    ("`POST /v1/auth/tokens`", "`metcd token new USER`"),
-];
-const UNSUPPORTED: &str = "the server does not support this command: check whether it runs an older release";
+use crate::cli::io::steps;
+use crate::client::remedy::{self, Remedies};
+use crate::client::{ClientError, Problem, Shortage as Reported};
+use crate::resources::{Commands, Shortage};
 
-/// Suggestions of these commands concern files or another cluster.
-const UNRELATED: [&str; 4] = ["backup", "export", "import", "snapshot"];
+/// The flags of this process that select the cluster.
+static FLAGS: OnceLock<String> = OnceLock::new();
 
-/// Replaces the remedies for HTTP clients.
-pub(crate) fn as_typed_here(message: &str) -> String {
-    ADVICE
-        .iter()
-        .fold(name_flags(message), |message, (http, here)| message.replace(http, here))
+/// Makes all later advice name the options of the command line, and the cluster that these flags select.
+pub(crate) fn use_flags(flags: String) {
+    FLAGS.get_or_init(|| flags);
+    remedy::set(Remedies {
+        endpoints: "Use --endpoints to connect to another address",
+        timeout: format!("check for quorum loss with `{} status`, or increase --timeout", metcd()).leak(),
+        ca: "with --cacert FILE",
+        certificate: "with --cert FILE and --key FILE",
+    });
 }
 
-/// Makes the commands that an error suggests connect to the same cluster.
-pub(crate) fn for_same_cluster(error: CliError, flags: &str) -> CliError {
-    // The remedy for rejected credentials needs other credentials.
-    if let CliError::Unauthenticated(_) = error {
-        return error;
+/// Returns the start of an advised command that connects to the same cluster.
+pub(crate) fn metcd() -> String {
+    format!("metcd{}", FLAGS.get().map_or("", String::as_str))
+}
+
+/// Returns the text of a server. If it advises a command, a further sentence names the flags for the same cluster.
+pub(crate) fn of_server(text: &str) -> String {
+    match FLAGS.get().filter(|flags| !flags.is_empty()) {
+        Some(flags) if steps::has_command(text) => format!("{text}. For this cluster, add{flags} to each command"),
+        Some(_) | None => text.to_owned(),
     }
-    error.map_message(|message| with_flags(message, flags))
 }
 
-/// Adds the flags that select the cluster to each client command in backticks, unless the command already has them.
-pub(crate) fn with_flags(message: String, flags: &str) -> String {
-    const START: &str = "`metcd ";
-    let message = name_flags(message);
-    let mut parts = message.split(START);
-    let first = parts.next().unwrap_or_default().to_owned();
-    parts.fold(first, |done, rest| {
-        let name = rest.split([' ', '`']).next().unwrap_or_default();
-        let is_client = ClientCommand::has_subcommand(name) && !UNRELATED.contains(&name);
-        let has_flags = rest.split('`').next().unwrap_or_default().contains(flags);
-        format!("{done}`metcd{} {rest}", if is_client && !has_flags { flags } else { "" })
+/// Returns the value in a field of details, unless it is missing or comes from a newer release.
+pub(crate) fn details<T: DeserializeOwned>(field: Option<&Value>) -> Option<T> {
+    T::deserialize(field?).ok()
+}
+
+/// Writes a message with the commands for the same cluster.
+pub(crate) fn with_commands(message: impl FnOnce(Commands<'_>) -> String) -> String {
+    message(Commands {
+        metcd: &metcd(),
+        ..Commands::PLAIN
     })
+}
+
+/// Returns the message of a shortage, for which the server has sent `text`.
+pub(crate) fn of_shortage(text: &str, reported: Option<&Reported>, commands: Commands<'_>) -> String {
+    let Some(reported) = reported else { return of_server(text) };
+    // This limit has only one advice, so it needs no details.
+    let of_store = (reported.limit == "store").then_some(Shortage::Store { bytes: 0, max_bytes: 0 });
+    match details(reported.details.as_ref()).or(of_store) {
+        Some(shortage) => format!("{}: {}", reported.cause, shortage.advice(commands)),
+        None => of_server(text),
+    }
+}
+
+/// Returns the message of an error, with the remedies of the command line instead of those for HTTP clients.
+pub(crate) fn of_error(error: &ClientError, commands: Commands<'_>) -> String {
+    let Some(problem) = error.problem() else {
+        return error.to_string();
+    };
+    let mut shown = problem.clone();
+    shown.detail = detail(problem, commands);
+    shown.to_string()
+}
+
+fn detail(problem: &Problem, commands: Commands<'_>) -> String {
+    let (metcd, detail) = (commands.metcd, &problem.detail);
+    match (problem.code.as_str(), problem.waited_for.as_deref()) {
+        ("quota_exceeded", _) => of_shortage(detail, problem.shortage.as_ref(), commands),
+        ("no_leader", _) => format!(
+            "no leader accepted the request before the timeout. If `{metcd} status` shows a `leader`, increase --timeout. Otherwise \
+             check that a majority of the members is running. Reads with --serializable need no leader"
+        ),
+        ("timeout", Some("scan")) => "the member did not finish counting the keys before the timeout: increase --timeout".to_owned(),
+        ("timeout", Some("revision")) => format!(
+            "this member did not reach `min_revision` or the revision of the previous page before the timeout: check that the revision \
+             exists (`revision` in `{metcd} status`)"
+        ),
+        ("last_admin", _) => format!(
+            "at least one user must have the role `root` and a password or a token without expiry: create one first (`{metcd} token new \
+             USER`)"
+        ),
+        ("unknown_route", _) => {
+            format!("{detail}. If the endpoint is right, the server does not support this command: check whether it runs an older release")
+        }
+        // The remedy for rejected credentials needs other credentials. The other two messages quote keys, and advise no command.
+        ("unauthenticated" | "permission_denied" | "lock_held", _) => detail.clone(),
+        _ => of_server(detail),
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+    use crate::api::http::ops::responses;
+
+    fn shown(code: &str, detail: &str, shortage: Option<Reported>) -> String {
+        let problem = json!({"status": 500, "code": code, "detail": detail, "shortage": shortage});
+        let commands = Commands {
+            metcd: "metcd --local=c",
+            deleted: "--prefix a",
+        };
+        of_error(&ClientError::Refused(serde_json::from_value(problem).unwrap()), commands)
+    }
 
     #[test]
-    fn translated_remedies_occur_in_server_errors() {
-        // Join the continuation lines of string literals.
-        let source: String = include_str!("../../api/http/detail.rs")
-            .split("\\\n")
-            .map(str::trim_start)
-            .collect();
-        for (http, _) in &ADVICE[1..] {
-            assert!(source.contains(http), "{http}");
-        }
-        assert_eq!(
-            as_typed_here("allow more time with `?timeout=`; if not"),
-            "allow more time with --timeout; if not"
+    fn advice_follows_from_the_code_and_the_fields() {
+        let message = shown("no_leader", "any wording", None);
+        assert!(
+            message.contains("`metcd --local=c status`") && message.contains("--serializable"),
+            "{message}"
+        );
+        let message = shown("quota_exceeded", "any wording", Some(responses::shortage(&Shortage::Deletion)));
+        assert!(message.contains("`metcd --local=c del --prefix a --batches`"), "{message}");
+        let mut without_details = responses::shortage(&Shortage::Store { bytes: 7, max_bytes: 5 });
+        without_details.details = None;
+        let message = shown("quota_exceeded", "any wording", Some(without_details));
+        assert!(
+            message.contains("holds 7 bytes") && message.contains("`metcd --local=c du`"),
+            "{message}"
         );
     }
 
     #[test]
-    fn only_client_commands_get_the_flags() {
-        let message = "see `metcd status`, `metcd recover`, `metcd --local token new` or `metcd role list`";
-        let expected = "see `metcd --local=c status`, `metcd recover`, `metcd --local token new` or `metcd --local=c role list`";
-        assert_eq!(with_flags(message.to_owned(), " --local=c"), expected);
-        assert_eq!(with_flags(expected.to_owned(), " --local=c"), expected);
-        assert_eq!(with_flags(message.to_owned(), ""), message);
-        assert_eq!(
-            with_flags("`metcd lease revoke 7 --local=c`, `metcd status`".to_owned(), " --local=c"),
-            "`metcd lease revoke 7 --local=c`, `metcd --local=c status`"
+    fn text_of_users_is_not_changed() {
+        let key = "`?timeout=` `metcd status` --prefix P in the TLS options of the client";
+        assert_eq!(shown("permission_denied", key, None), format!("{key} (permission_denied)"));
+        let (cause, arguments) = (key.to_owned(), format!("'{key}' 2B"));
+        let message = shown(
+            "quota_exceeded",
+            "",
+            Some(responses::shortage(&Shortage::Prefix { cause, arguments })),
         );
+        let expected = format!("{key}: raise the quota with `metcd --local=c quota set '{key}' 2B`");
+        assert!(message.starts_with(&expected), "{message}");
     }
 }

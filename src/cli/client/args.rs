@@ -267,7 +267,7 @@ impl ClientArgs {
     }
 
     /// Returns the flags that select the same cluster, for use in a suggested command.
-    fn again(&self) -> String {
+    pub(super) fn again(&self) -> String {
         let mut flags = match &self.local {
             Some(Some(file)) => format!(" --local={}", argument(bytes(file))),
             Some(None) => " --local".to_owned(),

@@ -153,6 +153,7 @@ pub fn run(args: &ClientArgs, command: &ClientCommand) -> Result<(), CliError> {
     let mut args = args.located()?;
     args.sends_password = command.sends_password();
     let args = &args;
+    advice::use_flags(args.again());
     if let ClientCommand::Bench(command) = command {
         return bench::run(args, command);
     }
@@ -181,7 +182,7 @@ pub fn run(args: &ClientArgs, command: &ClientCommand) -> Result<(), CliError> {
     let result = runtime.block_on(dispatch(&session, command));
     // After an interrupt, exit without waiting for blocking I/O.
     runtime.shutdown_background();
-    result.map_err(|error| advice::for_same_cluster(args.explain_missing_token(error), &session.flags))
+    result.map_err(|error| args.explain_missing_token(error))
 }
 
 pub(super) async fn dispatch(session: &Session, command: &ClientCommand) -> Result<(), CliError> {
@@ -227,16 +228,15 @@ impl From<ClientError> for CliError {
             let detail = error.problem().map(|problem| problem.detail.clone());
             return CliError::NotMet(detail.unwrap_or_default());
         }
+        let message = advice::with_commands(|commands| advice::of_error(&error, commands));
         match &error {
-            ClientError::Invalid(why) => CliError::Usage(why.clone()),
-            ClientError::Refused(problem) if problem.code == "unauthenticated" => {
-                CliError::Unauthenticated(advice::as_typed_here(&error.to_string()))
-            }
+            ClientError::Invalid(_) => CliError::Usage(message),
+            ClientError::Refused(problem) if problem.code == "unauthenticated" => CliError::Unauthenticated(message),
             ClientError::Unreachable(_)
             | ClientError::Lost { .. }
             | ClientError::Deadline { .. }
             | ClientError::Refused(_)
-            | ClientError::Protocol(_) => CliError::Failed(advice::as_typed_here(&error.to_string())),
+            | ClientError::Protocol(_) => CliError::Failed(message),
         }
     }
 }

@@ -7,7 +7,12 @@ use super::json::InputError;
 use crate::text::trim;
 
 /// Keeps the structure of a file that has no format of keys.
-pub(super) const AS_ONE_VALUE: &str = "store the file as one value with `metcd put KEY - <FILE`";
+pub(super) fn as_one_value() -> String {
+    format!(
+        "store the file as one value with `{} put KEY - <FILE`",
+        crate::cli::client::advice::metcd()
+    )
+}
 
 fn extension(path: &Path) -> String {
     path.extension().unwrap_or_default().to_string_lossy().to_ascii_lowercase()
@@ -51,11 +56,15 @@ pub(super) fn expect_json(path: &Path, head: &str) -> Result<(), InputError> {
         return Ok(());
     }
     let advice = match language_by_name(path) {
-        Some(language) => format!("{language} is not converted to keys: {AS_ONE_VALUE}, or convert it to NAME=VALUE lines"),
+        Some(language) => format!(
+            "{language} is not converted to keys: {}, or convert it to NAME=VALUE lines",
+            as_one_value()
+        ),
         // The parser of properties accepts almost any text, and would flatten nested settings.
         None => format!(
             "use --format env for an env file, or --format csv for a table (CSV), and see --help for the other formats. Export etcd \
-             with `etcdctl get --prefix \"\" -w json`, and Consul with `consul kv export`. For nested settings, {AS_ONE_VALUE}"
+             with `etcdctl get --prefix \"\" -w json`, and Consul with `consul kv export`. For nested settings, {}",
+            as_one_value()
         ),
     };
     let line = 1 + head.lines().take_while(|line| trim(line).is_empty()).count() as u64;

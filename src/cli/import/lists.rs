@@ -4,7 +4,7 @@ use std::io::BufRead;
 
 use serde_json::Value;
 
-use super::detect::AS_ONE_VALUE;
+use super::detect::as_one_value;
 use super::entry::{Dialect, Entry, Fields};
 use super::json::{InputError, Json};
 
@@ -252,8 +252,9 @@ impl<R: BufRead> JsonMap<R> {
                 Value::Number(_) | Value::Bool(_) => written,
                 Value::Null | Value::Array(_) | Value::Object(_) => {
                     let why = format!(
-                        "`{name}` is {}: each value must be a string, a number or a boolean. To keep nested settings, {AS_ONE_VALUE}",
-                        super::entry::kind(&value)
+                        "`{name}` is {}: each value must be a string, a number or a boolean. To keep nested settings, {as_one_value}",
+                        super::entry::kind(&value),
+                        as_one_value = as_one_value()
                     );
                     return Err(InputError::new(line, why));
                 }

@@ -9,19 +9,16 @@
 
 use std::collections::BTreeMap;
 
-use serde::Deserialize;
-use serde_json::Value;
 use tokio::sync::OnceCell;
 
 use super::batch::{Batch, Write};
-use crate::api::http::ops::responses::Status;
 use crate::cli::admin::du;
-use crate::cli::client::Session;
-use crate::cli::client::advice::with_flags;
+use crate::cli::client::{Session, advice};
 use crate::cli::io::output::{argument, size, warn};
-use crate::client::{ClientError, KeyValue};
+use crate::client::{ClientError, KeyValue, Shortage as Reported};
 use crate::config::quoting::quota_arguments;
 use crate::config::units::format_size;
+use crate::resources::{Commands, Shortage};
 use crate::state::compression::min_stored_len;
 use crate::state::usage::{UsageQuery, child_len};
 use crate::v1::usage::Usage;
@@ -82,14 +79,6 @@ pub(in crate::cli) struct Shortfall {
     pub(in crate::cli) can_compaction_help: bool,
 }
 
-/// The field `shortage` of an error or a status.
-#[derive(Deserialize)]
-struct Reported {
-    limit: String,
-    cause: String,
-    remedy: String,
-}
-
 impl Shortfall {
     /// Recognizes a rejected write, and drops the server's advice to compact the history.
     pub(in crate::cli) fn of_error(session: &Session, error: &ClientError) -> Option<Shortfall> {
@@ -97,35 +86,26 @@ impl Shortfall {
         if problem.code != "quota_exceeded" {
             return None;
         }
-        let field = session.client.shortage_of(error).unwrap_or_default();
-        Some(Shortfall::of_rejection(&problem.detail, &field, &session.flags))
+        Some(Shortfall::of_rejection(&problem.detail, problem.shortage.as_ref(), &session.flags))
     }
 
-    fn of_rejection(detail: &str, field: &Value, flags: &str) -> Shortfall {
-        let Ok(Reported { limit, cause, remedy }) = Reported::deserialize(field) else {
-            return Shortfall::of_older_server(detail);
+    fn of_rejection(detail: &str, reported: Option<&Reported>, flags: &str) -> Shortfall {
+        let Some(reported) = reported else {
+            return Shortfall {
+                cause: format!("{detail} (quota_exceeded)"),
+                remedy: "add space or raise the limit".to_owned(),
+                can_compaction_help: false,
+            };
         };
-        Shortfall {
-            cause: format!("{cause} (quota_exceeded)"),
-            remedy: with_flags(remedy, flags),
-            can_compaction_help: limit != "disk",
-        }
-    }
-
-    fn of_older_server(detail: &str) -> Shortfall {
-        // Each release before 0.7.0 puts its advice after the last colon. The advice for `limits.min_free_disk` is harmless.
-        let (cause, advice) = detail.rsplit_once(": ").unwrap_or((detail, "add space"));
-        let can_compaction_help = advice.contains("compact");
-        let remedy = match can_compaction_help {
-            true if advice.contains("add memory") => "add memory",
-            true if advice.contains("enlarge the disk") => "enlarge the disk",
-            true => "add space or raise the limit (for a prefix, with metcd quota set)",
-            false => advice,
+        let commands = Commands {
+            metcd: &format!("metcd{flags}"),
+            ..Commands::PLAIN
         };
+        let shortage = advice::details::<Shortage>(reported.details.as_ref());
         Shortfall {
-            cause: format!("{cause} (quota_exceeded)"),
-            remedy: remedy.to_owned(),
-            can_compaction_help,
+            cause: format!("{} (quota_exceeded)", reported.cause),
+            remedy: shortage.map_or_else(|| advice::of_server(&reported.remedy), |shortage| shortage.remedy(commands)),
+            can_compaction_help: reported.limit != "disk",
         }
     }
 
@@ -143,7 +123,7 @@ impl Shortfall {
 pub(in crate::cli) struct Space {
     limits: Vec<Limit>,
     /// The reason why the member already rejects puts, and its field `shortage`.
-    rejection: Option<(String, Value)>,
+    rejection: Option<(String, Option<Reported>)>,
     /// The writes follow without a request for this prediction, so only a certain rejection counts, and unknown limits cause no warning.
     is_for_import: bool,
     has_puts: bool,
@@ -194,17 +174,15 @@ impl Space {
             Err(error) => space.warn_of_unknown(&format!("warning: the quotas are not checked: {error}")),
         }
         // The status is local, so it follows a linearizable read. Otherwise it could lack a compaction.
-        let status = session.client.status().await.map_err(|error| error.to_string());
-        let field = status.as_ref().map(|status| status["shortage"].clone()).unwrap_or_default();
-        match status.and_then(|status| serde_json::from_value::<Status>(status).map_err(|error| error.to_string())) {
+        match session.client.member_status().await {
             Ok(status) => {
                 space.free_memory_bytes = status.free_memory_bytes;
                 space.free_disk_bytes = status.free_disk_bytes;
                 space.store_bytes = status.store.bytes;
-                let max_bytes = status.store.max_bytes.unwrap_or(0);
+                let max_bytes = status.store.max_bytes;
                 // The limit of the store has a more precise remedy.
                 if max_bytes == 0 || status.store.bytes < max_bytes {
-                    space.rejection = status.writes_refused.map(|reason| (reason, field));
+                    space.rejection = status.writes_refused.map(|reason| (reason, status.shortage));
                 }
                 if max_bytes > 0 {
                     space.limits.push(Limit {
@@ -340,7 +318,7 @@ impl Space {
             && !self.is_for_import
             && let Some((reason, field)) = &self.rejection
         {
-            found.push(Shortfall::of_rejection(reason, field, &session.flags));
+            found.push(Shortfall::of_rejection(reason, field.as_ref(), &session.flags));
         }
         if self.rejection.is_none() {
             let mut freeable_bytes = self.store_bytes;
@@ -560,33 +538,13 @@ mod tests {
 
     #[test]
     fn the_fields_decide_and_not_the_wording() {
-        let field = serde_json::json!({"limit": "a_new_limit", "cause": "full: very", "remedy": "run `metcd quota list`"});
-        let shortage = Shortfall::of_rejection("full: very: compact the history: now", &field, " --local");
+        let details = serde_json::json!({"kind": "prefix", "cause": "full: very", "arguments": "a 2B"});
+        let field = serde_json::json!({"limit": "a_new_limit", "cause": "full: very", "remedy": "any wording", "details": details});
+        let mut field: Reported = serde_json::from_value(field).unwrap();
+        let shortage = Shortfall::of_rejection("full: very: compact the history: now", Some(&field), " --local");
         assert_eq!(shortage.cause, "full: very (quota_exceeded)");
-        assert_eq!(shortage.remedy, "run `metcd --local quota list`");
-    }
-
-    #[test]
-    fn each_message_of_0_6_0_loses_its_advice_to_compact() {
-        let free = "find the largest prefixes with `metcd du`, then delete keys and compact the history";
-        let raise = "add space or raise the limit (for a prefix, with metcd quota set)";
-        for (cause, advice, remedy) in [
-            ("the store has filled the memory", &*format!("{free}, or add memory"), "add memory"),
-            ("the store holds 2 bytes", &*format!("{free} to write again"), raise),
-            (
-                "the prefix `a: b` would exceed its quota of 1KiB",
-                "delete keys and compact the history, or raise the quota with `metcd quota set`",
-                raise,
-            ),
-            (
-                "1 bytes are free",
-                "free disk space to resume writes",
-                "free disk space to resume writes",
-            ),
-        ] {
-            let shortage = Shortfall::of_rejection(&format!("{cause}: {advice}"), &Value::Null, "");
-            assert_eq!(shortage.cause, format!("{cause} (quota_exceeded)"));
-            assert_eq!(shortage.remedy, remedy);
-        }
+        assert_eq!(shortage.remedy, "raise the quota with `metcd --local quota set a 2B`");
+        field.details = None;
+        assert_eq!(Shortfall::of_rejection("", Some(&field), "").remedy, "any wording");
     }
 }

@@ -6,7 +6,6 @@ pub(super) mod foreign;
 pub(super) mod output;
 pub(super) mod paths;
 pub(super) mod process;
-pub(crate) mod remedies;
 pub(super) mod signals;
-mod steps;
+pub(crate) mod steps;
 pub(super) mod watchdog;

@@ -13,9 +13,10 @@ use std::io::{self, IsTerminal as _};
 use clap::ValueEnum;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::Serialize;
+use unicode_width::UnicodeWidthStr as _;
+use unit_prefix::NumberPrefix;
 
 use crate::cli::CliError;
-use crate::cli::io::remedies::name_flags;
 pub(in crate::cli) use crate::config::quoting::{argument, is_unseen};
 pub(in crate::cli) use crate::text::escape::visible;
 use crate::text::escape::visible_json;
@@ -99,12 +100,12 @@ pub(crate) fn print_styled(text: &str) -> Result<(), CliError> {
 
 /// Prints a line on stderr.
 pub fn warn(text: &str) {
-    print_error(&format!("metcd: {}", name_flags(text)));
+    print_error(&format!("metcd: {text}"));
 }
 
 /// Like [`warn`], but each of several advised commands gets its own line.
 pub(in crate::cli) fn warn_in_steps(text: &str) {
-    for (number, line) in super::steps::lines(&name_flags(text)).iter().enumerate() {
+    for (number, line) in super::steps::lines(text).iter().enumerate() {
         print_error(&format!("{} {line}", if number == 0 { "metcd:" } else { " " }));
     }
 }
@@ -165,7 +166,7 @@ impl Table {
                 lines
                     .iter()
                     .filter_map(|line| line.get(column))
-                    .map(|cell| width(cell))
+                    .map(|cell| cell.width())
                     .max()
                     .unwrap_or(0)
             })
@@ -184,30 +185,18 @@ pub(crate) fn aligned(cells: &[String], widths: &[usize]) -> String {
     let mut text = String::new();
     for (cell, column) in cells.iter().zip(widths) {
         text.push_str(cell);
-        text.extend(std::iter::repeat_n(' ', column.saturating_sub(width(cell)) + 2));
+        text.extend(std::iter::repeat_n(' ', column.saturating_sub(cell.width()) + 2));
     }
     text.truncate(text.trim_end().len());
     text
 }
 
-fn width(text: &str) -> usize {
-    text.chars().count()
-}
-
 /// `1536` as `1.5 KiB`.
 pub(in crate::cli) fn size(bytes: u64) -> String {
-    let mut value = bytes as f64;
-    for unit in ["B", "KiB", "MiB", "GiB"] {
-        if value < 1024.0 {
-            return if unit == "B" {
-                format!("{bytes} B")
-            } else {
-                format!("{value:.1} {unit}")
-            };
-        }
-        value /= 1024.0;
+    match NumberPrefix::binary(bytes as f64) {
+        NumberPrefix::Standalone(_) => format!("{bytes} B"),
+        NumberPrefix::Prefixed(prefix, value) => format!("{value:.1} {prefix}B"),
     }
-    format!("{value:.1} TiB")
 }
 
 /// Whole seconds as `2d 3h`, `5m 10s`.
@@ -274,7 +263,8 @@ mod tests {
         let mut table = Table::new(&["ID", "NAME"]);
         table.row(["1".to_owned(), "näme".to_owned()]);
         table.row(["1000".to_owned(), String::new()]);
-        assert_eq!(table.render(), "ID    NAME\n1     näme\n1000\n");
+        table.row(["東京".to_owned(), "wide".to_owned()]);
+        assert_eq!(table.render(), "ID    NAME\n1     näme\n1000\n東京  wide\n");
     }
 
     #[test]

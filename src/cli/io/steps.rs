@@ -30,6 +30,11 @@ pub(super) fn lines(message: &str) -> Vec<String> {
     lines
 }
 
+/// Returns whether a text contains a command in backticks.
+pub(crate) fn has_command(text: &str) -> bool {
+    next_command(text).is_some()
+}
+
 /// Splits a text around its first command. A quoted argument can contain a backtick.
 fn next_command(text: &str) -> Option<(&str, &str, &str)> {
     let (before, rest) = text.split_at(text.find(COMMAND_START)?);

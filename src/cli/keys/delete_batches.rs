@@ -2,8 +2,9 @@
 
 use super::consent::confirmed_prefix_flag;
 use crate::cli::CliError;
-use crate::cli::client::Session;
+use crate::cli::client::{Session, advice};
 use crate::client::{ClientError, Deleted, ListOptions, Range};
+use crate::resources::Commands;
 use crate::state::command::KeySpan;
 
 /// Keys per request: the largest page of a list.
@@ -32,7 +33,11 @@ pub(crate) fn with_remedy(error: ClientError, prefix: &[u8]) -> CliError {
 
 /// The server does not repeat the prefix in the command that it advises.
 fn with_prefix(error: ClientError, prefix: &[u8]) -> CliError {
-    CliError::from(error).map_message(|message| message.replace("--prefix P ", &format!("{} ", confirmed_prefix_flag(prefix))))
+    if !lacks_memory(&error) {
+        return error.into();
+    }
+    let (metcd, deleted) = (&advice::metcd(), &confirmed_prefix_flag(prefix));
+    CliError::Failed(advice::of_error(&error, Commands { metcd, deleted }))
 }
 
 /// Deletes the keys of a prefix in key order. Returns their number with the last revision, and the first revision that deleted keys.

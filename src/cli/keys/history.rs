@@ -14,6 +14,7 @@ use crate::cli::backup::online::moment::revision_of_key_at;
 use crate::cli::backup::online::no_space;
 use crate::cli::backup::online::summary::Summary;
 use crate::cli::client::Session;
+use crate::cli::client::advice;
 use crate::cli::client::args::{Keys, PrefixFlag, bytes, key, prefix};
 use crate::cli::import::preview::Effect;
 use crate::cli::import::space::{Shortfall, Space};
@@ -229,7 +230,10 @@ async fn at(session: &Session, key: &[u8], revision: Option<u64>) -> Result<Opti
 async fn no_change_before(session: &Session, key: &[u8], time_ms: u64) -> CliError {
     let typed = session.key_as_typed(key);
     let separator = if key.starts_with(b"-") { "-- " } else { "" };
-    let other_source = format!("specify a --revision from `metcd log {separator}{typed}`, or use a backup");
+    let other_source = format!(
+        "specify a --revision from `{} log {separator}{typed}`, or use a backup",
+        advice::metcd()
+    );
     let options = HistoryOptions {
         limit: Some(1),
         keys_only: true,
@@ -331,9 +335,10 @@ fn show_skipped(session: &Session, args: &RestoreArgs, key: &[u8], summary: &Sum
 fn had_a_lease(session: &Session, key: &[u8], revision: u64) -> CliError {
     let typed = session.key_as_typed(key);
     let separator = if key.starts_with(b"-") { "-- " } else { "" };
+    let metcd = advice::metcd();
     CliError::Failed(format!(
         "{typed} is not restored, because it had a lease and would never expire without it. To keep the key, save its value: \
-         `metcd get --revision {revision} {separator}{typed} >FILE`. Then write it with a new TTL: \
-         `metcd put --ttl 1h {separator}{typed} - <FILE`"
+         `{metcd} get --revision {revision} {separator}{typed} >FILE`. Then write it with a new TTL: \
+         `{metcd} put --ttl 1h {separator}{typed} - <FILE`"
     ))
 }

@@ -294,9 +294,7 @@ fn execute(session: &Session, runtime: &Runtime, line: &str, stop: impl Future<O
         Parsed::Line(ShellLine { how, command }) => (how.of(session), command),
     };
     let result = runtime.block_on(until(stop, &session, &command));
-    result
-        .map(|()| Next::Line)
-        .map_err(|error| super::client::advice::for_same_cluster(error, &session.flags))
+    result.map(|()| Next::Line)
 }
 
 enum Parsed {

@@ -1,5 +1,6 @@
 //! Errors of proposals and read barriers.
 
+use crate::resources::Shortage;
 use crate::state::level::NotYet;
 
 /// The reason why a member cannot serve a read or a write. A failed write can still be applied only after a timeout.
@@ -52,12 +53,9 @@ pub enum ProposeError {
     /// A member runs a release that does not support the command (`503 not_ready`, `not_applied`).
     #[error(transparent)]
     NotCapable(NotYet),
-    /// The store is over `limits.max_store_bytes`, or the disk is nearly full (`507 quota_exceeded`, `not_applied`).
+    /// The store, the disk or a prefix is full (`507 quota_exceeded`, `not_applied`).
     #[error("{0}")]
-    Quota(String),
-    /// The command would take a prefix beyond its quota (`507 quota_exceeded`, `not_applied`).
-    #[error("{0}")]
-    PrefixQuota(String),
+    Shortage(Shortage),
 }
 
 impl Unavailable {

@@ -55,8 +55,8 @@ impl PrefixQuotas {
         }
     }
 
-    /// Returns the error message if the growth exceeds a quota.
-    async fn exceeded(&self, growth: &Growth, deadline: Instant) -> Option<String> {
+    /// Returns the shortage if the growth exceeds a quota.
+    async fn exceeded(&self, growth: &Growth, deadline: Instant) -> Option<Shortage> {
         if !growth.is_decided_by(&self.usage.borrow()) {
             let now = Instant::now();
             let begun = self.counting_since.lock().unwrap_or(now);
@@ -68,10 +68,10 @@ impl PrefixQuotas {
         }
         let usage = self.usage.borrow();
         let (counter, max_bytes) = growth.exceeded(&usage)?;
-        Some(message(counter, max_bytes, growth.needed_bytes(counter, &usage)))
+        Some(shortage(counter, max_bytes, growth.needed_bytes(counter, &usage)))
     }
 
-    fn note_rejection(&self, reason: &str) {
+    fn note_rejection(&self, reason: &Shortage) {
         self.rejections.fetch_add(1, Ordering::Relaxed);
         let mut logged = self.logged.lock();
         if logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
@@ -82,7 +82,7 @@ impl PrefixQuotas {
 }
 
 /// Omits the usage, because the caller may lack the permission to read the prefix. The advised quota reveals only its magnitude.
-fn message(counter: &Counter, max_bytes: u64, needed_bytes: u64) -> String {
+fn shortage(counter: &Counter, max_bytes: u64, needed_bytes: u64) -> Shortage {
     let (prefix, max) = (visible(&counter.prefix, false), format_size(max_bytes));
     let quota = match counter.parent() {
         Some(parent) => format!("{max} per child of `{}`", visible(parent, false)),
@@ -91,7 +91,7 @@ fn message(counter: &Counter, max_bytes: u64, needed_bytes: u64) -> String {
     let enough = max_bytes.saturating_mul(needed_bytes.div_ceil(max_bytes.max(1)).next_power_of_two());
     let arguments = quota_arguments(counter.parent().unwrap_or(&counter.prefix), counter.parent().is_some(), enough);
     let cause = format!("the prefix `{prefix}` would exceed its quota of {quota}");
-    Shortage::Prefix { cause, arguments }.to_string()
+    Shortage::Prefix { cause, arguments }
 }
 
 impl NodeShared {
@@ -118,7 +118,7 @@ impl NodeShared {
             }
         }
         quotas.note_rejection(&reason);
-        Err(ProposeError::PrefixQuota(reason))
+        Err(ProposeError::Shortage(reason))
     }
 }
 

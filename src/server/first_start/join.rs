@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
@@ -26,6 +26,12 @@ const RETRY: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
 /// A joining member logs a warning after this time without a leader.
 const SILENCE: Duration = Duration::from_secs(10);
+
+static REMEDIES: LazyLock<remedy::Remedies> = LazyLock::new(|| remedy::Remedies {
+    ca: "with --set cluster.join_ca=FILE",
+    certificate: "with cluster.join_cert and cluster.join_key",
+    ..remedy::OF_LIBRARY
+});
 
 /// Rejects URLs of different clusters, because their order would decide which cluster this member joins.
 async fn check_one_cluster(urls: &[String], client: &Client) -> Result<(), ServerError> {
@@ -55,7 +61,10 @@ fn client_at(config: &Config, urls: &[String]) -> Result<Client, ServerError> {
         let read = text::read_file(file);
         read.map_err(|error| ServerError::Config(format!("{key}: {}: {error}", file.display())))
     };
-    let mut client = Client::new(urls).map_err(wrong)?.with_timeout(REQUEST_TIMEOUT);
+    let mut client = Client::new(urls)
+        .map_err(wrong)?
+        .with_timeout(REQUEST_TIMEOUT)
+        .with_remedies(&REMEDIES);
     if let Some(file) = &config.cluster.join_ca {
         client = client.with_ca(read("cluster.join_ca", file)?).map_err(wrong)?;
     }
@@ -174,24 +183,22 @@ async fn register_at(
 
 /// Classifies a failed registration as permanent or retryable.
 fn rejection<T>(url: &str, error: ClientError) -> Result<Result<T, String>, ServerError> {
-    // `serve` has no --cacert flag.
-    let as_setting = |text: &str| {
-        text.replace(remedy::CERTIFICATE, "with cluster.join_cert and cluster.join_key")
-            .replace(remedy::CA, "with --cacert")
-            .replace("--cacert", "--set cluster.join_ca=FILE")
-    };
     if let ClientError::Unreachable(reason) = error {
-        return Ok(Err(as_setting(&reason)));
+        return Ok(Err(reason));
     }
     let ClientError::Refused(problem) = error else {
         return Ok(Err(error.to_string()));
     };
-    let (status, code, detail) = (problem.status, problem.code, as_setting(&problem.detail));
+    let (status, code, detail) = (problem.status, problem.code, problem.detail);
     if !(400..500).contains(&status) || status == 429 || code == "change_in_progress" {
         return Ok(Err(detail));
     }
     Err(ServerError::Refused(match code.as_str() {
         NO_PROBLEM => format!("{url} returned {status} without a metcd error code: --join requires the client URL of a member"),
+        "tls_required" => format!(
+            "{url} requires TLS ({status} {code}): use https://, {} for a private CA",
+            REMEDIES.ca
+        ),
         code if matches!(status, 401 | 403) => format!(
             "{url} rejected this member ({status} {code}): {detail}. Set cluster.join_token_file to a current token of a user with the \
              role join"

@@ -7,7 +7,7 @@ use super::key::{ROW_KEY_LEN, row_key, split_row_key};
 use super::kv::{break_if, row_of};
 use super::row::{Row, Version, missing_row};
 use crate::state::error::StateError;
-use crate::storage::store::{KvStore, Order, RowKeys, Table};
+use crate::storage::store::{KvStore, Order, Table};
 
 /// Limits per store scan. They bound the time for which an engine lock is held.
 const STEP_ROWS: usize = 1000;
@@ -127,7 +127,7 @@ fn look_up_small_rows(store: &dyn KvStore, wanted: &mut [Wanted<'_>]) -> Result<
     let mut due = Vec::from_iter(wanted.iter_mut().filter(is_due));
     for part in due.chunks_mut(ROWS_PER_CALL).filter(|part| part.len() > 1) {
         let keys = Vec::from_iter(part.iter().map(|wanted| wanted.key()));
-        let found = store.get_rows(RowKeys(&Vec::from_iter(keys.iter().map(|key| &key[..]))))?;
+        let found = store.get_rows(&Vec::from_iter(keys.iter().map(|key| &key[..])))?;
         for (wanted, row) in part.iter_mut().zip(found) {
             *wanted.row = row;
         }

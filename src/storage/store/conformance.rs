@@ -13,7 +13,7 @@ use proptest::{prelude::*, test_runner::TestRunner};
 
 #[cfg(feature = "rocksdb")]
 use super::rocksdb::cache_states::CacheState;
-use super::{KvStore, MAX_KEY_BYTES, Op, Order, RowKeys, StoreError, TABLES, Table, WriteBatch};
+use super::{KvStore, MAX_KEY_BYTES, Op, Order, StoreError, TABLES, Table, WriteBatch};
 use crate::config::StoreBackend;
 use crate::testing::random::Random;
 
@@ -409,7 +409,7 @@ fn flip_a_bit(engine: Engine, table: Table) {
         ControlFlow::Continue(())
     });
     assert!(scanned.is_err(), "a scan has passed the corruption");
-    let rows = store.get_rows(RowKeys(&[&99_u64.to_be_bytes(), &100_u64.to_be_bytes()]));
+    let rows = store.get_rows(&[&99_u64.to_be_bytes(), &100_u64.to_be_bytes()]);
     assert_eq!(rows.is_err(), table == Table::Revision);
 }
 
@@ -516,7 +516,7 @@ fn run_against_model(engine: Engine, actions: Vec<Action>) {
     }
     let mut keys = Vec::from_iter((0..600).map(key_of));
     keys.sort();
-    let rows = store.get_rows(RowKeys(&Vec::from_iter(keys.iter().map(Vec::as_slice)))).unwrap();
+    let rows = store.get_rows(&Vec::from_iter(keys.iter().map(Vec::as_slice))).unwrap();
     let expected = keys.into_iter().map(|key| model.get(&(Table::Revision, key)).map(Vec::as_slice));
     assert!(rows.iter().map(Option::as_deref).eq(expected));
 }

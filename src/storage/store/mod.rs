@@ -149,10 +149,6 @@ pub type KeyRange<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
 /// Called with key and value of each record of a scan.
 pub type Visitor<'a> = &'a mut (dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a);
 
-/// Keys of [`Table::Revision`] in ascending order.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct RowKeys<'a>(pub(crate) &'a [&'a [u8]]);
-
 /// A local engine failure. It stops the member if apply meets it, and is never the result of a command.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the field names are self-explanatory")]
@@ -176,11 +172,9 @@ pub trait KvStore: Send + Sync + 'static {
     /// The value of `key`, or `None`.
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Arc<[u8]>>, StoreError>;
 
-    /// Like [`get`](Self::get) for each key. Only this crate can call or implement it.
-    #[doc(hidden)]
-    #[expect(private_interfaces, reason = "the private type keeps this method out of the released interface")]
-    fn get_rows(&self, keys: RowKeys<'_>) -> Result<Vec<Option<Arc<[u8]>>>, StoreError> {
-        keys.0.iter().map(|key| self.get(Table::Revision, key)).collect()
+    /// Like [`get`](Self::get) for keys of [`Table::Revision`] in ascending order.
+    fn get_rows(&self, keys: &[&[u8]]) -> Result<Vec<Option<Arc<[u8]>>>, StoreError> {
+        keys.iter().map(|key| self.get(Table::Revision, key)).collect()
     }
 
     /// Calls `visit` for each record of the range in order, until it breaks.

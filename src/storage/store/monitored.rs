@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::{KeyRange, KvStore, Order, RowKeys, StoreError, Table, Visitor, WriteBatch};
+use super::{KeyRange, KvStore, Order, StoreError, Table, Visitor, WriteBatch};
 
 /// The load of clients can cause these I/O errors, and they end with it. RocksDB reports only their text, which depends on the C library.
 const SHORTAGES: [&str; 4] = [
@@ -59,7 +59,7 @@ impl KvStore for Monitored {
         self.store.get(table, key).inspect_err(|error| self.note(error))
     }
 
-    fn get_rows(&self, keys: RowKeys<'_>) -> Result<Vec<Option<Arc<[u8]>>>, StoreError> {
+    fn get_rows(&self, keys: &[&[u8]]) -> Result<Vec<Option<Arc<[u8]>>>, StoreError> {
         self.store.get_rows(keys).inspect_err(|error| self.note(error))
     }
 

@@ -32,7 +32,7 @@ use self::space::{Compactions, FILES_THAT_STOP_FLUSHES, FILES_THAT_STOP_WRITES, 
 use self::sweeper::{FEW_TOMBSTONES, Sweeper, passed_tombstones};
 use super::files::{StoreDir, io_error};
 use super::tagged::{lower_bound, set_tagged, tagged, upper_bound};
-use super::{KeyRange, KvStore, MemberStore, Op, Order, RowKeys, SpaceNeed, StoreError, Table, Visitor, WriteBatch, check_keys};
+use super::{KeyRange, KvStore, MemberStore, Op, Order, SpaceNeed, StoreError, Table, Visitor, WriteBatch, check_keys};
 use crate::storage::disk::SpaceWait;
 
 /// With the [`RangeCache`] of the smallest member, the caches have 64 MiB.
@@ -326,8 +326,8 @@ impl KvStore for RocksDbStore {
         Ok(value.map(|bytes| Arc::from(&*bytes)))
     }
 
-    fn get_rows(&self, keys: RowKeys<'_>) -> Result<Vec<Option<Arc<[u8]>>>, StoreError> {
-        let keys = Vec::from_iter(keys.0.iter().map(|key| tagged(Table::Revision, key)));
+    fn get_rows(&self, keys: &[&[u8]]) -> Result<Vec<Option<Arc<[u8]>>>, StoreError> {
+        let keys = Vec::from_iter(keys.iter().map(|key| tagged(Table::Revision, key)));
         let db = self.db.read();
         let family = db.cf_handle(DEFAULT_COLUMN_FAMILY_NAME);
         let family = family.ok_or_else(|| StoreError::Engine("rocksdb: the database could not be reopened".into()))?;

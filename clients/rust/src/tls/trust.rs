@@ -64,19 +64,19 @@ pub enum TrustError {
     #[error("a certificate cannot be used: {0}")]
     Unusable(String),
     /// No CA is configured and the system trust store is empty.
-    #[error("the system trust store is empty (see SSL_CERT_FILE): specify the server's CA {}", remedy::CA)]
+    #[error("{}", self.advising(remedy::current()))]
     NoSystem,
     /// The server responded in plaintext.
     #[error("the server uses plaintext HTTP: use http:// for this port")]
     Plain,
     /// The issuer of the certificate is not trusted.
-    #[error("the server certificate is signed by an unknown CA: specify the CA {}", remedy::CA)]
+    #[error("{}", self.advising(remedy::current()))]
     UnknownIssuer,
     /// The client connected to a peer port.
     #[error("this is a peer port: connect to the client port (3379 by default)")]
     ForMembers,
     /// The server requires a client certificate.
-    #[error("the server requires a client certificate: specify it {}", remedy::CERTIFICATE)]
+    #[error("{}", self.advising(remedy::current()))]
     CertificateRequired,
     /// The server sent this alert for the client certificate.
     #[error("the server rejected the client certificate: {0}")]
@@ -84,6 +84,19 @@ pub enum TrustError {
     /// Another check failed, such as the validity period, host name or key usage.
     #[error("the server certificate was rejected: {0}")]
     Refused(String),
+}
+
+impl TrustError {
+    fn advising(&self, remedy::Remedies { ca, certificate, .. }: &remedy::Remedies) -> String {
+        match self {
+            Self::NoSystem => format!("the system trust store is empty (see SSL_CERT_FILE): specify the server's CA {ca}"),
+            Self::UnknownIssuer => format!("the server certificate is signed by an unknown CA: specify the CA {ca}"),
+            Self::CertificateRequired => format!("the server requires a client certificate: specify it {certificate}"),
+            Self::NoCertificate | Self::Unusable(_) | Self::Plain | Self::ForMembers | Self::CertificateRejected(_) | Self::Refused(_) => {
+                self.to_string()
+            }
+        }
+    }
 }
 
 impl Trust {
@@ -278,12 +291,13 @@ pub fn verdict_of(mut error: Option<&(dyn std::error::Error + 'static)>) -> Opti
 pub const TLS_FAILED: &str = "TLS handshake failed: ";
 
 /// Describes a connection error if the server responded, and one side rejected the handshake.
-pub fn handshake_failure(error: &(dyn std::error::Error + 'static)) -> Option<String> {
+pub fn handshake_failure(error: &(dyn std::error::Error + 'static), remedies: &remedy::Remedies) -> Option<String> {
     let of_tls = |error: &(dyn std::error::Error + 'static)| {
         let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
-        (error.is::<TrustError>() || inner.is_some_and(|inner| inner.is::<rustls::Error>())).then(|| error.to_string())
+        let own = error.downcast_ref::<TrustError>().map(|own| own.advising(remedies));
+        own.or_else(|| inner?.is::<rustls::Error>().then(|| error.to_string()))
     };
-    let reason = verdict_of(Some(error)).map(|verdict| verdict.to_string());
+    let reason = verdict_of(Some(error)).map(|verdict| verdict.advising(remedies));
     let reason = reason.or_else(|| std::iter::successors(Some(error), |error| (*error).source()).find_map(of_tls))?;
     Some(format!("{TLS_FAILED}{reason}"))
 }

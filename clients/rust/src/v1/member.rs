@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::status::Impairment;
+
 /// A cluster member.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Member {
@@ -38,7 +40,7 @@ pub struct Member {
 pub struct AddedMember {
     #[serde(flatten)]
     pub member: Member,
-    /// The shell command that starts the member. Missing before 0.3.0.
+    /// The shell command that starts the member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub command: Option<String>,
 }
@@ -54,21 +56,69 @@ pub struct Members {
     pub members: Vec<Member>,
 }
 
-/// The fields of `GET /members` that `metcd member list` prints.
-#[derive(Debug, Clone, Deserialize, Serialize)]
-pub struct MemberList {
+/// The members of a cluster, from [`Client::membership`](crate::Client::membership).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct Membership {
+    /// 16 hexadecimal digits.
     pub cluster_id: String,
+    /// ID of the leader, if there is one.
     pub leader: Option<u64>,
-    pub members: Vec<ListedMember>,
+    /// All members, including witnesses.
+    pub members: Vec<MemberDetail>,
 }
 
-/// An entry of [`MemberList`].
-#[derive(Debug, Clone, Deserialize, Serialize)]
-pub struct ListedMember {
-    #[serde(flatten)]
-    pub member: Member,
+/// An entry of [`Membership`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct MemberDetail {
+    /// Member ID. Never reused after removal.
+    pub id: u64,
+    /// Display name.
+    pub name: String,
+    /// URL for peer traffic.
+    pub peer_url: String,
+    /// URL for clients. Empty until the member has advertised it.
+    pub client_url: String,
+    /// `voter` or `learner`.
+    pub role: String,
+    /// Role that the member gets after it has caught up.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wanted_role: Option<String>,
+    /// ID of the member that this member replaces or replaced.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replaces: Option<u64>,
+    /// Whether the member responds to the leader. A serializable read can leave this unknown.
+    pub healthy: Option<bool>,
+    /// Highest log index known to be replicated to the member.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub match_index: Option<u64>,
+    /// Whether the member is a witness, which votes but stores no keys.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub witness: bool,
+    /// Set while a resource of the member is slow or stalled.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub impairment: Option<Impairment>,
+    /// Only with `?versions=true`, and `null` if the member did not respond.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version: Option<Option<String>>,
+}
+
+impl From<MemberDetail> for Member {
+    fn from(detail: MemberDetail) -> Member {
+        Member {
+            id: detail.id,
+            name: detail.name,
+            peer_url: detail.peer_url,
+            client_url: detail.client_url,
+            role: detail.role,
+            wanted_role: detail.wanted_role,
+            replaces: detail.replaces,
+            healthy: detail.healthy,
+            match_index: detail.match_index,
+        }
+    }
 }
 
 /// A member to be added.
@@ -122,7 +172,7 @@ pub struct AddMember {
     pub role: Option<MemberRole>,
     /// The decimal ID of the data directory. Sent by a member that registers itself.
     pub incarnation: Option<String>,
-    /// Sent by a witness that registers itself. Older members reject the field.
+    /// Sent by a witness that registers itself.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub witness: bool,
 }

@@ -3,16 +3,18 @@
 //! Invariants:
 //! - Fields are serialized in the order of their declaration, which is the order in `openapi.json`.
 //! - Requests reject unknown fields. Responses accept them, so that a client works with a newer server.
-//! - The types that the crate root exports are the released API. A new field would break struct literals and patterns in applications.
+//! - The types that the crate root exports are the released API. A new field would break struct literals and patterns in
+//!   applications, unless the type is `#[non_exhaustive]`.
 //!
 //! The server writes keys, values and events directly into a buffer for speed (`api/http/json.rs`). The server also has its own types for
-//! transactions, permissions, the status, and the lists of members and tokens.
+//! transactions, permissions and the list of tokens.
 
 mod auth;
 mod kv;
 mod lease;
 mod member;
 pub mod percent;
+pub mod status;
 pub mod usage;
 
 use base64::Engine as _;
@@ -26,8 +28,8 @@ pub use self::kv::Compact;
 pub use self::kv::{Changes, Deleted, Event, EventKind, KeyValue, Page, PastChange};
 pub use self::lease::{Grant, LeaseId, LeaseList, Ttl};
 pub use self::lease::{Lease, LeaseDetail};
-pub use self::member::{AddMember, AddedMember, ListedMember, MemberList, MemberRole, ReplaceMember, Transfer, UpdateMember};
-pub use self::member::{Leader, Member, Members, NewMember};
+pub use self::member::{AddMember, AddedMember, MemberRole, ReplaceMember, Transfer, UpdateMember};
+pub use self::member::{Leader, Member, MemberDetail, Members, Membership, NewMember};
 
 /// Sets the field `name` of an object if the bytes are UTF-8. Otherwise sets `name_base64`.
 #[inline]

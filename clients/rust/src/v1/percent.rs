@@ -1,5 +1,7 @@
 //! Percent-encoding of bytes. Input is decoded exactly once and is not normalized.
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+
 /// Decodes `%XX` escapes. Returns `None` if an escape is invalid.
 #[inline]
 pub fn decode(raw: &[u8]) -> Option<Vec<u8>> {
@@ -30,16 +32,9 @@ pub fn encode(bytes: &[u8]) -> String {
 /// Appends the bytes and escapes all except the unreserved characters of RFC 3986. With `keep_slash`, `/` is not escaped either.
 #[inline]
 pub fn push_encoded(text: &mut String, bytes: &[u8], keep_slash: bool) {
-    const HEX: &[u8; 16] = b"0123456789ABCDEF";
-    for &byte in bytes {
-        if byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b'~') || keep_slash && byte == b'/' {
-            text.push(char::from(byte));
-        } else {
-            text.push('%');
-            text.push(char::from(HEX[usize::from(byte >> 4)]));
-            text.push(char::from(HEX[usize::from(byte & 0xf)]));
-        }
-    }
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+    const EXCEPT_SLASH: &AsciiSet = &ESCAPED.remove(b'/');
+    text.extend(percent_encode(bytes, if keep_slash { EXCEPT_SLASH } else { ESCAPED }));
 }
 
 #[cfg(test)]

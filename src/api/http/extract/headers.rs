@@ -1,6 +1,5 @@
 //! Extractors for request headers.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -84,18 +83,6 @@ impl FromRequestParts<HandlerState> for Idempotency {
             method: parts.method.clone(),
             state: state.clone(),
         })))
-    }
-}
-
-/// Like [`Idempotency`], for routes on which earlier releases accept any header. An invalid key is ignored.
-pub(crate) struct LenientIdempotency(pub(crate) Idempotency);
-
-impl FromRequestParts<HandlerState> for LenientIdempotency {
-    type Rejection = Infallible;
-
-    async fn from_request_parts(parts: &mut Parts, state: &HandlerState) -> Result<Self, Infallible> {
-        let idempotency = Idempotency::from_request_parts(parts, state).await;
-        Ok(LenientIdempotency(idempotency.unwrap_or(Idempotency(None))))
     }
 }
 

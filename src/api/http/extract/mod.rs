@@ -15,6 +15,6 @@ mod path;
 mod query;
 
 pub(crate) use self::body::{Command, Description, EmptyBody, JsonBody, LoginBody, RawBody, RawCommand, Value};
-pub(crate) use self::headers::{AcceptedForm, Idempotency, LenientIdempotency, Unconditional};
+pub(crate) use self::headers::{AcceptedForm, Idempotency, Unconditional};
 pub(crate) use self::path::{Key, LeaseId, MemberId, Name, Placeholder, TokenId};
 pub(crate) use self::query::{FromQuery, NoQuery, Query, Reader, Requester};

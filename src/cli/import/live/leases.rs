@@ -14,7 +14,6 @@ use super::source::{LeaseTime, Source};
 use super::target::{LeaseState, Target};
 use crate::api::etcd::client::Trouble;
 use crate::cli::CliError;
-use crate::cli::io::remedies::name_flags;
 
 /// Interval for checking which leases need renewal.
 const TICK: Duration = Duration::from_millis(200);
@@ -186,16 +185,9 @@ pub(super) enum Fault {
 impl From<Fault> for CliError {
     fn from(fault: Fault) -> CliError {
         match fault {
-            Fault::Source(Trouble::Lost(cause)) if cause.contains(crate::tls::TLS_FAILED) => {
-                let flags = ["cacert", "cert", "key"].iter();
-                let cause = flags.fold(name_flags(cause), |cause, flag| {
-                    cause.replace(&format!("--{flag}"), &format!("--etcd-{flag}"))
-                });
-                CliError::Failed(format!("cannot connect to etcd at {cause}"))
-            }
+            Fault::Source(Trouble::Handshake(cause)) => CliError::Failed(format!("cannot connect to etcd at {cause}")),
             Fault::Source(Trouble::Lost(cause)) => CliError::Failed(format!(
-                "etcd does not respond ({}): check that it is running and that the URL has the right scheme (http or https)",
-                name_flags(cause).replace("--cacert", "--etcd-cacert")
+                "etcd does not respond ({cause}): check that it is running and that the URL has the right scheme (http or https)"
             )),
             Fault::Source(trouble) => CliError::Failed(format!("etcd: {trouble}")),
             Fault::Target(error) => error,

@@ -422,6 +422,7 @@ impl Source {
         let url = self.urls.get(self.at).ok_or_else(|| Trouble::Lost("no URL".to_owned()))?;
         let named = |trouble| match trouble {
             Trouble::Lost(cause) => Trouble::Lost(format!("{url}: {cause}")),
+            Trouble::Handshake(cause) => Trouble::Handshake(format!("{url}: {cause}")),
             Trouble::Refused(_) | Trouble::TooLarge(_) => trouble,
         };
         let silent = |_| Trouble::Lost(format!("no connection within {} s", CONNECT_TIMEOUT.as_secs()));
@@ -459,7 +460,7 @@ fn sort(page: &mut RangeResponse, span: &Span) -> Result<(), Trouble> {
 /// Returns whether a retry, possibly on another member, can succeed.
 fn is_transient(trouble: &Trouble) -> bool {
     match trouble {
-        Trouble::Lost(_) => true,
+        Trouble::Lost(_) | Trouble::Handshake(_) => true,
         Trouble::TooLarge(_) => false,
         Trouble::Refused(status) => match status.code {
             Code::Unavailable | Code::DeadlineExceeded | Code::Canceled | Code::Internal | Code::Aborted => true,

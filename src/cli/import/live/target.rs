@@ -11,6 +11,7 @@ use tokio::time::sleep;
 
 use super::report::Report;
 use crate::cli::CliError;
+use crate::cli::client::advice;
 use crate::cli::import::batch::{Batch, BatchWriter, Change, KeyResult, Write};
 use crate::client::{Client, ClientError, ListOptions, NO_PROBLEM, Range, Scan};
 
@@ -105,8 +106,9 @@ impl Target {
         let there = self.persist(async || found(self.client.lease(&id.to_string()).await)).await?;
         match there {
             Some(lease) if lease.owned || lease.ttl != ttl.as_secs_f64() => Err(CliError::Failed(format!(
-                "metcd already has a different lease {id}: run `metcd lease revoke {id}` or use a cluster without leases, then \
-                 run the import again"
+                "metcd already has a different lease {id}: run `{} lease revoke {id}` or use a cluster without leases, then \
+                 run the import again",
+                advice::metcd()
             ))),
             Some(_) | None => Ok(false),
         }

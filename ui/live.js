@@ -91,8 +91,7 @@ async function poll() {
   try {
     const wasOld = now.lostSince || connection.stale;
     lacksSamples ||= Date.now() - now.samples.at(-1)?.at > 3 * every;
-    // Behind a load balancer, a member of an older release can reject the request for samples.
-    const latest = await (lacksSamples && every < 2000 ? status(true).catch(problem => (problem.status === 400 ? status() : Promise.reject(problem))) : status());
+    const latest = await status(lacksSamples && every < 2000);
     if (latest.samples) adopt(latest.samples);
     now.problem = latest.quarantined ? { code: 'quarantined', message: latest.quarantined } : undefined;
     now.lostSince = now.problem ? now.lostSince || Date.now() : 0;

@@ -31,8 +31,6 @@ export async function* follow(prefix, { token, endpoints = [new URL('..', import
   let [member, failures, isRenewed] = [0, 0, false];
   let cluster;
   while (!signal?.aborted) {
-    // A member before 0.4.0 does not show whether the cluster is still the same.
-    if (!cluster) revision = 0;
     const connection = connect(members[member % members.length], token, signal, revision ? cluster : undefined);
     try {
       if (!revision) {
@@ -52,8 +50,6 @@ export async function* follow(prefix, { token, endpoints = [new URL('..', import
         if (received.length) [failures, isRenewed] = [0, false];
         if (events.length) yield new Map(keys);
         if (error) throw failure(STATUS_OF[error.code] ?? 503, error);
-        // A member before 0.4.0 that has lost its quorum still sends progress notifications, but fails this request.
-        if (connection.isOld() && received.at(-1)?.type === 'progress') await connection.json('leader?timeout=3s');
       }
     } catch (error) {
       if (signal?.aborted) return;
@@ -81,7 +77,7 @@ const valueOf = kv => kv.value ?? bytesOf(kv.value_base64);
 
 function isFinal({ status, code }) {
   if (code === 'unreachable') return false;
-  return status === undefined || (status >= 400 && status < 500 && status !== 408 && status !== 429);
+  return status === undefined || code === 'missing_header' || (status >= 400 && status < 500 && status !== 408 && status !== 429);
 }
 
 /** Resolves after a time, or at the signal. */
@@ -114,7 +110,6 @@ async function list(connection, range) {
  */
 function connect(member, token, signal, resumed) {
   let cluster = resumed;
-  let isOld = false;
   const controller = new AbortController();
   const close = () => {
     controller.abort();
@@ -160,10 +155,13 @@ function connect(member, token, signal, resumed) {
     const isFromMetcd = response.headers.has('Metcd-Member') || response.headers.has('Metcd-Revision');
     if (!isFromMetcd || !response.headers.get('Content-Type')?.startsWith(accept)) throw foreign(member, response.status);
     const responding = response.headers.get('Metcd-Cluster');
-    isOld = !responding;
+    if (!responding) {
+      const detail = `the response of ${member} has no header Metcd-Cluster, so a replaced cluster would not be detected: let the proxy pass the headers Metcd-* on, or upgrade the member`;
+      throw failure(response.status, { code: 'missing_header', detail });
+    }
     cluster ??= responding;
     // The revisions of one cluster mean nothing in another.
-    if (responding !== cluster && (responding || resumed)) throw failure(410, { code: 'compacted', detail: `${member} belongs to another cluster` });
+    if (responding !== cluster) throw failure(410, { code: 'compacted', detail: `${member} belongs to another cluster` });
     return response;
   }
 
@@ -179,5 +177,5 @@ function connect(member, token, signal, resumed) {
     }
   }
 
-  return { close, lines, cluster: () => cluster, isOld: () => isOld, json: async path => within(BODY_WITHIN, (await request(path, 'application/json')).json()) };
+  return { close, lines, cluster: () => cluster, json: async path => within(BODY_WITHIN, (await request(path, 'application/json')).json()) };
 }

@@ -21,10 +21,7 @@ export function restoreError({ message, code, body }) {
   if (code === 'compacted') {
     return 'The history no longer has this revision. Use a backup, with “metcd snapshot restore” or “metcd backup restore”.';
   }
-  if (code !== 'quota_exceeded') return message;
-  // A member before 0.7.0 sends no `shortage`. Its advice follows the last colon.
-  const cause = body?.shortage?.cause ?? message.replace(/: [^:]*compact[^:]*$/, '');
-  return `${cause}. ${KEEP_HISTORY}`;
+  return code === 'quota_exceeded' && body?.shortage ? `${body.shortage.cause}. ${KEEP_HISTORY}` : message;
 }
 
 /**

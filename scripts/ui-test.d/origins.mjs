@@ -85,6 +85,15 @@ export const origins = {
     await expect(page, 'copy', {});
   },
 
+  /** A watch without the cluster ID ends the copy, because it would not detect a replaced cluster. */
+  async missingClusterHeader({ page, alone }) {
+    const member = await alone();
+    await page.goto(`${member.url}/ui/`);
+    await page.route('**/v1/watch?prefix=flags*', route => route.fulfill({ contentType: 'application/x-ndjson', headers: { 'Metcd-Revision': '1' }, body: '' }));
+    await startFollowing(page, member.url, 'flags/', {});
+    await expect(page, 'ended', '200 missing_header');
+  },
+
   /** The copy stays complete across pages of the list, a crash, a compaction and a quorum loss. */
   async follow({ page, ownCluster, site }) {
     const origin = await site({});

@@ -127,6 +127,7 @@ class Proxy:
         self.faults: list[Fault] = []
         self.fault: Fault = self.forward
         self.requests: list[web.Request] = []
+        self.dropped_headers = {"transfer-encoding"}
         self._session = session
         self._upstream = upstream
 
@@ -140,7 +141,7 @@ class Proxy:
     async def forward(self, request: web.Request, cut_at: bytes | None = None) -> web.StreamResponse:
         """With `cut_at`, aborts the response in the middle of these bytes."""
         with closing(await self._send(request)) as upstream:
-            headers = {name: value for name, value in upstream.headers.items() if name.lower() != "transfer-encoding"}
+            headers = {name: value for name, value in upstream.headers.items() if name.lower() not in self.dropped_headers}
             response = web.StreamResponse(status=upstream.status, headers=headers)
             await response.prepare(request)
             async for chunk in upstream.content.iter_any():

@@ -130,7 +130,7 @@ async def test_member_of_the_previous_release_is_skipped(cluster: Cluster, proxy
     async with metcd.AsyncClient([proxy.url, cluster.url(0)], cacert=cluster.cacert, timeout=PATIENCE) as db:
         assert await acquire(db, p + "job")
     async with proxy.client() as db:
-        with pytest.raises(metcd.Unavailable, match=r"need metcd 0\.3\.0"):
+        with pytest.raises(metcd.Unavailable, match="upgrade the member"):
             await acquire(db, p + "job")
 
 
@@ -263,18 +263,6 @@ async def test_outage_delays_neither_a_cancellation_nor_the_end_of_a_wait(proxy:
         with pytest.raises(metcd.Unavailable):
             async with db.lock(p + "job", wait=0.1):
                 pytest.fail("two holders")
-
-
-async def test_waiter_works_with_a_member_without_keep_place(cluster: Cluster, adb: metcd.AsyncClient, proxy: Proxy, p: str) -> None:
-    async def old(request: web.Request) -> web.StreamResponse:
-        return await (problem(400, "unknown_parameter") if "keep_place" in request.query else proxy.forward)(request)
-
-    proxy.fault = old
-    async with proxy.client() as db:
-        async with adb.lock(p + "job", ttl=PATIENCE):
-            waiter = asyncio.create_task(acquire(db, p + "job"))
-            await eventually(lambda: cluster.waiting(p + "job"))
-        assert await waiter
 
 
 async def test_failed_contender_does_not_get_the_lock_of_another_task(adb: metcd.AsyncClient, p: str) -> None:

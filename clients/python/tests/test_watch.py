@@ -152,3 +152,13 @@ async def test_mirror_raises_a_rejection_until_it_has_loaded_again(adb: metcd.As
         proxy.fault = proxy.forward
         await eventually(lambda: mirror.connected)
         assert p in mirror
+
+
+async def test_watch_and_mirror_require_the_cluster_header(proxy: Proxy, p: str) -> None:
+    proxy.dropped_headers.add("metcd-cluster")
+    async with proxy.client() as db:
+        assert not await db.list(p)
+        for block in (db.watch(p), db.mirror(p)):
+            with pytest.raises(metcd.Error, match=f"{proxy.url} has no header Metcd-Cluster"):
+                async with block:
+                    pass

@@ -78,10 +78,19 @@ async def list_keys(
 class Changes:
     """The events of a key or prefix, in order and exactly once across reconnects."""
 
-    def __init__(self, transport: Transport, key: str | bytes, *, prefix: bool, from_revision: int | None, prev: bool = False) -> None:
+    def __init__(
+        self,
+        transport: Transport,
+        key: str | bytes,
+        *,
+        prefix: bool,
+        from_revision: int | None,
+        prev: bool = False,
+        cluster: str | None = None,
+    ) -> None:
         self._params = {"prefix" if prefix else "key": key, "prev": "true" if prev else None}
         self._from_revision = from_revision
-        self._cluster: str | None = None
+        self._cluster = cluster
         self.stream = Stream(transport, self._request, f"the watch of {to_key(key)!r}", self._accept)
 
     async def connect(self) -> None:
@@ -100,24 +109,14 @@ class Changes:
         return Request("GET", "/v1/watch", {**self._params, "from_revision": self._from_revision}, stream=True, urgent=True)
 
     def _accept(self, response: Response) -> None:
+        if not response.cluster:
+            raise Error(
+                f"the watch response of {response.member.url} has no header Metcd-Cluster, so a replaced cluster would not be detected: "
+                "let the proxy pass the headers Metcd-* on, or upgrade the member",
+                status=response.raw.status,
+            )
         _require_cluster(self._cluster, response)
-        self._cluster = self._cluster or response.cluster
-
-
-class ChangesAfter(Changes):
-    """The events after a list, for a reader that can list again."""
-
-    def __init__(self, transport: Transport, prefix: str, listing: Listing) -> None:
-        super().__init__(transport, prefix, prefix=True, from_revision=listing.revision + 1)
-        self._cluster = listing.cluster
-        self._has_connected = False
-
-    def _accept(self, response: Response) -> None:
-        # A member before 0.4.0 does not show whether the cluster is still the same.
-        if self._has_connected and not (self._cluster and response.cluster):
-            raise Compacted("the cluster may have been replaced", "compacted")
-        self._has_connected = True
-        super()._accept(response)
+        self._cluster = response.cluster
 
 
 async def wait_while(transport: Transport, key: str | bytes, condition: Callable[[KeyValue], bool]) -> None:

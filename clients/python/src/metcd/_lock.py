@@ -19,8 +19,6 @@ from ._model import Json, read_field, to_bytes, to_key
 from ._stream import RECONNECT_PAUSE, AsyncFeed, Stream, feed_of
 from ._transport import UNSUPPORTED, Request, Response, Transport, escape, log, require_number
 
-# The maximum of the HTTP API is 24 h.
-_MAX_WAIT = 24 * 3600 - 1
 # The seconds of one request of a waiter. A proxy ends a silent request, and a hung member delays the waiter for this time.
 _POLL = 5
 # Without a response, an acquisition fails this number of seconds after `wait`. A short wait still has time for an election.
@@ -165,13 +163,7 @@ async def _poll(transport: Transport, request: Request, give_up_at: float) -> Re
     if now >= give_up_at:
         return await transport.send(request)
     params = {**request.params, "keep_place": "true"}
-    try:
-        return await transport.send(replace(request, params=params, wait_until=min(give_up_at, now + _POLL), has_fallback=True))
-    except Error as error:
-        if error.code != "unknown_parameter":
-            raise
-    # A member of 0.3.0 keeps the place only during one request.
-    return await transport.send(replace(request, wait_until=min(give_up_at, now + _MAX_WAIT)))
+    return await transport.send(replace(request, params=params, wait_until=min(give_up_at, now + _POLL)))
 
 
 async def _end_after_eviction(transport: Transport, keeper: Keeper, key: bytes, token: int) -> None:

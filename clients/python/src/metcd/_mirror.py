@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Self
 
 from ._errors import Closed, Error
-from ._keys import Changes, ChangesAfter, list_keys
+from ._keys import Changes, list_keys
 from ._model import Event, KeyValue, Snapshot, to_key
 from ._stream import RECONNECT_PAUSE, AsyncFeed
 from ._threads import native_lock
@@ -105,7 +105,7 @@ class Copy:
         while True:
             try:
                 listing = await list_keys(self._transport, self._prefix)
-                changes = ChangesAfter(self._transport, self._prefix, listing)
+                changes = Changes(self._transport, self._prefix, prefix=True, from_revision=listing.revision + 1, cluster=listing.cluster)
                 await changes.connect()
                 break
             except Error as error:

@@ -84,8 +84,6 @@ class Request:
     wait_until: float | None = None
     # The request does not queue behind the requests of the application.
     urgent: bool = False
-    # The caller has another request for a member that rejects a parameter.
-    has_fallback: bool = False
 
 
 @dataclass(frozen=True)
@@ -104,7 +102,7 @@ class Response:
 
     @property
     def cluster(self) -> str | None:
-        """The cluster ID of a list or a watch. Members before 0.4.0 send none."""
+        """The cluster ID of a list or a watch."""
         return self.raw.headers.get("Metcd-Cluster")
 
     def json(self) -> Json:
@@ -210,7 +208,7 @@ class Transport:
             self._in_flight.release()
 
     async def until_unhealthy(self, member: Member) -> None:
-        """Returns when the member hangs or has lost its quorum. A member before 0.4.0 keeps its streams open without a quorum."""
+        """Returns when the member hangs or has lost its quorum."""
         interval = self.settings.timeout / 3
         while True:
             await asyncio.sleep(interval)
@@ -268,8 +266,6 @@ class Transport:
                 raise
             except (Error, *NETWORK_ERRORS) as error:
                 in_doubt = request.once and tally.transmissions > tally.rejections
-                if isinstance(error, Error) and request.has_fallback and error.code == "unknown_parameter":
-                    raise
                 if isinstance(error, Error) and _is_final(error):
                     if in_doubt and error.code not in _APPLY_ERRORS:
                         raise OutcomeUnknown(f"the write may have been applied: {error}", error.code, error.status) from error
@@ -458,7 +454,7 @@ def _is_permanent(error: Exception) -> bool:
 
 def _describe(error: Exception) -> str:
     if isinstance(error, Error) and error.code in UNSUPPORTED:
-        return f"{error}. Check the URL. Locks and elections need metcd 0.3.0"
+        return f"{error}. Check the URL, or upgrade the member"
     if isinstance(error, aiohttp.ClientConnectorCertificateError):
         return f"{error.certificate_error}. Check the host name, and pass the CA certificate in cacert or METCD_CACERT"
     if isinstance(error, aiohttp.ClientConnectorError):

@@ -10,7 +10,7 @@ from contextlib import suppress
 import generator
 from clusters import Cluster, Etcd, Metcd, get
 from generator import Result
-from members import wait_until
+from launcher import wait_until
 
 # The flags of the generator, and the variables that replace their defaults.
 VARIABLES = {"keys": "AGED_KEYS", "size": "AGED_BYTES", "cycles": "AGED_CYCLES"}

@@ -18,7 +18,7 @@ from urllib.error import HTTPError
 from clusters import get
 from disks import Disk
 from heavy_writes import TIMEOUT_S, MixedStores
-from members import wait_until
+from launcher import wait_until
 
 MIB = 1 << 20
 # The overwrites between two compactions.

@@ -23,7 +23,7 @@ from aged_cluster import MIB, ROUND_MIB, AgedCluster, Keys, Peak
 from clusters import STORES
 from disks import Disk
 from heavy_writes import TIMEOUT_S
-from members import wait_until
+from launcher import wait_until
 
 # The minimum of docs/sizing.md. Only a catch-up needs all of it.
 CATCH_UP_MIB = 512

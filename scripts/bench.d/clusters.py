@@ -5,10 +5,11 @@ import json
 import os
 import shutil
 import signal
-import subprocess
 import time
 import urllib.request
+from pathlib import Path
 
+from launcher import Process, wait_until
 from ports import free_ports
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.realpath(__file__))))
@@ -34,24 +35,28 @@ class Cluster:
         self.client_ports = free_ports(nodes)
         self.peer_ports = free_ports(nodes)
         self.processes = []
+        self.leader_index = 0
 
     def __enter__(self):
         os.makedirs(self.directory)
-        for index in range(self.nodes):
-            self.start(index)
-        deadline = time.time() + 30
-        while time.time() < deadline:
-            try:
-                self.leader_index = self.find_leader()
-                return self
-            except Exception:  # Still starting. Retry until the deadline.
-                time.sleep(0.1)
-        raise SystemExit(f"{self.name} did not start within 30 s; its logs are in {self.directory}")
+
+        def has_leader():
+            self.leader_index = self.find_leader()
+            return True
+
+        try:
+            for index in range(self.nodes):
+                self.start(index)
+            wait_until(f"the start of {self.name}, whose logs are in {self.directory}", has_leader, 30, ignore=(Exception,))
+        except BaseException:
+            for process in self.processes:
+                process.stop()
+            raise
+        return self
 
     def __exit__(self, *_):
         for process in self.processes:
-            process.kill()
-            process.wait()
+            process.stop()
         shutil.rmtree(self.directory, ignore_errors=True)
 
     def start(self, index):
@@ -62,16 +67,14 @@ class Cluster:
         return []
 
     def run(self, index, command):
-        with open(os.path.join(self.directory, f"node{index}.log"), "ab") as log:
-            process = subprocess.Popen(command, stdout=log, stderr=log, cwd=self.directory)
+        process = Process(command, Path(self.directory, f"node{index}.log"), cwd=self.directory)
         if index < len(self.processes):
             self.processes[index] = process
         else:
             self.processes.append(process)
 
     def kill(self, index, how=signal.SIGKILL):
-        self.processes[index].send_signal(how)
-        self.processes[index].wait()
+        self.processes[index].stop(how)
 
     def url(self, index):
         return f"http://127.0.0.1:{self.client_ports[index]}"

@@ -8,7 +8,6 @@ import fcntl
 import os
 import platform
 import struct
-import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -16,6 +15,8 @@ from contextlib import suppress
 from fnmatch import fnmatch
 from pathlib import Path
 from typing import NamedTuple
+
+from launcher import Process
 
 
 class SystemCalls(NamedTuple):
@@ -72,9 +73,8 @@ class Disk:
         self.listener = self.launcher.submit(intercept_syncs).result()
         threading.Thread(target=self.receive, daemon=True).start()
 
-    def start(self, command: list[str], directory: Path, log: Path) -> subprocess.Popen[bytes]:
-        with open(log, "ab") as output:
-            return self.launcher.submit(lambda: subprocess.Popen(command, cwd=directory, stdout=output, stderr=output)).result()
+    def start(self, command: list[str], directory: Path, log: Path) -> Process:
+        return self.launcher.submit(Process, command, log, cwd=directory).result()
 
     def impair(self, seconds: float, pattern: str | None = None) -> None:
         self.cured.clear()

@@ -6,6 +6,8 @@ import threading
 import time
 import urllib.parse
 
+from launcher import wait_until
+
 WRITERS = 64
 
 
@@ -75,14 +77,11 @@ def failover(cluster, _seconds):
 
 def await_all(cluster, ask):
     """Waits until all members know a leader."""
-    deadline = time.time() + 30
-    while True:
-        try:
-            for index in range(cluster.nodes):
-                cluster.find_leader(index)
-            cluster.leader_index = cluster.find_leader(ask)
-            return
-        except Exception as error:  # Still starting. Retry until the deadline.
-            if time.time() > deadline:
-                raise SystemExit(f"{cluster.name} did not recover within 30 s: {error}") from error
-            time.sleep(0.1)
+
+    def all_know_a_leader():
+        for index in range(cluster.nodes):
+            cluster.find_leader(index)
+        cluster.leader_index = cluster.find_leader(ask)
+        return True
+
+    wait_until(f"the recovery of {cluster.name}", all_know_a_leader, 30, ignore=(Exception,))

@@ -74,8 +74,7 @@ class Host:
         self.process = self.disk.start([*self.inside.split(), *self.command], self.directory, self.directory / f"{self.name}.log")
 
     def kill(self) -> None:
-        self.process.kill()
-        self.process.wait()
+        self.process.stop()
 
     def request(self, path: str, body: object = None, timeout: float = 5) -> dict[str, Any]:
         """Returns the first JSON object of the response, or an empty one after any failure."""

@@ -19,7 +19,8 @@ from pathlib import Path
 import impairments
 from hosts import Host, create_network, encoded, isolated, run, spawn
 from impairments import LINK_MEGABITS, each
-from members import etcd_command, serve_command, start_cluster, wait_until
+from launcher import wait_until
+from members import etcd_command, serve_command, start_cluster
 
 SECONDS = 25
 LEASES = 10

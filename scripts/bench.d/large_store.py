@@ -15,6 +15,7 @@ from typing import Any
 import generator
 from clusters import Metcd, free_ports, get
 from generator import Result
+from launcher import wait_until
 
 OBJECT_BYTES = 12_000
 # Updates per second during a join, a snapshot and a backup.
@@ -45,7 +46,7 @@ class LargeStore(Metcd):
         """Returns the seconds from SIGKILL until the member is ready."""
         self.kill(0)
         self.start(0)
-        return wait_until(lambda: bool(get(self.url(0) + "/readyz")))
+        return seconds_until("the start", lambda: bool(get(self.url(0) + "/readyz")))
 
 
 class Load:
@@ -70,15 +71,11 @@ class Load:
         self.rate = float(self.steps.read_line())
 
 
-def wait_until(holds: Callable[[], bool]) -> float:
-    """Returns the seconds of the wait."""
+def seconds_until(what: str, holds: Callable[[], bool]) -> float:
+    """Returns the duration of the wait. Requests fail while the member is starting."""
     begun = time.monotonic()
-    while time.monotonic() - begun < TIME_LIMIT_S:
-        with suppress(OSError):  # The member is starting.
-            if holds():
-                return time.monotonic() - begun
-        time.sleep(0.2)
-    raise SystemExit(f"a step of large-store did not complete within {TIME_LIMIT_S} s")
+    wait_until(what, holds, TIME_LIMIT_S, interval=0.2, ignore=(OSError,))
+    return time.monotonic() - begun
 
 
 def disk_gb(directory: str) -> float:
@@ -124,7 +121,7 @@ def join(cluster: LargeStore, load: Load) -> Result:
     with load.running(STEADY_RATE):
         get(cluster.leader() + "/members", 30, json.dumps(member).encode())
         cluster.start(1)
-        seconds = wait_until(has_caught_up)
+        seconds = seconds_until("the catch-up", has_caught_up)
     result = {"join_s": seconds, "join_mb": cluster.peak_rss(1) / 1e6, "join_elections": cluster.status()["term"] - term}
     result["join_written_gb"] = cluster.written_bytes(1) / 1e9
     result["join_disk_ratio"] = max(sizes) / disk_gb(cluster.path("data0"))
@@ -158,7 +155,7 @@ def backup(cluster: LargeStore, load: Load) -> Result:
         return bool(status["verification"] == "passed")
 
     with load.running(STEADY_RATE):
-        result = {"backup_s": wait_until(is_verified), "backup_mb": cluster.peak_rss(0) / 1e6}
+        result = {"backup_s": seconds_until("the verified backup", is_verified), "backup_mb": cluster.peak_rss(0) / 1e6}
     cluster.more_settings = []
     cluster.restart()
     result |= command(cluster, "backup_restore", "backup", "restore", destination, "--data-dir", restored, "--store", "rocksdb")
@@ -212,11 +209,11 @@ def online_restore(cluster: LargeStore, _seconds: int, *, keys: int) -> Result:
     os.mkdir(destination)
     cluster.more_settings = [f"backup.url={destination}"]
     cluster.restart()
-    wait_until(lambda: bool(cluster.status()["backup"]["verification"] == "passed"))
+    seconds_until("the verified backup", lambda: bool(cluster.status()["backup"]["verification"] == "passed"))
     import_small_keys(cluster, keys, "old")
     revision = cluster.status()["revision"]
     command(cluster, "save", "snapshot", "save", file)
-    wait_until(lambda: bool(cluster.status()["backup"]["revision"] == revision))
+    seconds_until("the last revision in the backup", lambda: bool(cluster.status()["backup"]["revision"] == revision))
     cluster.more_settings = []
     cluster.restart()
     flags = [f"--revision={revision}", "--prefix=app/", f"--into={cluster.leader()}", "--timeout=60s"]

@@ -1,13 +1,7 @@
 """The command lines of metcd and etcd on the hosts of hosts.py, and the start of a cluster."""
 
-import time
-from collections.abc import Callable
-from typing import TypeVar
-
 from hosts import Host
-
-WAIT_SECONDS = 60
-T = TypeVar("T")
+from launcher import wait_until
 
 
 def etcd_command(program: list[str], host: Host, hosts: list[Host]) -> list[str]:
@@ -22,16 +16,6 @@ def etcd_command(program: list[str], host: Host, hosts: list[Host]) -> list[str]
 def serve_command(program: str, host: Host, hosts: list[Host]) -> list[str]:
     flags = f"--id {host.number} --data-dir {host.name} --listen-client {host.address}:2379 --listen-peer {host.address}:2380"
     return [program, "serve", *flags.split(), *(f"--member={other.number}={other.peer_url}" for other in hosts)]
-
-
-def wait_until(what: str, attempt: Callable[[], T], seconds: float = WAIT_SECONDS) -> T:
-    """Returns the first result that is true."""
-    deadline = time.monotonic() + seconds
-    while not (result := attempt()):
-        if time.monotonic() > deadline:
-            raise SystemExit(f"timeout while waiting for {what}")
-        time.sleep(0.1)
-    return result
 
 
 def start_cluster(hosts: list[Host], serving: list[Host]) -> list[str]:

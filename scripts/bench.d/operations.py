@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 from hosts import Host
 from impairments import each, partition
+from launcher import WaitFailed, wait_until
 
 PASSWORD = "password-of-the-trial"
 USER = f"app:{PASSWORD}"
@@ -21,11 +22,10 @@ KEPT_REVISIONS = 30
 
 
 def persist(attempt: Callable[[], object]) -> bool:
-    deadline = time.monotonic() + PATIENCE_SECONDS
-    while not attempt():
-        if time.monotonic() > deadline:
-            return False
-        time.sleep(0.5)
+    try:
+        wait_until("the operation", attempt, PATIENCE_SECONDS, interval=0.5)
+    except WaitFailed:
+        return False
     return True
 
 

@@ -9,12 +9,12 @@ import signal
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from pathlib import Path
 
 from aged_cluster import MIB, SHOW_LIMIT
 from clusters import Cluster, Etcd, Metcd, get
 from generator import Result
+from launcher import wait_until
 
 KEYS = int(os.environ.get("RETURNING_KEYS", "250000"))
 VALUE_BYTES = 100
@@ -59,15 +59,11 @@ def sent_bytes(cluster: Cluster, member_id: int) -> float:
     return float(found[1])
 
 
-def wait_for(what: str, is_met: Callable[[], bool]) -> float:
+def seconds_until(what: str, is_met: Callable[[], bool]) -> float:
     """Returns the time until the condition was met. A failed request counts as an unmet condition."""
     begun = time.monotonic()
-    while time.monotonic() < begun + TIMEOUT_S:
-        with suppress(OSError):
-            if is_met():
-                return time.monotonic() - begun
-        time.sleep(POLL_S)
-    raise SystemExit(f"no {what} within {TIMEOUT_S} s")
+    wait_until(what, is_met, TIMEOUT_S, interval=POLL_S, ignore=(OSError,))
+    return time.monotonic() - begun
 
 
 def time_a_put(cluster: Cluster) -> float:
@@ -76,7 +72,7 @@ def time_a_put(cluster: Cluster) -> float:
         return True
 
     # A put can be lost in an election. A client would repeat it.
-    return wait_for("successful put", attempt)
+    return seconds_until("successful put", attempt)
 
 
 def miss_writes(cluster: Cluster, index: int, prefix: str) -> None:
@@ -91,7 +87,7 @@ def miss_writes(cluster: Cluster, index: int, prefix: str) -> None:
 def run(cluster: Metcd | Etcd, _seconds: int) -> Result:
     returning, second = ((cluster.leader_index + step) % cluster.nodes for step in (1, 2))
     time_a_put(cluster)
-    wait_for("first read", lambda: revision(cluster, returning) > 0)
+    seconds_until("first read", lambda: revision(cluster, returning) > 0)
     member_id = int(json.loads(get(cluster.url(returning) + "/v3/maintenance/status", TIMEOUT_S, b"{}"))["header"]["member_id"])
 
     miss_writes(cluster, returning, "first")
@@ -100,7 +96,7 @@ def run(cluster: Metcd | Etcd, _seconds: int) -> Result:
     slowest_put_s = 0.0
     with ThreadPoolExecutor(1) as pool:
         # A linearizable read succeeds when the member has applied all missed writes.
-        catch_up = pool.submit(wait_for, "catch-up", lambda: revision(cluster, returning) > 0)
+        catch_up = pool.submit(seconds_until, "catch-up", lambda: revision(cluster, returning) > 0)
         while not catch_up.done():
             slowest_put_s = max(slowest_put_s, time_a_put(cluster))
             time.sleep(POLL_S)
@@ -112,14 +108,14 @@ def run(cluster: Metcd | Etcd, _seconds: int) -> Result:
     miss_writes(cluster, returning, "second")
     before = sent_bytes(cluster, member_id)
     cluster.start(returning)
-    wait_for("start of the catch-up", lambda: sent_bytes(cluster, member_id) > before + KEYS * VALUE_BYTES / 100)
+    seconds_until("start of the catch-up", lambda: sent_bytes(cluster, member_id) > before + KEYS * VALUE_BYTES / 100)
     killed_at = time.monotonic()
     cluster.kill(second)
     # A late failure would cause no outage.
     early_bytes = sent_bytes(cluster, member_id) - before
     time_a_put(cluster)
     outage_s = time.monotonic() - killed_at
-    wait_for("second catch-up", lambda: revision(cluster, returning) > 0)
+    seconds_until("second catch-up", lambda: revision(cluster, returning) > 0)
     return {
         "catch_up_s": catch_up.result(),
         "sent_mb": catch_up_bytes / 1e6,

@@ -13,6 +13,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import Any
 
+from launcher import wait_until
+
 KEYS = int(os.environ.get("USAGE_KEYS", "1000000"))
 PUTS = int(os.environ.get("USAGE_PUTS", "10000"))
 VALUE = "v" * 256
@@ -102,11 +104,8 @@ def instructions(cluster: Any, _seconds: int) -> Figures:
     output = os.path.join(cluster.directory, "callgrind")
     cluster.kill(0)
     cluster.run(0, ["valgrind", "--tool=callgrind", "--fair-sched=yes", f"--callgrind-out-file={output}", *cluster.processes[0].args])
-    deadline = time.monotonic() + 120
-    while subprocess.run([cluster.options.bin, "health", "--endpoints", cluster.leader()], capture_output=True, check=False).returncode:
-        if time.monotonic() > deadline:
-            raise SystemExit("the member did not start under valgrind")
-        time.sleep(1)
+    health = [cluster.options.bin, "health", "--endpoints", cluster.leader()]
+    wait_until("the start under valgrind", lambda: subprocess.run(health, capture_output=True, check=False).returncode == 0, 120, interval=1)
 
     def control(flag: str) -> None:
         subprocess.run(["callgrind_control", flag, str(cluster.processes[0].pid)], check=True, capture_output=True)

@@ -3,13 +3,13 @@
 import math
 import subprocess
 import time
-from contextlib import suppress
 from functools import partial
 from http.client import HTTPException
 from pathlib import Path
 
 from clusters import Etcd, Metcd
 from generator import Result
+from launcher import wait_until
 
 FILL_CONNECTIONS = 256
 SETTLE_S = 5
@@ -57,12 +57,8 @@ def restart(cluster: Metcd | Etcd) -> float:
     cluster.kill(0)
     begun = time.monotonic()
     cluster.start(0)
-    while time.monotonic() - begun < RESTART_LIMIT_S:
-        with suppress(OSError, HTTPException):  # The member is starting.
-            if cluster.is_readable():
-                return time.monotonic() - begun
-        time.sleep(0.02)
-    raise SystemExit(f"{cluster.name} did not restart within {RESTART_LIMIT_S} s")
+    wait_until(f"the restart of {cluster.name}", cluster.is_readable, RESTART_LIMIT_S, interval=0.02, ignore=(OSError, HTTPException))
+    return time.monotonic() - begun
 
 
 def many_keys(cluster: Metcd | Etcd, _seconds: int, *, keys: int) -> Result:

@@ -194,7 +194,7 @@ class Stage(Deployment):
         for name, programs in self.candidates.items():
             output = "".join(program.output()[-1000:] for program in programs.values())
             assert _tokens(queues.get(name, [])) == _tokens(self.places[name]), f"the queue of {name} has changed:\n{output}"
-            assert all(program.process.poll() is None for program in programs.values()), f"{name} has exited:\n{output}"
+            assert all(program.poll() is None for program in programs.values()), f"{name} has exited:\n{output}"
 
 
 def _tokens(entries: list[dict[str, Any]]) -> list[int]:
@@ -225,7 +225,7 @@ def _page_of_a_gateway(stage: Stage, status: int) -> Iterator[None]:
 def error_page(stage: Stage) -> None:
     with _page_of_a_gateway(stage, 404):
         get = stage.start("get", [BINARY, "get", "--timeout=1s", "absent"], METCD_ENDPOINTS=stage.gates[0].url)
-        assert get.process.wait(PATIENCE) == 1, "3 would mean that the key does not exist"
+        assert get.wait(PATIENCE) == 1, "3 would mean that the key does not exist"
 
 
 def login_page(stage: Stage) -> None:
@@ -234,7 +234,7 @@ def login_page(stage: Stage) -> None:
     with _page_of_a_gateway(stage, 200):
         for name, command in commands.items():
             program = stage.start(name, command, METCD_ENDPOINTS=stage.gates[0].url, M=stage.gates[0].url)
-            assert program.process.wait(PATIENCE) == 1, program.output()
+            assert program.wait(PATIENCE) == 1, program.output()
 
 
 def hung_member(stage: Stage) -> None:
@@ -274,23 +274,23 @@ def cancelled_waiter(stage: Stage) -> None:
     for name, start in stage.starters.items():
         waiter = start("c")
         until(f"a third candidate of {name} has queued", partial(stage.has_candidates, name, 3))
-        waiter.process.terminate()
-        waiter.process.wait(PATIENCE)
+        waiter.terminate()
+        waiter.wait(PATIENCE)
     stage.expect_same_places()
 
 
 def cancelled_leader(stage: Stage) -> None:
     for name, (leader, _) in stage.places.items():
-        stage.candidates[name][leader["value"]].process.terminate()
+        stage.candidates[name][leader["value"]].terminate()
     for name, (leader, waiter) in stage.places.items():
-        stage.candidates[name][leader["value"]].process.wait(PATIENCE)
+        stage.candidates[name][leader["value"]].wait(PATIENCE)
         stage.candidates[name][waiter["value"]].expect(f"token {waiter['fencing_token']}")
 
 
 def another_cluster(stage: Stage) -> None:
     for programs in stage.candidates.values():
         for program in programs.values():
-            program.kill()
+            program.stop()
     other = stage.enter_context(Members(1, stage.directory / "other"))
     other.call("PUT", "/config/web", "replaced")
     # A lower revision would reveal the change.

@@ -5,9 +5,6 @@ import json
 import os
 import re
 import shutil
-import signal
-import subprocess
-import time
 import urllib.request
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
@@ -16,6 +13,8 @@ from types import SimpleNamespace
 from typing import Any
 
 from clusters import Metcd, free_ports  # type: ignore[import-not-found]
+
+from launcher import Process, wait_until
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
@@ -38,13 +37,7 @@ def require_programs(*programs: str | Path) -> None:
 
 def until(description: str, condition: Callable[[], object]) -> None:
     """Waits for a condition. A failed request counts as false."""
-    deadline = time.monotonic() + PATIENCE
-    while time.monotonic() < deadline:
-        with suppress(OSError, http.client.HTTPException):
-            if condition():
-                return
-        time.sleep(0.1)
-    raise AssertionError(f"not within {PATIENCE} s: {description}")
+    wait_until(description, condition, PATIENCE, ignore=(OSError, http.client.HTTPException), error=AssertionError)
 
 
 def fetch(url: str, method: str = "GET", body: str | None = None, token: str = "") -> str:
@@ -84,36 +77,21 @@ class Members(Metcd):
         until("all members are ready", lambda: all(fetch(f"{self.url(index)}/readyz") for index in range(self.nodes)))
 
 
-class Program:
+class Program(Process):
     """A process group in its own directory."""
 
     def __init__(self, directory: Path, command: Sequence[str | Path], variables: dict[str, str]) -> None:
         self.name = directory.name
         directory.mkdir()
-        self._log = directory / "output"
         environment = {"PATH": os.environ["PATH"], "PYTHONPATH": f"{ROOT}/clients/python/src:{HERE}", **variables}
         environment |= {"PYTHONUNBUFFERED": "1", "PYTHONDONTWRITEBYTECODE": "1", "HOME": str(directory)}
-        with self._log.open("a") as log:
-            self.process = subprocess.Popen(
-                command, cwd=directory, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
-            )
-
-    def output(self) -> str:
-        return self._log.read_text()
+        super().__init__(command, directory / "output", is_group=True, cwd=directory, env=environment)
 
     def expect(self, text: str, after: int = 0) -> None:
         """Waits until the output has a text after an offset."""
         with suppress(AssertionError):
-            until(text, lambda: text in self.output()[after:] or self.process.poll() is not None)
+            until(text, lambda: text in self.output()[after:] or self.poll() is not None)
         assert text in self.output()[after:], f"{self.name} did not print {text!r}:\n{self.output()[-2000:]}"
-
-    def kill(self, shows_output: bool = False) -> None:
-        if shows_output:
-            print(f"{self.name}: {self.output()[-300:]!r}")
-        # The ID of a collected process can belong to another one.
-        if self.process.returncode is None:
-            os.killpg(self.process.pid, signal.SIGKILL)
-            self.process.wait()
 
 
 class Deployment(ExitStack):
@@ -126,7 +104,13 @@ class Deployment(ExitStack):
 
     def start(self, name: str, command: Sequence[str | Path], **variables: str) -> Program:
         program = Program(self.directory / name, command, variables)
-        self.push(lambda failure, *_: program.kill(shows_output=failure is not None))
+
+        @self.push
+        def stop(failure: object, *_: object) -> None:
+            if failure:
+                print(f"{name}: {program.output()[-300:]!r}")
+            program.stop()
+
         return program
 
     def start_proxy(self, kind: str, ports: Sequence[int], idle: int = 75, suffix: str = "") -> str:

@@ -15,6 +15,7 @@ from typing import TypeVar
 from api import NAME
 from client import Client, Writer, key
 from control import Control
+from launcher import wait_until
 from pods import Kubelet, Pod
 
 T = TypeVar("T")
@@ -46,15 +47,12 @@ class Cluster:
         return base64.b64decode(text).decode() if kind == "secrets" else text
 
     def wait(self, event: str, look: Callable[[], T | None]) -> T:
-        timeout = TIMEOUT * self.kubelet.slowness
-        deadline = time.monotonic() + timeout
-        while not (found := look()):
-            if self.kubelet.failure:
+        def attempt() -> T | None:
+            if not (found := look()) and self.kubelet.failure:
                 raise self.kubelet.failure
-            if time.monotonic() > deadline:
-                raise TimeoutError(f"waited {timeout} s for {event}")
-            time.sleep(0.1 * self.kubelet.slowness)
-        return found
+            return found
+
+        return wait_until(event, attempt, TIMEOUT * self.kubelet.slowness, interval=0.1 * self.kubelet.slowness, error=TimeoutError)
 
     def is_healed(self) -> bool:
         pods = self.kubelet.members()

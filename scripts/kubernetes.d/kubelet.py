@@ -22,6 +22,7 @@ from pathlib import Path
 
 from api import NAME, NAMESPACE, Object, run
 from control import API_PORT, Simulated
+from launcher import Process
 from pods import Kubelet, Pod
 
 ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
@@ -48,7 +49,7 @@ class SimulatedPod(Pod):
         context = self.spec.get("securityContext", {})
         self.user: int = context.get("runAsUser", ASSIGNED_USER if context.get("runAsNonRoot") else 0) if HAS_USERS else 0
         self.env: dict[str, str] = {}
-        self.process: subprocess.Popen[bytes] | None = None
+        self.process: Process | None = None
         self.thread = threading.Thread(target=kubelet.guarded, args=[self.live], daemon=True)
 
     def live(self) -> None:
@@ -151,10 +152,10 @@ class SimulatedPod(Pod):
         words = self.container["command"] + self.container.get("args", [])
         steps += [["exec", *self.chroot([expand(word, self.env) for word in words])]]
         isolate = ["nsenter", f"--net=/run/netns/{self.link}", "unshare", "--mount", "--pid", "--fork", "--kill-child"]
-        with self.log.open("ab", buffering=0) as log:
+        with self.log.open("ab") as log:
             log.write(f"---- container of {self.link} at {self.ip}\n".encode())
-            command = [*isolate, "sh", "-ec", "\n".join(map(shlex.join, steps))]
-            process = self.process = subprocess.Popen(command, env=self.env, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        command = [*isolate, "sh", "-ec", "\n".join(map(shlex.join, steps))]
+        process = self.process = Process(command, self.log, env=self.env)
         self.starts += 1
         has_started = False
         while process.poll() is None and not self.terminating.wait(0.5 if self.is_ready else 0.2):
@@ -165,7 +166,7 @@ class SimulatedPod(Pod):
             self.stop(process)
         return process.wait()
 
-    def stop(self, process: subprocess.Popen[bytes]) -> None:
+    def stop(self, process: Process) -> None:
         deadline = time.monotonic() + self.spec["terminationGracePeriodSeconds"]
         self.project()
         if hook := self.container.get("lifecycle", {}).get("preStop"):

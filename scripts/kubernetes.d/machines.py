@@ -7,11 +7,12 @@ import json
 import shutil
 import socket
 import ssl
-import subprocess
 from collections.abc import Collection
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
+
+from launcher import Process
 
 # The flags that the manual uses in place of `--set`.
 SERVE_FLAGS = {
@@ -104,7 +105,7 @@ class Machine:
         # The initial members with their IDs, or the members to join.
         self.members: dict[Machine, int] = {}
         self.join: list[Machine] = []
-        self.process: subprocess.Popen[bytes] | None = None
+        self.process: Process | None = None
         self.log_offset = 0
         self.may_exit = False
         self.connection = Connection(self)
@@ -149,9 +150,8 @@ class Machine:
         command, variables = self.command(without)
         with self.log.open("ab") as log:
             log.write(f"$ {' '.join([*map('='.join, variables.items()), *command])}\n".encode())
-            log.flush()
             self.log_offset = log.tell()
-            self.process = subprocess.Popen(command, env=variables, cwd=self.home, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        self.process = Process(command, self.log, env=variables, cwd=self.home)
 
     def output(self) -> str:
         """Returns the output since the last start."""

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import shutil
-import subprocess
 from collections.abc import Iterator
 from typing import Any
 
 import oracles
 from client import key
+from launcher import Process
 from machines import Machine
 from manual import Manual
 from oracles import Fault
@@ -53,13 +53,12 @@ class Migration(Manual):
         self.note(f"start etcd on {machine}")
         # etcd 3.4 lacks this flag.
         flags = [flag for flag in machine.command(())[0][2:] if not flag.startswith("--log-format")]
-        with machine.log.open("ab") as log, subprocess.Popen([etcd, *flags], env={}, stdout=log, stderr=log) as process:
-            try:
+        try:
+            with Process([etcd, *flags], machine.log, env={}):
                 yield
-            finally:
-                process.kill()
-                machine.connection.token = None
-                machine.connection.http.close()
+        finally:
+            machine.connection.token = None
+            machine.connection.http.close()
 
     def call_etcd(self, machine: Machine, path: str, body: object) -> Any:
         def attempt() -> Any:

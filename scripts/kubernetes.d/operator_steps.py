@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 
 import oracles
 from api import run
+from launcher import wait_until
 from machines import Machine, Site
 from oracles import Fault, Ledger, Writer, abort_of, encoded, error_of
 from plan import Plan
@@ -250,15 +251,14 @@ class Operator:
     # Waiting
 
     def wait(self, event: str, look: Callable[[], T | None], interval: float = 0.1) -> T:
-        begun = time.monotonic()
-        while True:
+        def attempt() -> T | None:
             self.look_at_processes()
-            if found := look():
-                return found
-            if (elapsed := time.monotonic() - begun) > self.options.deadline:
-                raise Fault(oracles.FAILED_PROCEDURE, f"waited {self.options.deadline:.0f} s for {event}")
-            # Frequent requests would make a slow machine slower.
-            time.sleep(max(interval, min(elapsed / 10, 1)))
+            return look()
+
+        # Frequent requests would make a slow machine slower.
+        return wait_until(
+            event, attempt, self.options.deadline, interval=interval, max_interval=1, error=lambda text: Fault(oracles.FAILED_PROCEDURE, text)
+        )
 
     def is_ready(self, machine: Machine) -> bool:
         """Also checks that a ready member votes."""

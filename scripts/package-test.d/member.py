@@ -4,11 +4,13 @@ import os
 import signal
 import subprocess
 import tempfile
-import time
 import urllib.request
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
+
+from launcher import Process, wait_until
 
 Command = Sequence[str | Path]
 
@@ -28,17 +30,6 @@ def get(port: int, path: str) -> str:
         return response.read().decode()
 
 
-def wait_until_ready(process: subprocess.Popen[bytes], port: int) -> None:
-    deadline = time.monotonic() + LIMIT_SECONDS
-    while True:
-        with suppress(OSError):
-            get(port, "/readyz")
-            return
-        assert process.poll() is None, f"the member exited with {process.returncode}"
-        assert time.monotonic() < deadline, f"port {port} is not ready after {LIMIT_SECONDS} s"
-        time.sleep(0.1)
-
-
 def last_descendant(pid: int) -> int:
     """Returns the member's process, which buildah starts below its own helpers."""
     children = subprocess.run(["pgrep", "-P", str(pid)], capture_output=True, check=False).stdout.split()
@@ -49,14 +40,14 @@ def last_descendant(pid: int) -> int:
 def serving(command: Command, port: int) -> Iterator[None]:
     """Runs a member during the block, and requires a graceful shutdown. An error gets the member's log."""
     with tempfile.NamedTemporaryFile() as log:
-        process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        process = Process(command, Path(log.name))
         try:
-            wait_until_ready(process, port)
+            wait_until(f"port {port} is ready", partial(get, port, "/readyz"), LIMIT_SECONDS, ignore=(OSError,), process=process, error=AssertionError)
             yield
             os.kill(last_descendant(process.pid), signal.SIGTERM)
             assert process.wait(LIMIT_SECONDS) == 0, f"the member exited with {process.returncode} after SIGTERM"
         except Exception as error:
-            error.add_note(f"log of {' '.join(map(str, command))}:\n{Path(log.name).read_text()}")
+            error.add_note(f"log of {' '.join(map(str, command))}:\n{process.output()}")
             raise
         finally:
             if process.poll() is None:

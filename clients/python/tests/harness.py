@@ -6,7 +6,6 @@ import os
 import signal
 import ssl
 import subprocess
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from pathlib import Path
@@ -16,6 +15,7 @@ from typing import Any
 import aiohttp
 from aiohttp import web
 from clusters import get
+from launcher import wait_until
 from secure import Secure
 from yarl import URL
 
@@ -29,10 +29,7 @@ PATIENCE = 60
 
 
 def until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + PATIENCE
-    while not condition():
-        assert time.monotonic() < deadline, "the condition did not become true"
-        time.sleep(0.02)
+    wait_until("the condition", condition, PATIENCE, interval=0.02, error=AssertionError)
 
 
 async def eventually(condition: Callable[[], object]) -> None:

@@ -3,14 +3,14 @@
 import json
 import os
 import signal
-import subprocess
 import sys
 import urllib.request
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
 from harness import PATIENCE
+from launcher import Process
 
 import metcd
 
@@ -28,10 +28,12 @@ def visit(port: int, path: str = "/") -> Any:
 
 class Program:
     def __init__(self, directory: Path, command: str) -> None:
-        self._output, self._errors = (directory / f"{id(self)}.{name}" for name in ("out", "err"))
-        with self._output.open("w") as output, self._errors.open("w") as errors:
-            self._process = subprocess.Popen(
+        output, self._errors = (directory / f"{id(self)}.{name}" for name in ("out", "err"))
+        with self._errors.open("w") as errors:
+            self._process = Process(
                 ["bash", "-ec", command],
+                output,
+                is_group=True,
                 cwd=directory,
                 env={
                     "PATH": f"{directory}/bin:{Path(sys.executable).parent}:{os.environ['PATH']}",
@@ -40,15 +42,13 @@ class Program:
                     "PYTHONUNBUFFERED": "1",
                     "PYTHONDONTWRITEBYTECODE": "1",
                 },
-                stdout=output,
                 stderr=errors,
-                start_new_session=True,
                 # A background job of a shell inherits an ignored SIGINT.
                 preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),
             )
 
     def lines(self) -> list[str]:
-        return self._output.read_text().splitlines()
+        return self._process.output().splitlines()
 
     def errors(self) -> str:
         return self._errors.read_text()
@@ -58,10 +58,8 @@ class Program:
         return self.lines()
 
     def stop(self, how: signal.Signals = signal.SIGINT) -> None:
-        with suppress(ProcessLookupError):
-            os.killpg(self._process.pid, how)
-        self._process.wait()
-        print(self._process.args, self._output.read_text(), self._errors.read_text(), sep="\n")
+        self._process.stop(how)
+        print(self._process.args, self._process.output(), self._errors.read_text(), sep="\n")
 
 
 class Terminal(ExitStack):

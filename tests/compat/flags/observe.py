@@ -7,9 +7,10 @@ import os
 import socket
 import ssl
 import subprocess
-import time
+from pathlib import Path
 
 from generate import CLIENT_PORTS, HOST, PEER_PORTS
+from launcher import Process, WaitFailed, wait_until
 
 HOSTS = ("127.0.0.1", HOST, "::1")
 # Only a hung program reaches these limits.
@@ -133,30 +134,25 @@ def responses(directory, contexts):
 def observe(program, launch, directory, contexts):
     """Returns None if the program exits before it reports its readiness to the service manager."""
     (directory / "etcd.yml").write_text(launch.file)
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager, open(f"{directory}.log", "wb") as log:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         name = f"{directory}-{os.getpid()}"
         manager.bind("\0" + name)
         manager.settimeout(0.02)
         # The system's CAs are replaced, so that the result does not depend on the machine.
         fixed = {"NOTIFY_SOCKET": "@" + name, "HOME": str(directory / "home"), "SSL_CERT_FILE": "../ca.pem", "SSL_CERT_DIR": "../absent"}
-        process = subprocess.Popen([program, *launch.arguments], cwd=directory, env={**launch.variables, **fixed},
-                                   stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        log = Path(f"{directory}.log")
+        log.unlink(missing_ok=True)
+        process = Process([program, *launch.arguments], log, cwd=directory, env={**launch.variables, **fixed})
         try:
-            deadline = time.monotonic() + START_SECONDS
-            while process.poll() is None:
-                try:
-                    manager.recv(256)
-                except TimeoutError:
-                    if time.monotonic() > deadline:
-                        return {"state": ["hangs"]}
-                    continue
-                seen = responses(directory, contexts)
-                # etcd loads the certificate for clients after it has reported its readiness.
-                if not any(clients for name, clients in seen.items() if not name.endswith("380")):
-                    with contextlib.suppress(subprocess.TimeoutExpired):
-                        process.wait(EXIT_SECONDS)
-                return seen if process.poll() is None else None
-            return None
+            wait_until("the readiness", lambda: manager.recv(256), START_SECONDS, interval=0, ignore=(TimeoutError,), process=process)
+            seen = responses(directory, contexts)
+            # etcd loads the certificate for clients after it has reported its readiness.
+            if not any(clients for name, clients in seen.items() if not name.endswith("380")):
+                with contextlib.suppress(subprocess.TimeoutExpired):
+                    process.wait(EXIT_SECONDS)
+            return seen if process.poll() is None else None
+        except WaitFailed:
+            return {"state": ["hangs"]} if process.poll() is None else None
         finally:
             process.terminate()
             try:

@@ -1,7 +1,5 @@
 //! Certificates and revocation lists as OpenSSL and other tools write them, on both ports.
 
-use std::io::Write as _;
-
 use metcd_harness::{ServerProcess, free_ports, member_flags, not_tested, program, serve_args};
 
 use crate::launcher::url_flags;

@@ -106,7 +106,7 @@ mod rocksdb {
 
     use super::*;
     use crate::full_disk::{isolate_beyond_the_log, start_with_short_logs};
-    use metcd_harness::Running;
+    use metcd_harness::attach_strace;
 
     fn database(cluster: &mut Cluster) -> PathBuf {
         let entries = cluster.node(1).data_dir.join("store").read_dir().unwrap();
@@ -159,7 +159,7 @@ mod rocksdb {
         let mut cluster = start_with_short_logs("rocksdb").await;
         isolate_beyond_the_log(&cluster).await;
         // The replaced database would flush its memtable first.
-        crate::stores::cluster.stop(1).await;
+        cluster.stop(1).await;
         cluster.node(1).start();
         eventually("the start", SOON, async || cluster.status(1).await["applied_index"].as_u64()).await;
         fail_one_flush(&mut cluster, async |cluster| cluster.links.heal()).await;

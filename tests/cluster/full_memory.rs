@@ -2,7 +2,6 @@
 //! Otherwise, a member only sees the files of a group, and the test compares its peak memory with the limit.
 
 use std::fs;
-use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -148,7 +148,7 @@ async fn wrong_durability_record_is_corrected_and_a_real_loss_is_detected() {
 
     let engine = store_files(&mut cluster).pop().unwrap();
     let (engine, older) = (cluster.node(1).data_dir.join("store").join(engine), cluster.dir().join("older"));
-    copy_dir(&engine, &older);
+    metcd_harness::copy_dir(&engine, &older);
     cluster.start_member(1).await;
     let applied_index = cluster.status(1).await["applied_index"].as_u64().unwrap();
     eventually("a log that starts after the older store", SOON, async || {

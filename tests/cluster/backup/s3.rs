@@ -1,6 +1,5 @@
 //! A real S3-compatible server (SeaweedFS), and a proxy that injects faults.
 
-use std::io::Write as _;
 use std::process::{Command, Output};
 use std::sync::Arc;
 use std::time::Duration;

@@ -22,12 +22,9 @@ pub(super) async fn force_new_cluster(config: &Config, store: super::StoreSettin
     let (config, runtime) = (store.before_change(config), Handle::current());
     let check = move |members: &[MemberRecord]| {
         let peers = members.iter().filter(|member| Some(member.id) != own_id);
-        let urls: Vec<&str> = peers.map(|member| member.peer_url.as_str()).collect();
-        let remotes = runtime.block_on(join_all(urls.iter().map(|url| probe::peer(&transport, cluster_id, url))));
-        let responses = urls.iter().zip(&remotes).filter_map(|(url, remote)| Some((*url, remote.as_ref()?)));
         // A peer that has just started has a leader before it reports that it serves.
-        let is_led = |remote: &probe::Remote| remote.cluster_id == cluster_id && remote.is_led == Some(true);
-        match remotes.iter().flatten().any(is_led) || probe::can_write(cluster_id, responses) {
+        let probes = peers.map(|member| probe::can_have_leader(&transport, &member.peer_url));
+        match runtime.block_on(join_all(probes)).contains(&true) {
             true => Err(RecoveryError::Refused(
                 "--force-new-cluster would split a cluster that has a quorum: remove the flag, or stop the other members first".into(),
             )),

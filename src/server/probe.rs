@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::addresses::is_same_url;
 use crate::client::{Client, ClientError, Member};
 use crate::datadir::unbound::Votes;
 use crate::replication::raft_loop::{CheckReport, CheckState};
@@ -46,8 +45,7 @@ pub enum Response {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     pub id: Option<u64>,
-    /// Identifies the data directory. Missing in 0.3.0.
-    #[serde(default)]
+    /// Identifies the data directory. It has no default, so that 0.3.0 is a foreign server, which prevents a creation.
     pub incarnation: u64,
     /// The cluster that it would create. `None` for a joining member.
     pub fingerprint: Option<u64>,
@@ -76,13 +74,12 @@ pub struct EtcdLog {
     pub digest: u64,
     /// The voters at the end of the log.
     pub voters: Vec<u64>,
-    /// The members with a CORRUPT alarm at the end of the log, or 0 for an unidentified member. Missing in 0.3.0.
-    #[serde(default)]
+    /// The members with a CORRUPT alarm at the end of the log, or 0 for an unidentified member.
     pub corrupted: Vec<u64>,
     /// The member still computes `content`.
     #[serde(default)]
     pub is_reading: bool,
-    /// `None` for a learner, a single voter, an unreadable database, and in 0.3.0.
+    /// `None` for a learner, a single voter and an unreadable database.
     pub content: Option<Digests>,
     /// The registered peer URL, if the member can be a copy: it advertises another URL, or another server responds there.
     pub unconfirmed_url: Option<String>,
@@ -106,30 +103,23 @@ pub struct Remote {
     /// Removed members whose votes are no longer needed.
     #[serde(default)]
     pub departed: Vec<u64>,
-    #[serde(rename = "check", default = "serving")]
+    #[serde(rename = "check")]
     pub report: CheckReport,
-    /// It has a leader. Missing before 0.3.0.
-    pub is_led: Option<bool>,
-    /// Its log has no unapplied entries from before its start. Missing before 0.3.0.
-    pub is_current: Option<bool>,
+    /// It has a leader. A default would hide a running cluster of a release before 0.3.0, which is a foreign server instead.
+    pub is_led: bool,
+    /// Its log has no unapplied entries from before its start, so the member table is as new as this member can know.
+    pub is_current: bool,
 }
 
-impl Remote {
-    /// Whether the member table is as new as this member can know.
-    pub fn is_current(&self) -> bool {
-        (self.is_current).unwrap_or(self.report.is_unused || self.report.state == CheckState::Serving)
-    }
+/// Returns whether the responses show that a cluster accepts writes.
+pub fn can_write<'a>(cluster_id: u64, mut responses: impl Iterator<Item = &'a Remote>) -> bool {
+    responses.any(|remote| remote.cluster_id == cluster_id && remote.report.state == CheckState::Serving && remote.is_led)
 }
 
-/// Returns whether the responses, by peer URL, show that a cluster accepts writes. Older releases report no leader, so a majority counts.
-pub fn can_write<'a>(cluster_id: u64, responses: impl Iterator<Item = (&'a str, &'a Remote)>) -> bool {
-    let serving = responses.filter(|(_, remote)| remote.cluster_id == cluster_id && remote.report.state == CheckState::Serving);
-    let serving: Vec<(&str, &Remote)> = serving.collect();
-    let responds = |member: &&MemberRecord| serving.iter().any(|(url, _)| is_same_url(url, &member.peer_url));
-    let has_majority = |remote: &Remote| 2 * remote.members.iter().filter(responds).count() > remote.members.len();
-    serving
-        .iter()
-        .any(|(_, remote)| remote.is_led.unwrap_or_else(|| has_majority(remote)))
+/// Returns whether a member of this cluster responds that has a leader, or whose release does not report that.
+pub async fn can_have_leader(transport: &Transport, url: &str) -> bool {
+    let table = transport.fetch_members(url, TIMEOUT).await;
+    table.is_ok_and(|table| table["members"].is_array() && table["is_led"] != false)
 }
 
 /// Probes a peer URL. Returns `None` if no member of any cluster responds.
@@ -191,14 +181,6 @@ async fn member(transport: &Transport, own_cluster: u64, url: &str) -> Result<Re
     Ok(Remote { cluster_id, ..remote })
 }
 
-/// Returns the report of release 0.1.0, which sends none and never blocks requests.
-fn serving() -> CheckReport {
-    CheckReport {
-        state: CheckState::Serving,
-        ..CheckReport::default()
-    }
-}
-
 /// All releases put both cluster IDs into the detail of `cluster_mismatch`.
 fn other_cluster(detail: &str, own_cluster: u64) -> Option<u64> {
     let words = detail.split(|c: char| !c.is_ascii_hexdigit()).filter(|word| word.len() == 16);
@@ -220,48 +202,19 @@ mod tests {
 
     use super::*;
 
-    const URLS: [&str; 3] = ["http://a:1", "http://b:1", "http://c:1"];
-
-    /// Returns the response of 0.1.0, which has only the member table.
-    fn oldest() -> Remote {
-        let record = |(id, url): (u64, &str)| MemberRecord {
-            id,
-            peer_url: url.to_owned(),
-            ..MemberRecord::default()
-        };
-        let members: Vec<MemberRecord> = (1..).zip(URLS).map(record).collect();
-        Remote::deserialize(json!({"members": members})).unwrap()
-    }
-
+    /// An error makes the server [`Response::Foreign`].
     #[test]
-    fn older_peer_is_current_unless_it_is_starting_with_a_used_log() {
-        let mut remote = oldest();
-        assert!(remote.report.state == CheckState::Serving && remote.is_current());
-        remote.report.state = CheckState::Starting;
-        assert!(!remote.is_current());
-        remote.report.is_unused = true;
-        assert!(remote.is_current());
-    }
-
-    #[test]
-    fn older_cluster_can_write_if_a_majority_responds() {
-        let mut remote = oldest();
-        let responding = |count: usize, remote: &Remote| can_write(0, URLS[..count].iter().map(|url| (*url, remote)));
-        assert!(!responding(1, &remote) && responding(2, &remote));
-        remote.is_led = Some(false);
-        assert!(!responding(3, &remote));
-    }
-
-    #[test]
-    fn first_start_report_of_0_3_0_is_read() {
-        let log = json!({"cluster_id": 7, "member_id": 1, "last": [2, 9], "committed": [2, 8], "digest": 0, "voters": [1], "is_converting": false});
-        let report = json!({"is_restored": false, "level": 4, "expects": [], "is_voting": true, "votes": Votes::default(), "etcd": log});
-        let report = Report::deserialize(report).unwrap();
-        assert_eq!(report.incarnation, 0);
-        assert!(
-            report
-                .etcd
-                .is_some_and(|log| log.content.is_none() && !log.is_reading && !log.abstains)
-        );
+    fn response_of_an_old_release_gets_no_defaults() {
+        let table = json!({"members": [], "check": {}, "is_led": true, "is_current": true});
+        assert!(Remote::deserialize(&table).is_ok());
+        for field in ["is_led", "is_current"] {
+            let mut old = table.clone();
+            old.as_object_mut().unwrap().remove(field);
+            assert!(Remote::deserialize(old).is_err(), "{field}");
+        }
+        let mut report = json!(Report::default());
+        assert!(Report::deserialize(&report).is_ok());
+        report.as_object_mut().unwrap().remove("incarnation");
+        assert!(Report::deserialize(report).is_err());
     }
 }

@@ -12,9 +12,6 @@ pub const MAGIC: &[u8; 8] = b"metcdsnp";
 /// Target size of a chunk. A single large record can exceed it.
 pub const CHUNK_BYTES: usize = 256 << 10;
 
-/// The last feature level that changed the frames or added a table. All releases since then can verify the checksums of a snapshot.
-pub(super) const FRAMING_LEVEL: u32 = crate::state::level::SNAPSHOT_FRAMING;
-
 pub(super) const HEADER: u8 = 1;
 pub(super) const CHUNK: u8 = 2;
 pub(super) const TRAILER: u8 = 3;
@@ -24,7 +21,7 @@ pub(super) const MAX_FRAME: usize = 1 << 30;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct HeaderRecord {
-    /// The feature level of the records, or [`FRAMING_LEVEL`] if `level` is set.
+    /// The feature level of the records, unless `level` is set.
     #[prost(uint32, tag = "1")]
     pub(super) version: u32,
     #[prost(uint64, tag = "2")]
@@ -47,7 +44,7 @@ pub(super) struct HeaderRecord {
     pub(super) learners_next: Vec<u64>,
     #[prost(bool, tag = "11")]
     pub(super) auto_leave: bool,
-    /// The feature level of the records in a download, otherwise 0.
+    /// The feature level of the records in a download from 0.4.0 to 0.8.0, otherwise 0.
     #[prost(uint32, tag = "12")]
     pub(super) level: u32,
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use super::format::{
-    CHUNK, CHUNK_BYTES, FRAME_HEAD, FRAMING_LEVEL, HEADER, HeaderRecord, MAGIC, SnapshotMeta, TRAILER, TrailerRecord, push_frame,
+    CHUNK, CHUNK_BYTES, FRAME_HEAD, HEADER, HeaderRecord, MAGIC, SnapshotMeta, TRAILER, TrailerRecord, push_frame,
     push_record,
 };
 use super::{SnapshotError, SnapshotReader, io_error, open_reader};
@@ -57,17 +57,6 @@ impl SnapshotWriter {
             estimated_bytes: view.estimated_bytes().unwrap_or(0),
             ..SnapshotWriter::of(HeaderRecord::from(&view), Box::new(view))
         }
-    }
-
-    /// Creates a writer for a client. Before 0.4.0, `metcd snapshot save` discards a file whose version exceeds its own level, although it
-    /// verifies only the framing. Those releases still reject a newer state in a restore, by its meta record.
-    pub fn for_download(view: SnapshotView) -> SnapshotWriter {
-        let mut writer = SnapshotWriter::new(view);
-        if writer.header.version > FRAMING_LEVEL {
-            writer.header.level = writer.header.version;
-            writer.header.version = FRAMING_LEVEL;
-        }
-        writer
     }
 
     /// Returns the estimated size of the stream, or 0 if it is unknown.

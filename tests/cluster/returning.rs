@@ -84,10 +84,9 @@ async fn manually_added_id_is_bound_to_its_peer_url() {
     let (http, peer_port) = (cluster.http.clone(), cluster.node(1).peer_port);
     let speak = |url: String| {
         let request = http.post(format!("http://127.0.0.1:{peer_port}/raft"));
-        let request = request.header(
-            "metcd-peer",
-            format!("cluster={cluster_id};from=2;incarnation=0000000000000009;to=1"),
-        );
+        let sender = format!("cluster={cluster_id};from=2;incarnation=0000000000000009;to=1");
+        let request = request.header("metcd-header-checksum", crc32c::crc32c(format!("{sender}{url}").as_bytes()));
+        let request = request.header("metcd-peer", sender);
         request.header("metcd-peer-url", url).send()
     };
     assert_eq!(speak(nowhere()).await.unwrap().status(), 412);

@@ -338,7 +338,8 @@ async fn rule_27_garbage_and_invalid_senders_have_no_effect() {
                 let request = cluster
                     .http
                     .request(Method::POST, format!("{peer}{path}"))
-                    .header("metcd-peer", addressing);
+                    .header("metcd-header-checksum", crc32c::crc32c(format!("{addressing}500").as_bytes()))
+.header("metcd-peer", addressing);
                 let status = request
                     .header("metcd-deadline-ms", "500")
                     .body("{\"progress\":null}")

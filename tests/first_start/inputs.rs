@@ -269,8 +269,8 @@ impl<'a> View<'a> {
             members: local.members,
             removed: local.removed,
             departed: Vec::new(),
-            is_led: Some(self.world.is_led(at)),
-            is_current: Some(true),
+            is_led: self.world.is_led(at),
+            is_current: true,
         }))
     }
 

@@ -53,7 +53,7 @@ fn yields_to(local: &Local<'_>, other: &Remote, record: &MemberRecord, seen: &Ob
     if other.cluster_id == local.cluster_id || other.report.is_unused {
         return false;
     }
-    let can_write = can_write(other.cluster_id, seen.remotes());
+    let can_write = can_write(other.cluster_id, seen.remotes().map(|(_, remote)| remote));
     let is_older = other.report.founding.is_none_or(|other| other.created_ms < own.created_ms);
     let was_first = is_older || (can_write && record.incarnation != 0);
     was_first && (can_write || !own.is_restored)

@@ -167,8 +167,8 @@ fn a_retry_continues_its_acquisition_and_outlives_the_first_attempt() {
 }
 
 #[test]
-fn a_retry_does_not_mark_its_entry_while_an_older_member_is_possible() {
-    for (level, marks) in [(4, 0), (5, 1)] {
+fn a_retry_marks_its_entry_at_each_level() {
+    for level in [4, 5] {
         let server = Server::start_with(&[&format!("cluster.feature_level={level}")]);
         token(&post(&server, "/v1/locks/job?ttl=1h", ""));
         let attempt = |query: &str| server.send("POST", &format!("/v1/locks/job?ttl=1h{query}"), &[("Idempotency-Key", "k")], b"");
@@ -176,7 +176,7 @@ fn a_retry_does_not_mark_its_entry_while_an_older_member_is_possible() {
         let queued = server.get("/v1/locks/job").revision();
         // The retry adopts the entry, and deletes it with one revision.
         attempt("").refused(409, "lock_held");
-        assert_eq!(server.get("/v1/locks/job").revision(), queued + marks + 1, "level {level}");
+        assert_eq!(server.get("/v1/locks/job").revision(), queued + 2, "level {level}");
     }
 }
 

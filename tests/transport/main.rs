@@ -4,6 +4,7 @@ mod addresses;
 mod duplex;
 mod harness;
 mod impaired;
+mod old_release;
 mod piggyback;
 mod proxy;
 mod secured;
@@ -247,11 +248,19 @@ async fn removed_member_is_notified() {
     assert_eq!(events.removed.lock()[0], "member 1 was removed");
 }
 
-async fn post_raw(node: &Node, path: &str, body: Vec<u8>) -> u16 {
+/// Returns the headers `metcd-peer` and `metcd-header-checksum`.
+fn from_1_to_2() -> (String, u32) {
     let header = format!("cluster={CLUSTER:016x};from=1;incarnation={:016x};to=2", 101);
+    let checksum = crc32c::crc32c(header.as_bytes());
+    (header, checksum)
+}
+
+async fn post_raw(node: &Node, path: &str, body: Vec<u8>) -> u16 {
+    let (header, checksum) = from_1_to_2();
     let client = harness::client();
     let sent = client
         .post(format!("{}{path}", node.url()))
+        .header("metcd-header-checksum", checksum)
         .header("metcd-peer", header)
         .body(body)
         .send();
@@ -501,14 +510,4 @@ async fn rule_9_every_request_reveals_an_outdated_data_directory() {
     assert_eq!(called, Err(LeaderError::NoLeader));
     assert_eq!(node.recorder.stepped.lock().len(), 1, "the rejected message is not stepped");
     assert_eq!(node.recorder.calls.load(SeqCst), 0);
-}
-
-#[tokio::test]
-async fn request_of_a_third_member_is_dropped_without_its_batch() {
-    let node = Node::start(2).await;
-    let mut late = append(3, 2, 1, 10);
-    late.set_msg_type(MessageType::MsgReadIndex);
-    let batch = [append(1, 2, 4, 10), late, append(1, 2, 5, 10)];
-    assert_eq!(post_raw(&node, "/raft", batch.iter().flat_map(encoded).collect()).await, 200);
-    assert_eq!(node.recorder.indexes(), [4, 5]);
 }

@@ -115,27 +115,31 @@ async fn rule_28_a_second_snapshot_at_the_same_time_fails_at_once() {
     }
 }
 
+fn long_request() -> String {
+    let (header, checksum) = crate::from_1_to_2();
+    format!(
+        "POST /raft/snapshot HTTP/1.1\r\nhost: a\r\nmetcd-peer: {header}\r\nmetcd-header-checksum: {checksum}\r\n\
+         content-length: 1000000\r\n\r\n"
+    )
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_28_aborted_snapshot_leaves_no_file() {
     let node = Node::start(2).await;
     let head = encoded(&snapshot_message(1, 2, 5));
     let mut stream = tokio::net::TcpStream::connect(node.address).await.expect("connect");
-    let request = format!(
-        "POST /raft/snapshot HTTP/1.1\r\nhost: a\r\nmetcd-peer: cluster={CLUSTER:016x};from=1;incarnation=0000000000000065;to=2\r\n\
-         content-length: 1000000\r\n\r\n"
-    );
+    let request = long_request();
     stream
         .write_all(&[request.as_bytes(), &head, b"half of it"].concat())
         .await
         .expect("sent");
     eventually("a file", || node.recorder.files() == 1).await;
     let client = crate::harness::client();
+    let (header, checksum) = crate::from_1_to_2();
     let second = client
         .post(format!("{}/raft/snapshot", node.url()))
-        .header(
-            "metcd-peer",
-            format!("cluster={CLUSTER:016x};from=1;incarnation=0000000000000065;to=2"),
-        )
+        .header("metcd-peer", header)
+        .header("metcd-header-checksum", checksum)
         .body(head)
         .send();
     assert_eq!(in_time(second).await.expect("a response").status(), 429, "one at a time");
@@ -153,10 +157,7 @@ async fn rule_28_stalled_sender_blocks_the_receiver_only_until_the_timeout() {
     };
     let node = Node::start_at(listener, 2, limits);
     let mut stream = tokio::net::TcpStream::connect(node.address).await.expect("connect");
-    let request = format!(
-        "POST /raft/snapshot HTTP/1.1\r\nhost: a\r\nmetcd-peer: cluster={CLUSTER:016x};from=1;incarnation=0000000000000065;to=2\r\n\
-         content-length: 1000000\r\n\r\n"
-    );
+    let request = long_request();
     let head = encoded(&snapshot_message(1, 2, 5));
     stream
         .write_all(&[request.as_bytes(), &head, b"half of it"].concat())

@@ -27,7 +27,7 @@ impl Api {
             caller: context.caller.clone(),
             revision: view.revision,
             estimated_bytes: view.estimated_bytes().unwrap_or(view.logical_bytes()),
-            writer: Some(SnapshotWriter::for_download(view)),
+            writer: Some(SnapshotWriter::new(view)),
         })
     }
 }

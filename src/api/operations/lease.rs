@@ -139,7 +139,8 @@ impl Api {
         let remaining_ms = if context.consistency.serializable {
             None
         } else {
-            Some(self.remaining_ms(context, &info).await?)
+            let (_, remaining_ms) = self.ask_about_lease(context, LeaderRequest::TimeToLive { lease: id }).await?;
+Some(remaining_ms.min(info.ttl_ms))
         };
         let keys = if wants_keys { reader.lease_keys(id)? } else { Vec::new() };
         self.0.access.confirm(&context.caller, Request::Lease(id))?;
@@ -149,22 +150,6 @@ impl Api {
             remaining_ms,
             keys,
         })
-    }
-
-    /// Returns the remaining TTL of a lease that a linearizable read has found.
-    async fn remaining_ms(&self, context: &Context<'_>, found: &LeaseInfo) -> Result<u64, FailedRequest> {
-        let failure = match self.ask_about_lease(context, LeaderRequest::TimeToLive { lease: found.id }).await {
-            Ok((_, remaining_ms)) => return Ok(remaining_ms.min(found.ttl_ms)),
-            Err(failure) => failure,
-        };
-        // Up to 0.5.0, a leader responds before it has applied the grant. The TTL starts with that apply.
-        if matches!(failure.rejection, RequestError::State(CommandError::LeaseNotFound { .. })) {
-            let reader = self.0.access.read(context, Request::Lease(found.id)).await?;
-            if reader.lease(found.id).as_ref() == Some(found) {
-                return Ok(found.ttl_ms);
-            }
-        }
-        Err(failure)
     }
 
     /// Returns the TTL and the remaining time of a lease, in milliseconds. Only the leader tracks the remaining time.

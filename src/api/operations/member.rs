@@ -173,7 +173,8 @@ impl Api {
     /// Adds a member as a learner. If it is to be a voter, it is promoted automatically.
     pub async fn add_member(&self, context: &Context<'_>, member: NewMember) -> Result<Changed, FailedRequest> {
         self.check_witness_level(context, &member).await?;
-        let request = match self.has_predecessor(context, &member).await? {
+        let is_new_directory = member.id.is_none() && member.voter && member.incarnation.is_some_and(|incarnation| incarnation != 0);
+        let request = match self.0.config.cluster.replace_lost_members && is_new_directory {
             true => LeaderRequest::ReplaceLost(member),
             false => LeaderRequest::AddMember(member),
         };
@@ -192,16 +193,6 @@ impl Api {
             level::admit(level::WITNESSES, level).map_err(|error| RequestError::NotCapable(error.to_string()))?;
         }
         Ok(())
-    }
-
-    /// Returns whether a member that registers itself can replace a lost member. Other additions must work with a leader of an older release.
-    async fn has_predecessor(&self, context: &Context<'_>, member: &NewMember) -> Result<bool, FailedRequest> {
-        let is_new_directory = member.id.is_none() && member.voter && member.incarnation.is_some_and(|incarnation| incarnation != 0);
-        if !self.0.config.cluster.replace_lost_members || !is_new_directory {
-            return Ok(false);
-        }
-        let reader = self.0.access.read(context, Request::Members).await?;
-        Ok(reader.members().iter().any(|record| member.succeeds(record)))
     }
 
     /// Replaces a member with a new member.

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use prost::Message as _;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -15,12 +14,12 @@ use crate::replication::consensus::proposals::{Gate, Proposal};
 use crate::replication::consensus::{Impairment, PeerProgress, Role};
 use crate::replication::raft_loop::{ApplyTimes, Event, NodeShared, Phase, ProposeError, Reply, Stages, TimeoutCause, Unavailable};
 use crate::replication::replica::{LeaderError, LeaderReply, LeaderRequest};
-use crate::replication::transport::{PeerMetrics, Transport, sizes};
+use crate::replication::transport::{PeerMetrics, Transport};
 use crate::resources::Shortage;
 use crate::state::auth::command::CallerId;
 use crate::state::command::{Body, Command, Idempotency, MemberRole};
 use crate::state::outcome::{CommandError, CommandResult};
-use crate::state::{SnapshotView, StateReader, facts, level};
+use crate::state::{SnapshotView, StateReader, facts};
 
 /// The conditions under which a member rejects requests. Peers exchange them as JSON.
 #[derive(Debug, Clone, Copy, serde::Serialize, serde::Deserialize)]
@@ -113,7 +112,7 @@ impl Node {
     /// Asks a peer for its release. Returns `None` if it does not respond in time.
     pub async fn version_of(&self, peer_url: &str, timeout: Duration) -> Option<String> {
         let table = self.transport.fetch_members(peer_url, timeout).await.ok()?;
-        Some(version_in(&table).to_owned())
+        table["version"].as_str().map(str::to_owned)
     }
 
     pub(super) fn shortage(&self) -> Option<Shortage> {
@@ -130,7 +129,8 @@ impl Node {
 
     /// Asks a peer for its alarms. Returns `None` if it does not respond in time, or has an older release.
     pub(super) async fn alarms_of(&self, peer_url: &str, timeout: Duration) -> Option<Alarms> {
-        alarms_in(self.transport.fetch_members(peer_url, timeout).await.ok()?)
+        let mut table = self.transport.fetch_members(peer_url, timeout).await.ok()?;
+        serde_json::from_value(table.get_mut("alarms")?.take()).ok()
     }
 
     /// Returns the number of pending proposals and its limit, `raft.proposal_queue`.
@@ -198,18 +198,12 @@ impl Node {
     /// upgrade, immediately rejects a command that older members do not support. The client can retry.
     async fn proposal(&self, command: &Command, gate: &Arc<Gate>, deadline: Instant) -> Result<Proposal, ProposeError> {
         let reader = &self.shared.reader;
-        let for_size = sizes::level_for_command(command.encoded_len());
         loop {
             let applied = reader.applied_index();
             let ttl = deadline.saturating_duration_since(Instant::now());
             let ttl_ticks = (ttl.as_millis() / self.shared.tick.as_millis().max(1)) as u64 + 1;
             let cluster = reader.feature_level();
-            let fits = if for_size > level::FIRST {
-                level::admit(for_size, cluster)
-            } else {
-                Ok(for_size)
-            };
-            let not_yet = match fits.and_then(|_| Proposal::new(command, cluster, gate.clone(), ttl_ticks)) {
+            let not_yet = match Proposal::new(command, cluster, gate.clone(), ttl_ticks) {
                 Ok(proposal) => return Ok(proposal),
                 Err(not_yet) => not_yet,
             };
@@ -414,28 +408,5 @@ impl Node {
         let mut phases = self.shared.phases();
         // An error means that the member has already stopped.
         let _ = phases.wait_for(|phase| *phase != Phase::Running).await;
-    }
-}
-
-/// Returns the release that the member table of a peer reports.
-fn version_in(table: &serde_json::Value) -> &str {
-    table["version"].as_str().unwrap_or("<0.3.0")
-}
-
-fn alarms_in(mut table: serde_json::Value) -> Option<Alarms> {
-    serde_json::from_value(table.get_mut("alarms")?.take()).ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn older_peer_reports_no_version_and_no_alarms() {
-        let table = json!({"members": []});
-        assert_eq!(version_in(&table), "<0.3.0");
-        assert!(alarms_in(table).is_none());
     }
 }

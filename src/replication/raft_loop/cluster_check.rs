@@ -42,8 +42,6 @@ pub(crate) struct CheckReport {
     pub listed_by: Option<u64>,
     /// Both clusters could write, so the data directory records the claim. Missing before 0.5.0.
     pub has_stored_claim: bool,
-    /// Makes a peer of 0.4.0 yield too.
-    pub is_majority_listed: bool,
 }
 
 /// The latest result.

@@ -77,9 +77,9 @@ use crate::replication::consensus::{Persist, Vitals, Wait};
 use crate::replication::replica::admission::Peer;
 use crate::replication::replica::applier::Applier;
 use crate::replication::replica::{self, Fatal, Job, LeaderError, LeaderReply, LeaderRequest, LogJob, Observed, Replica};
-use crate::replication::transport::{SnapshotSource, Transport, sizes};
+use crate::replication::transport::{SnapshotSource, Transport};
 use crate::snapshot::SnapshotWriter;
-use crate::state::{SnapshotView, State, level};
+use crate::state::{SnapshotView, State};
 use crate::storage::wal::Wal;
 
 /// Maximum number of events processed before jobs are executed. Bounds the latency of the first event.
@@ -306,7 +306,7 @@ impl RaftLoop {
             Event::Messages { messages, queued } => {
                 drop(queued);
                 for message in messages {
-                    self.take_message(message);
+                    self.replica.step(replica::Event::Message(message));
                 }
             }
             Event::PeersFound(peers) => {
@@ -361,21 +361,6 @@ impl RaftLoop {
             Event::Stop => return true,
         }
         false
-    }
-
-    fn take_message(&mut self, message: Message) {
-        // An older member forwards commands of any size that it accepts itself.
-        let needed = sizes::level_for_forwarded(&message);
-        if needed > level::FIRST
-            && let Err(not_yet) = level::admit(needed, self.shared.reader.feature_level())
-        {
-            tracing::warn!(
-                from = message.from, %not_yet,
-                "dropped a forwarded write that is too large for older members"
-            );
-            return;
-        }
-        self.replica.step(replica::Event::Message(message));
     }
 
     fn make_ticks(&mut self, load: &mut Load) {
@@ -483,7 +468,7 @@ impl RaftLoop {
                 within_ms,
             } => {
                 let Some(waiting) = self.requests.get_mut(&ticket) else { return };
-                if matches!(request, LeaderRequest::KeepAlive { .. }) && self.shared.reader.feature_level() >= level::BATCHED_RENEWALS {
+                if matches!(request, LeaderRequest::KeepAlive { .. }) {
                     let renewal = Renewal {
                         ticket,
                         attempt,

@@ -468,50 +468,6 @@ async fn installed_snapshot_replaces_the_older_file() {
     member.end().await;
 }
 
-#[tokio::test]
-async fn forwarded_write_that_is_too_large_for_an_older_member_is_dropped() {
-    let member = begin();
-    member.settled().await;
-    assert!(member.node.reader().feature_level() < level::LARGE_COMMANDS);
-    let forward = |seq: u64, bytes: usize| {
-        let put = Put {
-            key: "forwarded".into(),
-            value: vec![0; bytes].into(),
-            ..Put::default()
-        };
-        let payload = EntryPayload {
-            feature_level: level::FIRST,
-            member: 2,
-            boot: 1,
-            low_water: 1,
-            commands: vec![Command {
-                seq,
-                body: Some(Body::Put(put)),
-                ..Command::default()
-            }],
-        };
-        let entry = Entry {
-            data: prost::Message::encode_to_vec(&payload).into(),
-            ..Entry::default()
-        };
-        Message {
-            msg_type: MessageType::MsgPropose,
-            from: 2,
-            to: 1,
-            entries: vec![entry].into(),
-            ..Message::default()
-        }
-    };
-    let before = member.node.reader().revision();
-    member.node.shared().send(Event::Messages {
-        messages: vec![forward(1, 37 << 20), forward(2, 1)],
-        queued: Queued::count(&Arc::default(), 2, 2).expect("an empty queue"),
-    });
-    member.put().await.expect("a healthy disk");
-    assert_eq!(member.node.reader().revision(), before + 2, "the small write and the put");
-    member.end().await;
-}
-
 /// Each batch stays in flight until the test yields.
 #[tokio::test]
 async fn relayed_renewals_wait_only_for_busy_processors_or_their_limit() {

@@ -46,8 +46,8 @@ pub enum LeaderRequest {
     Remove { id: u64, force: bool },
     /// `POST /members/replace`. Returns on completion, or with [`LeaderReply::Underway`] shortly before the deadline.
     Replace { remove: u64, add: NewMember },
-    /// `POST /members` with `cluster.replace_lost_members`, for a new data directory that [succeeds](NewMember::succeeds) a member. Returns
-    /// when the learner is added. Releases before 0.2.0 reject this request.
+    /// `POST /members` with `cluster.replace_lost_members`, for a new data directory, which can [succeed](NewMember::succeeds) a member.
+    /// Returns when the learner is added.
     ReplaceLost(NewMember),
     /// `POST /leader`. Returns when the new leader is elected.
     Transfer { to: u64 },

@@ -1,6 +1,7 @@
 //! The CRC-32C of requests and responses. The checksum of TCP is weak, and does not cover the memory of a proxy.
 //!
-//! Releases before 0.4.0 neither send nor check these headers, so their absence is no error.
+//! A missing checksum is no corruption: of all responses, only those with Raft messages have a checksum of their headers. Releases before
+//! 0.4.0 never send it, which identifies them ([`is_from_old_release`]).
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use crc32c::{crc32c, crc32c_append};
@@ -20,6 +21,17 @@ static COVERED: [HeaderName; 6] = [
 
 /// Error code for [`Corrupted`].
 pub(super) const MISMATCH: &str = "checksum_mismatch";
+
+/// Error code for [`UPGRADE_STEP`].
+pub(super) const OLD_RELEASE: &str = "unsupported_release";
+pub(super) const UPGRADE_STEP: &str = "Raft messages without the header metcd-header-checksum are rejected: their sender runs 0.3.0 or \
+                                       earlier, or a proxy removes the header. Upgrade one release at a time, or stop all members and \
+                                       start the new release on each";
+
+/// Whether a request, or a response with Raft messages, is from a release whose messages must not reach Raft.
+pub(super) fn is_from_old_release(headers: &HeaderMap) -> bool {
+    !headers.contains_key(OF_HEADERS)
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("data was corrupted between the peers: check their network devices and proxies")]

@@ -25,7 +25,7 @@ use serde_json::json;
 use super::{
     Busy, Identity, OUTDATED, PeerRejection, PeerService, SenderIdentity, Transport, TransportLimits,
     addresses::SUCCESSION,
-    checksum::{self, Corrupted},
+    checksum::{self, Corrupted, OLD_RELEASE, UPGRADE_STEP},
     duplex::{self, Frame, FrameError},
     ride,
     sender::StreamKind,
@@ -296,7 +296,13 @@ impl Inner {
 
     /// Checks that the sender can send messages to this member.
     fn admit(&self, addressing: &Addressing, head: &Parts) -> Result<(), Problem> {
+        // This check notes the contact of another cluster, also of an old release.
         self.check_origin(addressing, head)?;
+        // The later checks can stop either member. A 400 stops no release.
+        if checksum::is_from_old_release(&head.headers) {
+            self.rejections.note(addressing.from, OLD_RELEASE, UPGRADE_STEP);
+            return Err(Problem::new(StatusCode::BAD_REQUEST, OLD_RELEASE, UPGRADE_STEP));
+        }
         self.check_sender(addressing)?;
         Ok(self.check_own_boot(addressing, &head.headers)?)
     }
@@ -465,7 +471,7 @@ impl Inner {
             link.note_received(body.len());
         }
         let messages = wire::decode_batch(body).map_err(Problem::invalid)?;
-        let messages = validate::check_batch(messages, from, self.identity.member).map_err(Problem::invalid)?;
+        validate::check_batch(&messages, from, self.identity.member).map_err(Problem::invalid)?;
         let expects_response = ride::expects_response(&messages);
         self.service.step(from, messages)?;
         Ok(expects_response)

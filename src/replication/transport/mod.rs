@@ -17,6 +17,7 @@
 //! - A body is sent at most once (rule 17). There are no retries, redirects or proxies ([`http`]).
 //! - `200` means queued, not persisted. The response can carry piggybacked messages, which are validated like a request ([`ride`]).
 //! - A request is accepted only with a known sender, the correct receiver and cluster, and a bounded size (rule 27).
+//! - Messages of 0.3.0 and earlier never reach Raft, and the probes of these releases get a response ([`checksum`]).
 //! - The result of each snapshot transfer is reported exactly once (rule 28).
 
 mod addresses;
@@ -72,7 +73,7 @@ pub struct Identity {
     pub member: u64,
     /// Identifies the data directory.
     pub incarnation: u64,
-    /// Boot ID. It increases with every start and separates the append streams of different boots.
+    /// Boot ID. It increases with every start.
     pub boot: u64,
     /// Advertised peer URL. It is sent with every request, so that a peer that does not know this member can fetch its member table.
     pub peer_url: Arc<str>,

@@ -19,6 +19,7 @@ const MAX_PROBLEM_BYTES: usize = 64 << 10;
 pub(super) struct PeerResponse {
     /// `None` if the response headers do not identify the sender.
     pub(super) addressing: Option<Arc<Addressing>>,
+    pub(super) is_from_old_release: bool,
     pub(super) body: Bytes,
 }
 
@@ -58,6 +59,8 @@ impl SendResult {
             unreached: (frame.unreached_ms > 0).then(|| Duration::from_millis(frame.unreached_ms.into())),
             answer: (!frame.body.is_empty()).then(|| PeerResponse {
                 addressing: addressing.cloned(),
+// These releases accept no duplex request.
+is_from_old_release: false,
                 body: frame.body,
             }),
         }
@@ -81,11 +84,11 @@ async fn read_messages(mut response: reqwest::Response, max_bytes: usize) -> Sen
         Err(reason) => return SendResult::Failed(reason),
     };
     let unreached = wire::unreached(response.headers());
-    let mut answer = None;
-    if !body.is_empty() {
-        let addressing = Addressing::parse(response.headers()).map(Arc::new);
-        answer = Some(PeerResponse { addressing, body });
-    }
+    let answer = (!body.is_empty()).then(|| PeerResponse {
+        addressing: Addressing::parse(response.headers()).map(Arc::new),
+        is_from_old_release: checksum::is_from_old_release(response.headers()),
+        body,
+    });
     SendResult::Queued { answer, unreached }
 }
 

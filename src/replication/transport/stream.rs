@@ -20,6 +20,7 @@ use tokio::time::sleep_until;
 use super::{
     MEMBER_REMOVED, PeerEvents, TransportLimits,
     addresses::{SUCCESSION, WRONG_SERVER_CODES},
+    checksum::{OLD_RELEASE, UPGRADE_STEP},
     duplex::{Duplex, DuplexEvent},
     http::Client,
     link::{Destination, Link},
@@ -261,7 +262,7 @@ impl PeerStream {
         *headers = self.link.destination.headers();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
         if self.queue.kind == StreamKind::Append {
-            headers.insert(wire::STREAM, wire::next_stream_position(self.link.destination.identity.boot));
+            headers.insert(wire::STREAM, HeaderValue::from_static("append"));
         }
         request
     }
@@ -325,6 +326,9 @@ impl PeerStream {
     fn take_answer(&self, answer: PeerResponse) {
         let Destination { peer, identity, .. } = &self.link.destination;
         self.link.note_received(answer.body.len());
+        if answer.is_from_old_release {
+            return self.rejections.note(*peer, OLD_RELEASE, UPGRADE_STEP);
+        }
         let sender = answer
             .addressing
             .as_deref()
@@ -333,7 +337,8 @@ impl PeerStream {
             .ok_or_else(|| "the response is not addressed from the expected peer to this member".to_owned())
             .and_then(|addressing| {
                 let messages = decode_batch(&answer.body).map_err(|err| err.to_string())?;
-                Ok((addressing.sender(), validate::check_batch(messages, *peer, identity.member)?))
+                validate::check_batch(&messages, *peer, identity.member)?;
+Ok((addressing.sender(), messages))
             });
         match checked {
             Ok((sender, messages)) => {

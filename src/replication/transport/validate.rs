@@ -10,15 +10,9 @@ const MAX_PLAUSIBLE: u64 = 1 << 60;
 /// Size limit for a context. A ReadIndex context holds a member ID, a boot ID and a counter.
 const MAX_CONTEXT_BYTES: usize = 1024;
 
-/// Validates a batch that `from` sent to `to`, and returns the messages for Raft.
-///
-/// A former leader of an older release passes a late request of a third member on to the new leader. Only that request is dropped. Its
-/// sender retries it.
-pub(super) fn check_batch(mut messages: Vec<Message>, from: u64, to: u64) -> Result<Vec<Message>, String> {
-    let is_request = |message: &Message| matches!(message.get_msg_type(), MessageType::MsgReadIndex | MessageType::MsgPropose);
-    messages.retain(|message| message.from == from || !is_request(message));
-    messages.iter().try_for_each(|message| check(message, from, to))?;
-    Ok(messages)
+/// Validates a batch that `from` sent to `to`.
+pub(super) fn check_batch(messages: &[Message], from: u64, to: u64) -> Result<(), String> {
+    messages.iter().try_for_each(|message| check(message, from, to))
 }
 
 /// Validates a message that `from` sent to `to` in `POST /raft`.

@@ -5,7 +5,6 @@
 //! limited, because they need far more space in memory than on the wire.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
@@ -25,7 +24,7 @@ pub(super) const RECEIVER_BOOT: HeaderName = HeaderName::from_static("metcd-rece
 pub(super) const MEMBER: HeaderName = HeaderName::from_static("metcd-member");
 /// Response header: milliseconds for which the responder has been unable to reach the requester. Omitted on a healthy link.
 pub(super) const UNREACHED_MS: HeaderName = HeaderName::from_static("metcd-unreached-ms");
-/// Marks a request of the append stream. See [`next_stream_position`] for its value.
+/// Marks a request of the append stream. Its value has no meaning.
 pub(super) const STREAM: HeaderName = HeaderName::from_static("metcd-stream");
 /// Estimated size of a snapshot.
 pub(super) const SNAPSHOT_BYTES: HeaderName = HeaderName::from_static("metcd-snapshot-bytes-estimate");
@@ -117,13 +116,6 @@ impl Addressing {
         };
         parts.next().is_none().then_some(addressing)
     }
-}
-
-/// Returns a value for [`STREAM`]. Releases before 0.4.0 sort appends by `boot.epoch.number`, and reject an earlier epoch. They never
-/// delay the first batch of a new epoch.
-pub(super) fn next_stream_position(boot: u64) -> HeaderValue {
-    static EPOCH: AtomicU64 = AtomicU64::new(0);
-    HeaderValue::try_from(format!("{boot}.{}.1", EPOCH.fetch_add(1, Relaxed))).unwrap_or(HeaderValue::from_static(""))
 }
 
 /// An encoding or decoding error.
@@ -364,17 +356,6 @@ mod tests {
         let followed: Bytes = [&whole[..], b"rest"].concat().into();
         assert_eq!(decode_first(&followed, 1 << 20), Ok(Some((message(5, 2), whole.len()))));
         assert!(decode_first(&followed, 10).is_err());
-    }
-
-    #[test]
-    fn each_stream_position_starts_a_later_epoch_for_an_older_peer() {
-        let epoch = || {
-            let position = next_stream_position(7);
-            let epoch = position.to_str().unwrap().strip_prefix("7.").unwrap().strip_suffix(".1").unwrap();
-            epoch.parse::<u64>().unwrap()
-        };
-        let earlier = epoch();
-        assert!(epoch() > earlier);
     }
 
     #[test]

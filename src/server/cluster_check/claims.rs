@@ -80,7 +80,7 @@ impl Local<'_> {
         if reports().any(|report| report.listed_by == Some(self.cluster_id)) {
             return None;
         }
-        let can_write = can_write(cluster_id, seen.latest.iter().map(|(url, remote)| (url.as_str(), remote)));
+        let can_write = can_write(cluster_id, seen.latest.values());
         // An empty start can follow lost disks. Until the first write, waiting for the survivor loses nothing.
         let has_survivor = reports().any(|report| !report.is_unused && report.state != CheckState::Blocked);
         let awaits_survivor = has_survivor && self.is_empty();
@@ -132,7 +132,7 @@ impl Local<'_> {
             return false;
         };
         // A member that joins, replays its log or has no leader can lack records.
-        let is_complete = !table.members.is_empty() && table.is_current() && table.is_led == Some(true);
+        let is_complete = !table.members.is_empty() && table.is_current && table.is_led;
         // Later voters do not count, so the growth of this cluster does not end the claim.
         let voters = self.members.iter().filter(|member| claim.voters.contains(&member.id));
         let unlisted = voters.filter(|voter| !lists(table, &voter.peer_url)).count();
@@ -174,7 +174,6 @@ impl Local<'_> {
             reached_by: self.reached_by(seen),
             listed_by: self.listed_by(),
             has_stored_claim: self.listing.is_some_and(|listing| listing.is_durable),
-            is_majority_listed: self.listing.is_some(),
         }
     }
 

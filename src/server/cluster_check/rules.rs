@@ -341,7 +341,7 @@ impl Local<'_> {
             if let Some(remote) = seen.peers.get(&(listed.id, listed.peer_url.clone()))
                 && remote.cluster_id != self.cluster_id
                 && remote.report.state == CheckState::Serving
-                && remote.is_led != Some(false)
+                && remote.is_led
                 && let Some(record) = remote.members.iter().find(|member| is_same_url(&member.peer_url, own_url))
                 && (record.incarnation != 0 || !self.outranks(remote))
             {

@@ -333,7 +333,7 @@ impl<'a> Cluster<'a> {
             founding,
             has_fingerprint: own.fingerprint() == Some(founding.map_or(id, |founding| founding.fingerprint)),
             lists_own_address,
-            can_write: can_write(id, members.iter().map(|member| (member.url, member.remote))),
+            can_write: can_write(id, members.iter().map(|member| member.remote)),
             is_expected,
             addressed,
         })
@@ -356,7 +356,7 @@ impl<'a> Cluster<'a> {
 
     /// After a restart, the member table can lack an incarnation until the peer has applied its log.
     fn when_current(&self, survey: &Survey, decision: Decision) -> Decision {
-        if !self.table().is_current() && survey.elapsed.saturating_sub(self.newest.peer.since) < WAIT_FOR_START {
+        if !self.table().is_current && survey.elapsed.saturating_sub(self.newest.peer.since) < WAIT_FOR_START {
             return wait(None);
         }
         decision
@@ -664,11 +664,7 @@ fn create(own: &Own<'_>, fingerprint: u64, survey: &Survey) -> Decision {
         return wait(None);
     }
     let levels = peers.values().map(|report| report.level);
-    let mut level = levels.fold(level::advertised(&own.config.cluster), u32::min);
-    // Each restored member derives the first state itself. An absent member can run 0.3.0, which ignores this level.
-    if own.is_restored() && peers.len() + 1 < total {
-        level = level.min(crate::state::level::PORTABLE_RESTORE);
-    }
+    let level = levels.fold(level::advertised(&own.config.cluster), u32::min);
     let founding = Founding {
         fingerprint,
         level,

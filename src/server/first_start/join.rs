@@ -155,17 +155,12 @@ async fn register_at(
         .map_err(|error| ServerError::Refused(error.to_string()))?;
     let id = match client.register(request).await {
         Ok(member) => member.id,
-        // The conflict ends when the old member stops, a majority returns or the leader is upgraded.
+        // The conflict ends when the old member stops or a majority returns.
         Err(ClientError::Refused(problem)) if config.cluster.replace_lost_members && problem.status == 409 => {
             if matches!(problem.code.as_str(), "member_exists" | "member_id_used") {
                 request.id = None;
             }
             return Ok(Err(problem.detail));
-        }
-        Err(ClientError::Refused(problem)) if problem.status == 400 && problem.detail.contains("`witness`") => {
-            return Ok(Err(
-                "this member does not support witnesses: upgrade every member to 0.2.0".to_owned()
-            ));
         }
         Err(error) => return rejection(url, error),
     };

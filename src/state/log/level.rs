@@ -38,8 +38,6 @@ pub(crate) const CHANGE_TIMES: u32 = SECOND;
 pub(crate) const EXTENDED_META_RECORD: u32 = SECOND;
 /// Session blocks store further kinds of results.
 pub(crate) const EXTENDED_SESSION_RESULTS: u32 = SECOND;
-/// The current frames and tables of a snapshot.
-pub(crate) const SNAPSHOT_FRAMING: u32 = SECOND;
 
 /// Users can have a bcrypt hash.
 pub(crate) const BCRYPT_HASHES: u32 = THIRD;
@@ -80,29 +78,17 @@ pub(crate) const CORRECTED_STORE_SIZE: u32 = FIFTH;
 /// Leases can have a recorded expiry.
 pub(crate) const RECORDED_LEASE_EXPIRY: u32 = FIFTH;
 
-// ---- old peers
+// ---- low levels
 //
-// Below these levels, a member of an older release can be running, or can return by a rollback. No release is rejected as a peer
-// (docs/upgrade.md), so each such branch stays and has a test.
+// A member still works at each level: old data opens at its level, and `cluster.feature_level` can pin one.
 
 /// Members can connect to `https` peer URLs.
 pub(crate) const TLS_PEERS: u32 = SECOND;
-
-/// Members accept commands above 36 MiB with any configuration.
-pub(crate) const LARGE_COMMANDS: u32 = FOURTH;
 /// A member continues the installation of a snapshot after a crash.
 pub(crate) const RESUMABLE_INSTALLATION: u32 = FOURTH;
-/// The highest level whose restored state 0.3.0 derives too. Public for `tests/first_start`.
-pub const PORTABLE_RESTORE: u32 = FOURTH;
-
-/// The leader accepts relayed renewals in batches.
-pub(crate) const BATCHED_RENEWALS: u32 = FIFTH;
-/// The first revision after the restore of a restored cluster does not get ahead of the clock.
+/// The first revision after the restore of a restored cluster does not get ahead of the clock. A late member derives the same revision
+/// from the level of the founding.
 pub(crate) const CLOCK_ALIGNED_RESTORE: u32 = FIFTH;
-/// Members compare their content in a conversion from etcd. Public for `tests/first_start`.
-pub const COMPARED_CONVERSION: u32 = FIFTH;
-/// Members distinguish the mark of a retry from the confirmation of a lock entry.
-pub(crate) const MARKED_LOCK_ENTRIES: u32 = FIFTH;
 
 /// A command needs a higher level than the cluster has. It was not proposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

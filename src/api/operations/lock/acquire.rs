@@ -28,7 +28,6 @@ use crate::api::operations::{
     CommandError, Compare, CompareOp, CompareTarget, FailedRequest, KeySpan, KeyValue, Put, RequestError, Txn, TxnOpBody, Watch,
     WatchFilter,
 };
-use crate::state::level;
 use crate::v1::GENERATED_ENTRY_ID;
 
 /// Bounds of the TTL of a waiting entry with [`Tenure::Ttl`]. The lower bound tolerates a slow renewal.
@@ -314,10 +313,6 @@ impl Attempt {
     async fn must_mark(&self, entry: &KeyValue) -> Result<bool, FailedRequest> {
         // etcd creates no revision for a retry.
         if !self.is_adopted || self.keeps_place || self.lock.dialect == Dialect::Etcd {
-            return Ok(false);
-        }
-        // A member of 0.3.0 would take the mark for the confirmation, and return the short lease of a waiter.
-        if matches!(self.claim.tenure, Tenure::Ttl { .. }) && self.lock.api.0.access.feature_level() < level::MARKED_LOCK_ENTRIES {
             return Ok(false);
         }
         // The confirmation protects the first entry.

@@ -1,8 +1,7 @@
 //! `POST /raft/stream`: one request that carries the batches of a stream in order. Its response carries their results at the same time.
 //!
 //! Each batch gets the checks and the result of a `POST /raft` with the same headers. The two kinds of request can therefore alternate,
-//! and a peer or proxy without duplex requests needs no setting. 0.3.0 has frames without checksums at another path, so it uses
-//! `POST /raft` with this release.
+//! and a peer or proxy without duplex requests needs no setting.
 
 mod frame;
 mod receiver;

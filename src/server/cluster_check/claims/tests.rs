@@ -34,7 +34,8 @@ fn serving(cluster_id: u64, member: u64, members: Vec<MemberRecord>) -> Remote {
             member,
             ..CheckReport::default()
         },
-        is_led: Some(true),
+        is_led: true,
+is_current: true,
         ..Remote::default()
     }
 }
@@ -143,7 +144,7 @@ fn only_the_voters_that_requests_reach_now_count() {
 fn a_cluster_without_a_leader_stops_only_a_cluster_without_writes() {
     let mut setup = Setup::of(3);
     setup.reach(2);
-    setup.at(SENDER).is_led = Some(false);
+    setup.at(SENDER).is_led = false;
     assert_eq!(setup.action(), Action::Warn);
     setup.is_unwritten = true;
     assert_eq!(setup.action(), Action::Block);
@@ -170,21 +171,11 @@ fn a_request_for_another_url_stops_a_single_member_only_if_that_url_leads_to_it(
 #[test]
 fn a_member_with_writes_follows_only_the_stored_claim_of_a_peer() {
     let mut setup = Setup::of(3);
-    let of_0_4_0 = serde_json::json!({"state": "blocked", "listed_by": OTHER, "is_majority_listed": true});
+    let of_0_4_0 = serde_json::json!({"state": "blocked", "listed_by": OTHER});
     setup.at(&url(2)).report = serde_json::from_value(of_0_4_0).unwrap();
     assert_eq!(setup.action(), Action::Warn);
     setup.at(&url(2)).report.has_stored_claim = true;
     assert_eq!(setup.action(), Action::Block);
-}
-
-#[test]
-fn a_member_that_yields_makes_an_older_peer_yield() {
-    let flag_of_0_4_0 = |setup: &Setup| serde_json::to_value(setup.check().1).unwrap()["is_majority_listed"].as_bool();
-    let mut setup = Setup::of(5);
-    setup.reach(2);
-    assert_eq!(flag_of_0_4_0(&setup), Some(false));
-    setup.reach(3);
-    assert_eq!(flag_of_0_4_0(&setup), Some(true));
 }
 
 #[test]
@@ -214,7 +205,7 @@ fn a_stored_claim_ends_when_the_other_cluster_lists_only_a_minority() {
     assert_eq!(setup.action(), Action::Block);
     setup.at(SENDER).members.retain(|record| record.id != 2);
     assert_eq!(setup.action(), Action::Warn);
-    setup.at(SENDER).is_led = Some(false);
+    setup.at(SENDER).is_led = false;
     assert_eq!(setup.action(), Action::Block, "the table can be incomplete");
 }
 
@@ -229,6 +220,6 @@ fn two_of_five_old_members_do_not_stop_a_recovered_member_with_the_first_list() 
         setup.latest.insert(url(id), serving(OTHER, id, table));
     }
     assert_eq!(setup.action(), Action::Block);
-    setup.latest.values_mut().for_each(|old| old.is_led = Some(false));
+    setup.latest.values_mut().for_each(|old| old.is_led = false);
     assert_eq!(setup.action(), Action::Warn);
 }

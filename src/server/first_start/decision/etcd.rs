@@ -20,7 +20,6 @@ use crate::server::addresses::is_same_url;
 use crate::server::level;
 use crate::server::probe::{EtcdLog, Response};
 use crate::snapshot::etcd::Comparison;
-use crate::state::level::COMPARED_CONVERSION;
 
 const REJOIN: &str = "To use that cluster, move this data directory away, run `etcdctl member remove` if this member is listed, and add it \
                       again";
@@ -253,9 +252,8 @@ fn elect(own: &Own<'_>, log: &EtcdLog, survey: &Survey) -> Decision {
         return wait(DIFFERENT_CONTENT.to_owned());
     }
     candidates.retain(|candidate| !is_suspect(candidate, &logs));
-    // A member that has failed to read its content has no dissenters, but must not replace members that were compared. A peer of 0.3.0
-    // compares nothing, and all members must select the same winner.
-    if level >= COMPARED_CONVERSION && candidates.iter().any(|candidate| candidate.content.is_some()) {
+    // A member that has failed to read its content has no dissenters, but must not replace members that were compared.
+    if candidates.iter().any(|candidate| candidate.content.is_some()) {
         candidates.retain(|candidate| candidate.content.is_some() || candidate.is_converting);
     }
     let Some(winner) = candidates

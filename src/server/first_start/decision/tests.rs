@@ -173,8 +173,8 @@ fn response(kind: Kind, id: u64, own: &Own<'_>) -> Response {
             }),
             ..CheckReport::default()
         },
-        is_led: Some(is_led),
-        is_current: Some(true),
+        is_led,
+        is_current: true,
         ..Remote::default()
     })
 }
@@ -390,7 +390,7 @@ fn unused_id_is_taken_only_from_a_current_member_table() {
     let Response::Member(remote) = &mut survey.peers.get_mut(URLS[1]).unwrap().response else {
         unreachable!()
     };
-    remote.is_current = Some(false);
+    remote.is_current = false;
     assert_eq!(decide(&own, &survey), wait(None));
     // The quorum can depend on this member.
     survey.elapsed = WAIT_FOR_START;
@@ -431,7 +431,7 @@ fn only_etcds_command_line_creates_an_empty_cluster_without_a_member() {
 }
 
 #[test]
-fn restored_cluster_allows_for_an_absent_older_member() {
+fn absent_member_does_not_lower_the_level_of_a_restored_cluster() {
     let config = config(Setup::Listed, false);
     let restored = Some(RestoredState {
         jumps: true,
@@ -450,7 +450,7 @@ fn restored_cluster_allows_for_an_absent_older_member() {
         votes: Some(votes),
     };
     let own = first_member(&config, &directory);
-    for (third, level) in [(Kind::Twin, 5), (Kind::Silent, 4)] {
+    for third in [Kind::Twin, Kind::Silent] {
         let mut survey = survey(&own, [Kind::Twin, third], None, WAIT_FOR_ALL);
         for report in starting_reports(&mut survey) {
             report.level = 5;
@@ -459,7 +459,7 @@ fn restored_cluster_allows_for_an_absent_older_member() {
         let Decision::Wait(Wait { votes: Some(votes), .. }) = decide(&own, &survey) else {
             panic!("the member does not vote")
         };
-        assert_eq!(votes.accepted.unwrap().founding.level, level, "{third:?}");
+        assert_eq!(votes.accepted.unwrap().founding.level, 5, "{third:?}");
     }
 }
 
@@ -507,7 +507,7 @@ fn majority_waits_longer_for_an_older_member_that_probes_before_it_listens() {
 }
 
 #[test]
-fn conversion_with_an_older_member_does_not_prefer_compared_content() {
+fn conversion_prefers_compared_content_at_each_level() {
     let config = config(Setup::Listed, false);
     let directory = Unbound::default();
     let log = |member_id, content| EtcdLog {
@@ -523,7 +523,7 @@ fn conversion_with_an_older_member_does_not_prefer_compared_content() {
         etcd: Some(&unreadable),
         ..first_member(&config, &directory)
     };
-    for (level, converts) in [(4, true), (5, false)] {
+    for level in [4, 5] {
         let report = Report {
             id: Some(2),
             level,
@@ -532,6 +532,6 @@ fn conversion_with_an_older_member_does_not_prefer_compared_content() {
         };
         let mut survey = survey(&first_member(&config, &directory), [Kind::Silent; 2], None, WAIT_FOR_ALL);
         survey.peers.get_mut(URLS[1]).unwrap().response = Response::Starting(report);
-        assert_eq!(matches!(decide(&own, &survey), Decision::Convert(_)), converts, "level {level}");
+        assert!(!matches!(decide(&own, &survey), Decision::Convert(_)), "level {level}");
     }
 }

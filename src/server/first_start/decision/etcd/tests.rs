@@ -61,8 +61,8 @@ fn converted(has_committed: bool, change: impl FnOnce(&mut Remote)) -> (u64, Res
             founding: Some(founding),
             ..CheckReport::default()
         },
-        is_led: Some(has_committed),
-        is_current: Some(true),
+        is_led: has_committed,
+        is_current: true,
         ..Remote::default()
     };
     change(&mut remote);

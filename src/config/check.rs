@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::advice::{ID_SETTING, JOIN_SETTING, LISTEN_PEER};
 use super::error::{ConfigError, Problem};
 use super::settings::Settings;
 use super::units::format_duration;
@@ -104,7 +105,7 @@ fn members(config: &Config, problems: &mut Problems<'_>) {
         problems.add(&["cluster.join_peers"], message);
     }
     if config.cluster.joins() && !config.cluster.future_peers.is_empty() {
-        let message = "cluster.future_peers applies only to a member that can create a cluster: remove it or --join".to_owned();
+        let message = format!("cluster.future_peers applies only to a member that can create a cluster: remove it or {JOIN_SETTING}");
         problems.add(&["cluster.future_peers"], message);
     }
     let (mut ids, mut urls) = (BTreeSet::new(), BTreeSet::new());
@@ -124,7 +125,7 @@ fn members(config: &Config, problems: &mut Problems<'_>) {
         return;
     }
     if ids.len() > 1 && !config.cluster.joins() && !config.id_is_given {
-        let message = "cluster.members lists several members: set node.id (--id) to the ID of this member".to_owned();
+        let message = format!("cluster.members lists several members: set {ID_SETTING} to the ID of this member");
         return problems.add(&["cluster.members"], message);
     }
     let own_is_listed = config.node.id.is_some_and(|id| ids.contains(&id));
@@ -132,7 +133,7 @@ fn members(config: &Config, problems: &mut Problems<'_>) {
         let own = config.node.id.unwrap_or_default();
         let listed = ids.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
         let message = format!(
-            "node.id = {own} is not in cluster.members (IDs {listed}): set node.id (--id) to a listed ID, or add this member to \
+            "node.id = {own} is not in cluster.members (IDs {listed}): set {ID_SETTING} to a listed ID, or add this member to \
              the list"
         );
         problems.add(&["node.id", "cluster.members"], message);
@@ -303,7 +304,7 @@ fn peer_url_warning(config: &Config) -> Option<String> {
     if config.peer_listeners().all(|address| address.ip().is_loopback()) && !url.is_loopback() {
         return Some(format!(
             "the advertised peer URL is {advertised}, but listen.peer = \"{}\" accepts only local connections: set it \
-             (--listen-peer) to an address that peers can reach, unless a proxy forwards to it",
+             ({LISTEN_PEER}) to an address that peers can reach, unless a proxy forwards to it",
             config.listen.peer
         ));
     }

@@ -9,6 +9,7 @@
 //! - Unknown keys and out-of-range values are errors, so that a typo never silently selects the default.
 //! - Keys contain the paths of secret files, never the secrets.
 
+pub mod advice;
 mod as_etcd;
 mod backup_url;
 mod check;

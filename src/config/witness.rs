@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use super::advice::{IN_MEMBER_LIST, JOIN};
 use super::{Config, StoreBackend, WalEngine};
 
 /// Minimum of `raft.keep_entries`. A member that returns while its peer is down can catch up only from these entries.
@@ -38,7 +39,9 @@ impl Config {
     /// The message names the remedy.
     pub fn check_witness_can_create(&self) -> Result<(), String> {
         match self.node.witness && self.cluster.members.len() < MIN_MEMBERS {
-            true => Err("a witness needs two members that store data: list all three with --member, or use --join".into()),
+            true => Err(format!(
+                "a witness needs two members that store data: list all three {IN_MEMBER_LIST}, or use {JOIN}"
+            )),
             false => Ok(()),
         }
     }

@@ -53,6 +53,7 @@ use std::path::{Path, PathBuf};
 
 use xxhash_rust::xxh3::Xxh3Default;
 
+use crate::config::advice::{AdvisedId, JOIN_EMPTY_WITH_NEW_ID, MEMBER_REMOVE, SNAPSHOT_RESTORE};
 use crate::config::{Config, InitialMember, given_directory};
 use crate::storage::disk::{self, Locked};
 pub use boot::is_outdated;
@@ -69,8 +70,19 @@ const DEPARTED_NAME: &str = "departed";
 const OUTDATED_NAME: &str = "outdated";
 
 /// The remedy for a member that has lost acknowledged data.
-pub const WAY_OUT: &str = "remove this member from the cluster and add it under a new ID with an empty directory, or, if it is the only member, restore a \
- snapshot (`metcd snapshot restore`)";
+pub(crate) const WAY_OUT: WayOut = WayOut;
+
+pub(crate) struct WayOut;
+
+impl std::fmt::Display for WayOut {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(
+            f,
+            "remove this member from the cluster and add it under a new ID with an empty directory, or, if it is the only member, restore \
+             a snapshot ({SNAPSHOT_RESTORE})"
+        )
+    }
+}
 
 /// The reason why a data directory cannot be used. Each message includes the remedy.
 #[derive(Debug, thiserror::Error)]
@@ -113,14 +125,15 @@ pub enum DataDirError {
     NoMembers(String),
     /// The member was removed from the cluster.
     #[error(
-        "data directory {path} belongs to member {id}, which was removed from the cluster: to rejoin, start with an empty \
-         directory, a new ID and --join"
+        "data directory {path} belongs to member {}, which was removed from the cluster: to rejoin, {JOIN_EMPTY_WITH_NEW_ID}",
+        AdvisedId(*id)
     )]
     Departed { path: String, id: u64 },
     /// The directory lacks acknowledged data.
     #[error(
-        "data directory {path} is an older copy, or its disk lost writes: it lacks data that member {id} acknowledged. Remove the \
-         member (metcd member remove {id}), then start it with an empty directory, a new ID and --join"
+        "data directory {path} is an older copy, or its disk lost writes: it lacks data that member {advised} acknowledged. Remove the \
+         member ({MEMBER_REMOVE} {advised}), then {JOIN_EMPTY_WITH_NEW_ID}",
+        advised = AdvisedId(*id)
     )]
     Outdated { path: String, id: u64 },
     /// Written by a newer program.

@@ -22,6 +22,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::RecoveryError;
 use crate::config::Config;
+use crate::config::advice::{IN_MEMBER_LIST, JOIN, MEMBER_FLAG, SPECIFY_ID};
 use crate::datadir::DataDir;
 use crate::datadir::origin::{self, EtcdPast, Founding};
 use crate::datadir::unbound::{self, RestoredState, Unbound};
@@ -174,7 +175,7 @@ fn other_members(saved: &[MemberRecord], given: &[MemberRecord]) -> Option<Strin
     }
     Some(format!(
         "the given members ({given}) differ from those of the snapshot ({saved}). If the given list is outdated, correct cluster.members \
-         or --member, and repeat the restore of each member with a new data directory"
+         or {MEMBER_FLAG}, and repeat the restore of each member with a new data directory"
     ))
 }
 
@@ -261,9 +262,9 @@ pub fn prepare_restore(config: &Config) -> Result<(), RecoveryError> {
 
 pub(super) fn require_members(config: &Config) -> Result<(), RecoveryError> {
     if config.cluster.members.is_empty() {
-        return Err(RecoveryError::Refused(
-            "a restore creates a new cluster: list its members with --member instead of --join".into(),
-        ));
+        return Err(RecoveryError::Refused(format!(
+            "a restore creates a new cluster: list its members {IN_MEMBER_LIST} instead of {JOIN}"
+        )));
     }
     config.check_witness_can_create().map_err(RecoveryError::Refused)
 }
@@ -350,7 +351,7 @@ pub(super) fn write_member(
 ) -> Result<Restored, RecoveryError> {
     let id = data_dir
         .node_id()
-        .ok_or_else(|| RecoveryError::Refused("the member ID is missing: specify --id".into()))?;
+        .ok_or_else(|| RecoveryError::Refused(format!("the member ID is missing: {SPECIFY_ID}")))?;
     let view = state.snapshot_view();
     let (cluster_id, revision) = (view.cluster_id, view.revision);
     let snapshot_dir = data_dir.snapshot_dir();

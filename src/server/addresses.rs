@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::config::Config;
+use crate::config::advice::{ADVERTISE_PEER, LISTEN_PEER};
 use crate::replication::raft_loop::NodeShared;
 use crate::replication::transport::Transport;
 use crate::state::command::{Body, MemberRecord, MemberUpdate};
@@ -119,7 +120,7 @@ impl Unreached {
                 members = ?by,
                 address = own.as_ref().map_or("", |own| &own.peer_url),
                 "peers cannot reach this member and their messages are lost: open the peer port, or restart with a reachable \
-                 --listen-peer address (--advertise-peer-url behind a proxy); peers learn the new address automatically"
+                 {LISTEN_PEER} address ({ADVERTISE_PEER} behind a proxy); peers learn the new address automatically"
             );
         }
         self.0 = by;

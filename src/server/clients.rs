@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{Descriptors, ServerError, bind, certificate, serve_limits, spawn_while_running};
 use crate::api::router;
+use crate::config::advice::{LISTEN_CLIENT, LISTEN_EXTRA_CLIENTS, LISTEN_METRICS};
 use crate::config::{Config, ListenUrl};
 use crate::datadir::address::{LocalAddress, RecordedAddress};
 use crate::listener::{self, Listener, Listening, ServeLimits, ServeStats, SocketFile};
@@ -43,9 +44,9 @@ impl Clients {
         let mut listeners = Vec::new();
         for (position, url) in config.client_listeners().enumerate() {
             let setting = if position == 0 && !config.listen.sockets_only {
-                "--listen-client"
+                LISTEN_CLIENT.text()
             } else {
-                "listen.extra_client_urls"
+                LISTEN_EXTRA_CLIENTS.text()
             };
             // As in etcd, an address can be listed with both schemes.
             let is_twin = |other: ListenUrl| other.address == url.address && other.is_secure != url.is_secure;
@@ -67,7 +68,7 @@ impl Clients {
         }
         let mut metrics_listeners = Vec::new();
         for url in &config.listen.metrics_urls {
-            metrics_listeners.push(listener(config, "metrics", "listen.metrics_urls", *url).await?);
+            metrics_listeners.push(listener(config, "metrics", LISTEN_METRICS.text(), *url).await?);
         }
         let member = Arc::new(AtomicU64::new(id.unwrap_or(0)));
         let api = router::ClientService::new(config, member.clone());

@@ -9,6 +9,7 @@ use tokio::task::JoinHandle;
 
 use super::ServerError;
 use crate::config::Config;
+use crate::config::advice::ETCDS_COMPACTION;
 use crate::datadir::{copies, reserve};
 use crate::replication::raft_loop::NodeShared;
 use crate::resources::disk::{TOO_SMALL, WITNESS_BYTES, bytes_for_snapshots, next_check, shortage};
@@ -80,7 +81,12 @@ pub(super) async fn watch(config: Arc<Config>, log_and_snapshots: [PathBuf; 2], 
         let low_disk = shortage(free, space.total, min_free, shared.store.survives_crashes());
         let earlier = std::mem::replace(&mut *shared.resources.low_disk.write(), low_disk.clone());
         match (&low_disk, earlier) {
-            (Some(reason), None) => tracing::warn!(free, min_free, "writes fail with 507: {reason}{}", copies::in_warning(path)),
+            (Some(reason), None) => tracing::warn!(
+                free,
+                min_free,
+                "writes fail with 507: {reason}{ETCDS_COMPACTION}{}",
+                copies::in_warning(path)
+            ),
             (None, Some(_)) => tracing::info!("disk space is available again; writes resume"),
             (Some(_), Some(_)) | (None, None) => {}
         }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::config::advice::ETCDS_COMPACTION;
 use crate::replication::raft_loop::NodeShared;
 use crate::v1::usage::Usage;
 
@@ -37,7 +38,10 @@ pub(super) async fn watch(shared: Arc<NodeShared>) {
             *logged = Some(Instant::now());
             reports_recovery |= full.is_some();
             let largest = largest(&shared).await;
-            tracing::warn!(largest = largest.as_deref().map(tracing::field::display), "{event}{detail}");
+            tracing::warn!(
+                largest = largest.as_deref().map(tracing::field::display),
+                "{event}{detail}{ETCDS_COMPACTION}"
+            );
         }
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use crate::config::advice::AUTH_ENABLE;
 use crate::replication::raft_loop::NodeShared;
 
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -27,7 +28,7 @@ pub async fn warn_without_authentication(address: Option<SocketAddr>, shared: Ar
             let is_open = !shared.reader.is_auth_enabled();
             if is_open && !was_open {
                 tracing::warn!(
-                    "authentication is disabled: any client that reaches listen.client = \"{address}\" can read and change all keys without credentials. Run `metcd auth enable`"
+                    "authentication is disabled: any client that reaches listen.client = \"{address}\" can read and change all keys without credentials. Run {AUTH_ENABLE}"
                 );
             }
             was_open = is_open;

@@ -8,6 +8,7 @@ use tokio::net::TcpListener;
 use super::descriptors::MIN_PEER_CONNECTIONS;
 use super::{Descriptors, ServerError, bind, peer_tls, serve_limits};
 use crate::config::Config;
+use crate::config::advice::LISTEN_PEER;
 use crate::listener::{self, Acceptor, ServeLimits, ServeStats};
 use crate::tls::Security;
 
@@ -23,7 +24,7 @@ pub(super) struct PeerPort {
 impl PeerPort {
     /// Fails for a used address or invalid TLS files, before a member that cannot start is registered with a cluster.
     pub async fn bind(config: &Config) -> Result<PeerPort, ServerError> {
-        let mut sockets = vec![bind(config, "peers", "--listen-peer", config.listen.peer).await?.into_std()?];
+        let mut sockets = vec![bind(config, "peers", LISTEN_PEER.text(), config.listen.peer).await?.into_std()?];
         for address in &config.listen.extra_peers {
             sockets.push(bind(config, "peers", "listen.extra_peers", *address).await?.into_std()?);
         }

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::cluster_check::Signals;
 use crate::api::node::{Alarms, Node};
+use crate::config::advice::{JOIN_EMPTY_WITH_NEW_ID, REMOVE_UNKNOWN_ID};
 use crate::replication::raft_loop::{CheckReport, Event, NodeShared, PeerReport, Queued};
 use crate::replication::replica::admission::{Introduction, MemberTable, REINCARNATED};
 use crate::replication::replica::{self, Fatal, LeaderError, LeaderReply, LeaderRequest};
@@ -72,8 +73,8 @@ impl PeerEvents for Intake {
         // The transport logs rejections. Only an incarnation mismatch is fatal.
         if code == REINCARNATED {
             self.shared.fail(Fatal::new(format!(
-                "{detail}. The cluster knows this ID with another data directory: remove the member, then start with an empty \
-                 directory, a new ID and --join"
+                "{detail}. The cluster knows this ID with another data directory: \
+                 {REMOVE_UNKNOWN_ID}, then {JOIN_EMPTY_WITH_NEW_ID}"
             )));
         }
     }

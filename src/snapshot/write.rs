@@ -8,8 +8,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use super::format::{
-    CHUNK, CHUNK_BYTES, FRAME_HEAD, HEADER, HeaderRecord, MAGIC, SnapshotMeta, TRAILER, TrailerRecord, push_frame,
-    push_record,
+    CHUNK, CHUNK_BYTES, FRAME_HEAD, HEADER, HeaderRecord, MAGIC, SnapshotMeta, TRAILER, TrailerRecord, push_frame, push_record,
 };
 use super::{SnapshotError, SnapshotReader, io_error, open_reader};
 use crate::state::{Record, SnapshotView, level};

@@ -10,7 +10,6 @@ use tracing_subscriber::fmt::FmtContext;
 use tracing_subscriber::fmt::format::{Format, FormatEvent, FormatFields, Full, Json, JsonFields, Writer};
 use tracing_subscriber::registry::LookupSpan;
 
-use super::advice;
 use crate::config::log_targets::released_name;
 use crate::text::escape::{visible, visible_json};
 
@@ -35,7 +34,6 @@ where
         let mut line = format!("{} ", self.node.read());
         self.rest.format_event(ctx, Writer::new(&mut line), event)?;
         rename_target(&mut line, event, " ", ": ");
-        let line = adapt_advice(line, event);
         writeln!(writer, "{}", visible(line.strip_suffix('\n').unwrap_or(&line).as_bytes(), false))
     }
 }
@@ -49,7 +47,6 @@ where
         let mut line = String::new();
         self.rest.format_event(ctx, Writer::new(&mut line), event)?;
         rename_target(&mut line, event, "\"target\":\"", "\"");
-        let line = adapt_advice(line, event);
         let rest = line.strip_prefix('{').ok_or(fmt::Error)?;
         let node = serde_json::to_string(self.node.read().as_str()).map_err(|_| fmt::Error)?;
         write!(writer, "{{\"node\":{},{}", visible_json(&node), visible_json(rest))
@@ -71,7 +68,7 @@ where
     fn format_event(&self, ctx: &FmtContext<'_, S, JsonFields>, mut writer: Writer<'_>, event: &Event<'_>) -> fmt::Result {
         let mut text = String::new();
         self.rest.format_event(ctx, Writer::new(&mut text), event)?;
-        let source: Value = serde_json::from_str(&adapt_advice(text, event)).map_err(|_| fmt::Error)?;
+        let source: Value = serde_json::from_str(&text).map_err(|_| fmt::Error)?;
         let meta = event.metadata();
         let file = meta.file().unwrap_or(meta.target());
         let short_file = file.rmatch_indices('/').nth(1).map_or(file, |(at, _)| &file[at + 1..]);
@@ -95,15 +92,6 @@ where
             line[name] = value.clone();
         }
         writeln!(writer, "{}", visible_json(&line.to_string()))
-    }
-}
-
-/// Only warnings and errors have advice. The access log and the audit log must keep the text of users.
-fn adapt_advice(line: String, event: &Event<'_>) -> String {
-    let meta = event.metadata();
-    match *meta.level() <= Level::WARN && ![super::ACCESS_TARGET, super::AUDIT_TARGET].contains(&meta.target()) {
-        true => advice::adapt(line),
-        false => line,
     }
 }
 

@@ -7,7 +7,6 @@
 //! - The filter does not apply to [`ACCESS_TARGET`]. `log.access_log` enables these events. With a log directory they have a separate file.
 //! - With a log directory, [`AUDIT_TARGET`] also bypasses the filter and has a separate file, which is always in JSON Lines format.
 
-pub(crate) mod advice;
 mod audit;
 mod files;
 mod format;

@@ -524,3 +524,11 @@ fn members_that_have_all_moved_find_each_other() {
         trio.wait_for_list();
     }
 }
+
+#[test]
+fn error_names_a_file_as_typed_even_if_it_contains_a_flag() {
+    let dir = prepare();
+    let node = Node::new(1).with(&["--cert-file"], "--cert-file=etcd--member1.pem");
+    let done = run(&mut node.command(dir.path()), b"");
+    assert!(done.code != 0 && done.stderr.contains("etcd--member1.pem"), "{}", done.stderr);
+}

@@ -71,7 +71,7 @@ async fn impersonate(cluster: &Cluster, files: CertFiles, advertised: &str) -> O
     let request = client
         .post(format!("https://127.0.0.1:{}/raft", cluster.nodes[0].peer_port))
         .header("metcd-header-checksum", crc32c::crc32c(format!("{sender}{advertised}").as_bytes()))
-.header("metcd-peer", sender)
+        .header("metcd-peer", sender)
         .header("metcd-peer-url", advertised);
     let problem: serde_json::Value = request.send().await.ok()?.json().await.unwrap();
     Some(problem["code"].as_str().unwrap().to_owned())

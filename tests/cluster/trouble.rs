@@ -339,7 +339,7 @@ async fn rule_27_garbage_and_invalid_senders_have_no_effect() {
                     .http
                     .request(Method::POST, format!("{peer}{path}"))
                     .header("metcd-header-checksum", crc32c::crc32c(format!("{addressing}500").as_bytes()))
-.header("metcd-peer", addressing);
+                    .header("metcd-peer", addressing);
                 let status = request
                     .header("metcd-deadline-ms", "500")
                     .body("{\"progress\":null}")

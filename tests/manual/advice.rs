@@ -9,13 +9,14 @@ const LIST: &str = "tests/advice.md";
 fn is_advice(line: &str) -> bool {
     const BEFORE: [&str; 9] = ["\"", ": ", "; ", ", ", ". ", " or ", " and ", " then ", " first "];
     const VERBS: [&str; 7] = ["delete ", "remove ", "compact ", "erase ", "empty th", "empty it", "discard "];
-    const COMMANDS: [&str; 8] = [
+    const COMMANDS: [&str; 9] = [
         " --force",
         " --delete",
         " --batches",
         "`metcd del",
         "`metcd compact",
         "`metcd member remove",
+        "{member_remove}",
         "run `metcd recover",
         "} compact ",
     ];

@@ -23,7 +23,11 @@ async fn raft_requests_get_400_and_probes_a_response() {
         let response = in_time(request.header("metcd-peer", sender).send()).await.unwrap();
         (response.status().as_u16(), response.json::<serde_json::Value>().await.unwrap())
     };
-    let post = |path: &str| client().post(format!("{}/raft{path}", node.url())).body(encoded(&append(1, 2, 1, 10)));
+    let post = |path: &str| {
+        client()
+            .post(format!("{}/raft{path}", node.url()))
+            .body(encoded(&append(1, 2, 1, 10)))
+    };
     for path in ["", "/stream", "/call", "/snapshot"] {
         let (status, problem) = send(post(path), from_1_to_2().0).await;
         assert_eq!((status, problem["code"].as_str()), (400, Some("unsupported_release")), "{path}");

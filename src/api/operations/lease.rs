@@ -140,7 +140,7 @@ impl Api {
             None
         } else {
             let (_, remaining_ms) = self.ask_about_lease(context, LeaderRequest::TimeToLive { lease: id }).await?;
-Some(remaining_ms.min(info.ttl_ms))
+            Some(remaining_ms.min(info.ttl_ms))
         };
         let keys = if wants_keys { reader.lease_keys(id)? } else { Vec::new() };
         self.0.access.confirm(&context.caller, Request::Lease(id))?;

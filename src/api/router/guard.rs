@@ -11,8 +11,8 @@ use crate::api::http::error::{ApiError, Problem, Reply};
 use crate::api::http::respond;
 use crate::api::http::route::Route;
 use crate::config::Config;
+use crate::config::advice::{ALLOW_HOSTS, ALLOW_ORIGINS};
 use crate::listener::{LocalListener, OverTls};
-use crate::telemetry::advice;
 
 static SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 static SEC_FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
@@ -166,10 +166,10 @@ impl Guard {
         };
         let shown: String = host.rsplit('@').next().unwrap_or_default().chars().take(80).map(plain).collect();
         let detail = format!(
-            "unknown host name `{shown}`: add it to `http.allowed_hosts` (`--set 'http.allowed_hosts=[\"{shown}\"]'`), or use an \
+            "unknown host name `{shown}`: add it to `http.allowed_hosts` (`{ALLOW_HOSTS}[\"{shown}\"]'`), or use an \
              IP address"
         );
-        Err(Problem::UnknownHost(advice::adapt(detail)).into())
+        Err(Problem::UnknownHost(detail).into())
     }
 
     /// Returns the whitelist if the request follows etcd's rule for host names.
@@ -299,11 +299,11 @@ fn cross_origin(origin: &str) -> ApiError {
         }
         // The message must be safe to paste into a shell.
         _ if shown.contains("://") && shown.chars().all(|c| c.is_ascii_alphanumeric() || ":/.-".contains(c)) => {
-            format!("if you trust this page, add the origin to `http.allowed_origins` (`--set http.allowed_origins={shown}`)")
+            format!("if you trust this page, add the origin to `http.allowed_origins` (`{ALLOW_ORIGINS}{shown}`)")
         }
         _ => "add the origin to `http.allowed_origins`".to_owned(),
     };
-    Problem::CrossOrigin(format!("cross-origin request ({shown}) rejected: {}", advice::adapt(remedy))).into()
+    Problem::CrossOrigin(format!("cross-origin request ({shown}) rejected: {remedy}")).into()
 }
 
 /// Adds the CORS headers for an allowed origin.

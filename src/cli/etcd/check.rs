@@ -15,7 +15,6 @@ use crate::recovery;
 use crate::server::{files, obstacles_at_peers};
 use crate::snapshot::etcd::{Directory, Survey};
 use crate::storage::disk;
-use crate::telemetry::advice;
 
 const HELP: &str = "\
 Report the flags, certificates and keys of an etcd member that metcd cannot use, and estimate the conversion.
@@ -68,7 +67,7 @@ pub(super) fn run(args: &[OsString], env: Vec<(OsString, OsString)>) -> Result<(
         .into_iter()
         .flat_map(|(label, list)| list.iter().map(move |text| format!("{label} {text}\n")));
     let facts = report.facts.iter().map(|(label, text)| format!("{label:<8} {text}\n"));
-    print(&advice::adapt(findings.chain(facts).collect()))?;
+    print(&findings.chain(facts).collect::<String>())?;
     match report.problems.len() {
         0 => print("ok: metcd can start with these flags\n"),
         1 => Err(CliError::Failed("correct 1 problem before you stop etcd".into())),

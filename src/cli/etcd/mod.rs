@@ -25,7 +25,6 @@ use std::path::Path;
 use super::{CliError, print, serve};
 use crate::config::{self, Loaded};
 use crate::datadir::relocate;
-use crate::telemetry::advice;
 use input::{Input, Request};
 
 const NAME: &str = "etcd";
@@ -63,7 +62,7 @@ fn is_misspelled_check(word: &OsStr) -> bool {
 
 /// Runs a member with etcd's flags.
 pub(super) fn run(args: &[OsString]) -> Result<(), CliError> {
-    advice::use_etcds_command_line();
+    config::advice::use_etcds_command_line();
     let env: Vec<(OsString, OsString)> = std::env::vars_os().collect();
     match args {
         [command, args @ ..] if command == "check" => return check::run(args, env),
@@ -81,17 +80,16 @@ pub(super) fn run(args: &[OsString]) -> Result<(), CliError> {
         Request::Help => print(&flags::help()),
         Request::Version => print(&version()),
         Request::Serve(input) => {
-            let failed = |message| CliError::Failed(advice::adapt(message));
             let data_dir = translate::data_dir(&input);
             // After a mistake in the flags, the previous release must still start.
             if relocate::would_begin(data_dir.as_ref()) {
-                load(&input, env.clone()).map_err(failed)?;
+                load(&input, env.clone()).map_err(CliError::Failed)?;
             }
-            let warnings = relocate::prepare(data_dir.as_ref()).map_err(|error| failed(error.to_string()))?;
-            let (mut loaded, notes) = load(&input, env).map_err(failed)?;
+            let warnings = relocate::prepare(data_dir.as_ref()).map_err(|error| CliError::Failed(error.to_string()))?;
+            let (mut loaded, notes) = load(&input, env).map_err(CliError::Failed)?;
             loaded.warnings.extend(warnings);
-            tls::generate(&loaded.config).map_err(failed)?;
-            serve::run_with(loaded, &notes).map_err(|error| failed(error.to_string()))
+            tls::generate(&loaded.config).map_err(CliError::Failed)?;
+            serve::run_with(loaded, &notes).map_err(|error| CliError::Failed(error.to_string()))
         }
     }
 }
@@ -103,8 +101,6 @@ fn load(input: &Input, env: Vec<(OsString, OsString)>) -> Result<(Loaded, Vec<St
         let lines: Vec<String> = error.problems.iter().map(ToString::to_string).collect();
         lines.join("\n")
     })?;
-    // `serve` can print these without the log.
-    loaded.warnings = loaded.warnings.into_iter().map(advice::adapt).collect();
     loaded.warnings.extend(translated.warnings);
     loaded.warnings.extend_from_slice(&input.warnings);
     Ok((loaded, translated.notes))

@@ -14,6 +14,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{NodeShared, ProposeError};
+use crate::config::advice::ETCDS_COMPACTION;
 use crate::config::quoting::quota_arguments;
 use crate::config::units::format_size;
 use crate::resources::Shortage;
@@ -76,7 +77,7 @@ impl PrefixQuotas {
         let mut logged = self.logged.lock();
         if logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             *logged = Some(Instant::now());
-            tracing::warn!("write rejected, {reason}");
+            tracing::warn!("write rejected, {reason}{ETCDS_COMPACTION}");
         }
     }
 }

@@ -21,11 +21,12 @@ use super::quotas::PrefixQuotas;
 use super::reach::Unreached;
 use super::stages::ProposalResult;
 use super::{BackupShared, Event, Histogram, ReadGate, TimeoutCause, Unavailable, WalMetrics};
+use crate::config::advice::{AdvisedId, JOIN_EMPTY_WITH_NEW_ID, MEMBER_REMOVE};
 use crate::datadir;
 use crate::replication::consensus::proposals::{Gate, Proposal};
 use crate::replication::consensus::{HealthVerdict, PeerProgress, View};
-use crate::replication::replica::Fatal;
 use crate::replication::replica::admission::Admissions;
+use crate::replication::replica::{Fatal, Verdict};
 use crate::resources::Verdicts;
 use crate::state::StateReader;
 use crate::state::command::{Body, Command};
@@ -243,8 +244,16 @@ impl NodeShared {
     }
 
     /// Reports a fatal error. The member stops serving and the process exits with this error.
-    pub fn fail(&self, fatal: Fatal) {
-        self.life.fail(fatal);
+    pub fn fail(&self, Fatal { reason, verdict }: Fatal) {
+        let id = AdvisedId(self.id);
+        let reason = match verdict {
+            Verdict::Startable => reason,
+            Verdict::Removed => format!("member {id} {reason}. Its data directory cannot be reused. To rejoin, {JOIN_EMPTY_WITH_NEW_ID}"),
+            Verdict::Outdated => {
+                format!("{reason}. Remove the member ({MEMBER_REMOVE} {id}) and add it again with an empty data directory")
+            }
+        };
+        self.life.fail(Fatal { reason, verdict });
         // No further entry is applied, so report an unknown outcome to waiting callers before their deadline.
         self.waiting.replies.lock().clear();
     }
@@ -267,7 +276,7 @@ impl NodeShared {
     pub(crate) fn end_if_outdated(&self, known: u64) -> bool {
         let is_outdated = datadir::is_outdated(self.boot, known);
         if is_outdated {
-            self.fail(Fatal::older_copy(self.id));
+            self.fail(Fatal::older_copy());
         }
         is_outdated
     }

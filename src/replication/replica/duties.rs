@@ -165,7 +165,7 @@ impl<F> Replica<F> {
         };
         let known_boot = self.reader.boots().get(&self.options.id).copied();
         if known_boot.is_some_and(|known| datadir::is_outdated(self.options.boot, known)) {
-            self.jobs.push(Job::Stop(Fatal::older_copy(self.options.id)));
+            self.jobs.push(Job::Stop(Fatal::older_copy()));
             return;
         }
         let (own, advertised) = (&self.options.own, &self.options.advertised);

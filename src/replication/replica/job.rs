@@ -103,7 +103,7 @@ pub enum CheckpointJob<F> {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}")]
 pub struct Fatal {
-    /// Error message, including the remedy.
+    /// Error message. The server adds the remedy for the verdicts `Removed` and `Outdated`.
     pub reason: String,
     /// Consequence for the data directory.
     pub verdict: Verdict,
@@ -130,29 +130,25 @@ impl Fatal {
     }
 
     /// Creates the error for a data directory that lacks acknowledged data.
-    pub fn outdated(reason: String) -> Fatal {
+    pub fn outdated(reason: &str) -> Fatal {
         Fatal {
-            reason,
+            reason: reason.to_owned(),
             verdict: Verdict::Outdated,
         }
     }
 
-    /// Creates the error for a data directory that predates the last boot of member `id` known to the cluster (rule 9).
-    pub fn older_copy(id: u64) -> Fatal {
-        Fatal::outdated(format!(
+    /// Creates the error for a data directory that predates the last boot of its member known to the cluster (rule 9).
+    pub fn older_copy() -> Fatal {
+        Fatal::outdated(
             "the data directory is an older copy: the cluster has seen a later start of this member and relies on the entries \
-             acknowledged then. Remove the member (metcd member remove {id}) and add it again with an empty data directory",
-        ))
+             acknowledged then",
+        )
     }
 
-    /// Creates the error for a member that was removed from the cluster.
-    pub fn removed(id: u64) -> Fatal {
-        let reason = format!(
-            "member {id} was removed from the cluster and is stopping. Its data directory cannot be reused. To rejoin, start with \
-             an empty data directory, a new ID and --join"
-        );
+    /// Creates the error for a member that was removed from the cluster. The server puts the member in front of the reason.
+    pub fn removed() -> Fatal {
         Fatal {
-            reason,
+            reason: "was removed from the cluster and is stopping".to_owned(),
             verdict: Verdict::Removed,
         }
     }

@@ -517,16 +517,14 @@ impl<F> Replica<F> {
 
     /// Stops a member that was removed or lost its log. It must not campaign, vote or serve again.
     fn check_own_membership(&mut self) {
-        let id = self.options.id;
         if self.core.has_left() {
-            self.jobs.push(Job::Stop(Fatal::removed(id)));
+            self.jobs.push(Job::Stop(Fatal::removed()));
         }
         if self.core.has_lost_log() {
-            self.jobs.push(Job::Stop(Fatal::outdated(format!(
+            self.jobs.push(Job::Stop(Fatal::outdated(
                 "the Raft log lacks entries that this member acknowledged to the leader: the data directory is an older copy, or the \
-                 disk lost synced data. Remove the member (metcd member remove {id}) and add it again with an empty data \
-                 directory",
-            ))));
+                 disk lost synced data",
+            )));
         }
     }
 }

@@ -34,6 +34,7 @@ use super::{
     validate,
     wire::{self, Addressing},
 };
+use crate::config::advice::MEMBER_UPDATE;
 use crate::listener::{ReadBodyError, Remote, read_body};
 use crate::replication::replica::LeaderRequest;
 use crate::replication::replica::{LeaderError, LeaderReply};
@@ -323,7 +324,7 @@ impl Inner {
             return Ok(());
         }
         let detail = format!(
-            "the certificate of the sender is not valid for the peer URL of member {}. If the member has moved, run `metcd member update`",
+            "the certificate of the sender is not valid for the peer URL of member {}. If the member has moved, run {MEMBER_UPDATE}",
             sender.member
         );
         let code = "certificate_mismatch";

@@ -59,8 +59,8 @@ impl SendResult {
             unreached: (frame.unreached_ms > 0).then(|| Duration::from_millis(frame.unreached_ms.into())),
             answer: (!frame.body.is_empty()).then(|| PeerResponse {
                 addressing: addressing.cloned(),
-// These releases accept no duplex request.
-is_from_old_release: false,
+                // These releases accept no duplex request.
+                is_from_old_release: false,
                 body: frame.body,
             }),
         }

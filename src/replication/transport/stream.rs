@@ -31,6 +31,7 @@ use super::{
     validate,
     wire::{self, decode_batch, encode_into},
 };
+use crate::config::advice::ADVERTISE_PEER;
 use crate::replication::replica::admission::{LEAVING, UNKNOWN};
 
 /// Downtime after which a warning is logged. A normal restart takes less time.
@@ -338,7 +339,7 @@ impl PeerStream {
             .and_then(|addressing| {
                 let messages = decode_batch(&answer.body).map_err(|err| err.to_string())?;
                 validate::check_batch(&messages, *peer, identity.member)?;
-Ok((addressing.sender(), messages))
+                Ok((addressing.sender(), messages))
             });
         match checked {
             Ok((sender, messages)) => {
@@ -370,7 +371,7 @@ Ok((addressing.sender(), messages))
                 url,
                 reason,
                 "peer is unreachable. Check that it is running and its port is open. If its address changed, start it with the \
-                 new --advertise-peer-url"
+                 new {ADVERTISE_PEER}"
             );
         }
     }

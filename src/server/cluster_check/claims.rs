@@ -12,7 +12,8 @@
 
 use std::collections::BTreeSet;
 
-use super::rules::{Local, Observations, REJOIN};
+use super::rules::{Local, Observations};
+use crate::config::advice::{MOVE_AND_JOIN, SNAPSHOT_SAVE};
 use crate::datadir::origin::{CLAIM_NAME, Claim};
 use crate::replication::raft_loop::{CheckReport, CheckState};
 use crate::server::addresses::is_same_url;
@@ -206,8 +207,8 @@ fn remedy(cluster_id: u64, member: u64) -> String {
     format!(
         "cluster {cluster_id:016x} lists the address of member {member}, and its requests have reached a majority of the voters, so this \
          cluster rejects requests. To keep this cluster, remove the addresses from the other cluster. Or stop the other cluster, and delete \
-         {CLAIM_NAME} in each data directory that has it. To use the other cluster, save any new keys with `metcd snapshot save`, then \
-         {REJOIN}"
+         {CLAIM_NAME} in each data directory that has it. To use the other cluster, save any new keys with {SNAPSHOT_SAVE}, then \
+         {MOVE_AND_JOIN}"
     )
 }
 

@@ -192,7 +192,6 @@ impl Checker {
         self.probe_own_departure().await;
         self.probe_endpoints().await;
         let (action, conflict) = self.local().conflict(&self.seen).unzip();
-        let conflict = conflict.map(crate::telemetry::advice::adapt);
         let is_blocked = matches!(action, Some(Action::Block | Action::Exit));
         if !self.has_served && !is_blocked && self.shared.leader().is_some() {
             tracing::debug!("cluster check passed");

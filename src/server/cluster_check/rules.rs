@@ -3,6 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::claims::Listing;
+use crate::config::advice::{
+    JOIN_AFTER_ADD, JOIN_AND_SETTING, JOIN_OR_STAY_ALONE, JOIN_SETTING, JOIN_URL, MEMBER_LIST, MOVE_AND_JOIN, RECOVERY, SHOW_STATUS,
+    SNAPSHOT_RESTORE,
+};
 use crate::config::{Config, InitialMember};
 use crate::datadir::initial_cluster_id;
 use crate::datadir::origin::Origin;
@@ -10,8 +14,6 @@ use crate::replication::raft_loop::CheckState;
 use crate::server::addresses::is_same_url;
 use crate::server::probe::{Contact, Remote};
 use crate::state::command::MemberRecord;
-
-pub(super) const REJOIN: &str = "stop this member, move its data directory away and start it with --join CLIENT_URL";
 
 /// The consequence of a conflict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -111,10 +113,7 @@ impl Local<'_> {
         let peers = self
             .foreign_peers(seen)
             .map(|(id, remote)| format!("cluster {:016x} at the address of member {id}", remote.cluster_id));
-        let endpoints = seen
-            .foreign_endpoints
-            .values()
-            .map(|id| format!("cluster {id:016x} at a --join URL"));
+        let endpoints = seen.foreign_endpoints.values().map(|id| format!("cluster {id:016x} at {JOIN_URL}"));
         let senders = (seen.contacts.iter()).map(|contact| format!("cluster {:016x} sends requests to this member", contact.cluster_id));
         let found: BTreeSet<String> = peers.chain(endpoints).chain(senders).collect();
         if found.is_empty() {
@@ -129,9 +128,11 @@ impl Local<'_> {
 
     fn remedy(&self, seen: &Observations) -> Option<(Action, String)> {
         if self.joins_other_cluster(seen) {
-            let text = "a data directory cannot change its cluster. To join, move the data directory away or use an empty --data-dir. To keep \
-                        the data, remove --join (cluster.join)";
-            return Some((Action::Exit, text.to_owned()));
+            let text = format!(
+                "a data directory cannot change its cluster. To join, move the data directory away or use an empty --data-dir. To keep the \
+                 data, remove {JOIN_AND_SETTING}"
+            );
+            return Some((Action::Exit, text));
         }
         let blocking = self.claim_remedy(seen).or_else(|| self.configuration_remedy(seen));
         if let Some(text) = blocking.or_else(|| self.directory_remedy(seen)) {
@@ -140,31 +141,34 @@ impl Local<'_> {
         let text = if self.has_changed_first_list() {
             "this member was first started with a different cluster.members and has never had a leader. If that list was wrong, stop this \
              member, delete its data directory, which contains no keys, and start it again"
+                .to_owned()
         } else if self.foreign_peers(seen).next().is_some() {
-            "the members were created from different member lists or backups, or an address was reused. Compare them with `metcd status`. Then \
-             restore all members from one backup with one --member list, or restart the wrong members with an empty data directory and \
-             --join, or correct the address"
+            format!(
+                "the members were created from different member lists or backups, or an address was reused. Compare them with \
+                 {SHOW_STATUS}. Then restore all members from one backup with one {MEMBER_LIST}, or restart the wrong members with an \
+                 empty data directory and {JOIN_AFTER_ADD}, or correct the address"
+            )
         } else if !seen.contacts.is_empty() {
             "this member rejects those requests. If that cluster is obsolete, stop its members. If the address was reused, start, move or \
              remove the member that had it. If this cluster was created by mistake after a loss of disks, stop its clients, and keep the \
              data directories of that cluster: they have the earlier keys"
+                .to_owned()
         } else if !seen.foreign_endpoints.is_empty() {
-            "correct or remove --join (cluster.join)"
+            format!("correct or remove {JOIN_AND_SETTING}")
         } else {
             return None;
         };
-        Some((Action::Warn, text.to_owned()))
+        Some((Action::Warn, text))
     }
 
     /// Returns the reason to reject requests if a single member has the configuration of a larger cluster.
     pub(super) fn configuration_remedy(&self, seen: &Observations) -> Option<String> {
         if self.is_standalone() && self.listed_peers().next().is_some() {
-            return Some(
-                "cluster.members lists other members, but the data directory contains a single-member cluster. To keep this data, start the \
-                 other members with empty data directories and --join instead of --member, or restart this member without --member. After a \
-                 restore, repeat `metcd snapshot restore` on each member with the complete --member list"
-                    .to_owned(),
-            );
+            return Some(format!(
+                "cluster.members lists other members, but the data directory contains a single-member cluster. To keep this data, start \
+                 the other members with empty data directories and {JOIN_OR_STAY_ALONE}. After a restore, repeat {SNAPSHOT_RESTORE} on \
+                 each member with the complete {MEMBER_LIST}"
+            ));
         }
         if self.is_standalone()
             && self
@@ -174,17 +178,17 @@ impl Local<'_> {
                 .iter()
                 .any(|url| !is_same_url(url, &self.config.advertise.peer_url))
         {
-            return Some(
+            return Some(format!(
                 "the configuration lists other members (cluster.join_peers or etcd's --initial-cluster), but the data directory contains a \
                  single-member cluster. To keep this data, add the other members with empty data directories, or list only this member. \
-                 After a restore, repeat `metcd snapshot restore` on each member with the complete --member list. To join another cluster, \
+                 After a restore, repeat {SNAPSHOT_RESTORE} on each member with the complete {MEMBER_LIST}. To join another cluster, \
                  use an empty data directory"
-                    .to_owned(),
-            );
+            ));
         }
         if !self.has_served && self.is_standalone() && self.new_join_urls().next().is_some() && !self.is_join_confirmed(seen) {
             return Some(format!(
-                "cluster.join is set, but the data directory contains a single-member cluster. To keep the data, remove --join. To join, {REJOIN}"
+                "cluster.join is set, but the data directory contains a single-member cluster. To keep the data, remove {JOIN_SETTING}. To \
+                 join, {MOVE_AND_JOIN}"
             ));
         }
         None
@@ -197,16 +201,16 @@ impl Local<'_> {
             return None;
         }
         let cause = if self.is_superseded(seen) {
-            "`metcd recover` has replaced the cluster of this member"
+            format!("{RECOVERY} has replaced the cluster of this member")
         } else if self.yields_to_other_recovery(seen) {
-            "`metcd recover` was run on more than one member"
+            format!("{RECOVERY} was run on more than one member")
         } else if self.is_outnumbered(seen) || self.is_fragment(seen) {
-            "the data directory does not belong to the cluster that cluster.members describes"
+            "the data directory does not belong to the cluster that cluster.members describes".to_owned()
         } else {
             return None;
         };
         Some(format!(
-            "{cause}. To use the other cluster, {REJOIN}. To keep this cluster, stop the other cluster and restart this member"
+            "{cause}. To use the other cluster, {MOVE_AND_JOIN}. To keep this cluster, stop the other cluster and restart this member"
         ))
     }
 

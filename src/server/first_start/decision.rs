@@ -16,6 +16,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::agreement::{Step, Voter};
+use crate::config::advice::{
+    ADVERTISE_PEER, AdvisedId, JOIN, JOIN_EMPTY, JOIN_INSTEAD, JOIN_WITH_NEW_ID, JoinAs, LISTEN_PEER, MEMBER_ADD, MEMBER_FLAG, MEMBER_LIST,
+    MEMBER_REMOVE, RECOVER_ONE, SELECT_CLUSTER, SNAPSHOT_RESTORE, SPECIFY_ID,
+};
 use crate::config::{Config, InitialMember};
 use crate::datadir::initial_cluster_id;
 use crate::datadir::origin::Founding;
@@ -379,8 +383,8 @@ impl<'a> Cluster<'a> {
         if self.lists_own_address && self.can_write {
             return Some(wait(format!(
                 "the restored data directory does not belong to the cluster {:016x}, which is running and lists this address. To use the \
-                 restored data, stop that cluster and restore all members from one backup with one --member list. To use the running \
-                 cluster, start this member with an empty data directory and --join",
+                 restored data, stop that cluster and restore all members from one backup with one {MEMBER_LIST}. To use the running \
+                 cluster, {JOIN_EMPTY}",
                 self.id
             )));
         }
@@ -412,14 +416,15 @@ impl<'a> Cluster<'a> {
             if own.can_use(record) {
                 return self.take(own, record, survey);
             }
-            let id = record.id;
+            let id = AdvisedId(record.id);
             let mut problem = format!(
-                "knows member {id} with another data directory: a member that lost its data must not vote again. Run `metcd member \
-                 remove {id}`, then start this member with a new ID and --join"
+                "knows member {id} with another data directory: a member that lost its data must not vote again. \
+                 Run `{MEMBER_REMOVE} {id}`, then {JOIN_WITH_NEW_ID}"
             );
             if !self.can_write {
-                problem += ". That cluster needs a quorum first: start its other members, or run `metcd recover` on one of them. If it is \
-                            obsolete, stop that cluster";
+                problem += &format!(
+                    ". That cluster needs a quorum first: start its other members, or {RECOVER_ONE}. If it is obsolete, stop that cluster"
+                );
             }
             return self.succeed(own, problem);
         }
@@ -428,10 +433,7 @@ impl<'a> Cluster<'a> {
             && self.has_fingerprint
             && table.removed.contains(&id)
         {
-            return self.succeed(
-                own,
-                format!("knows member {id} as removed: start this member with a new ID and --join"),
-            );
+            return self.succeed(own, format!("knows member {} as removed: {JOIN_WITH_NEW_ID}", AdvisedId(id)));
         }
         self.meet_unlisted(own)
     }
@@ -446,8 +448,8 @@ impl<'a> Cluster<'a> {
             return self.refuse(
                 own,
                 &format!(
-                    "lists this peer URL as member {id}, but this member has another ID: start it with --id {id} --join CLIENT_URL, or \
-                     with etcd's --initial-cluster-state=existing"
+                    "lists this peer URL as member {id}, but this member has another ID: start it with {}",
+                    JoinAs(id)
                 ),
             );
         }
@@ -487,12 +489,12 @@ impl<'a> Cluster<'a> {
             // A reused IP address or an outdated DNS record can cause this for a short time.
             return wait(format!(
                 "cluster {cluster:016x} expects its member {id} at this address, under another peer URL. To become that member, use that \
-                 URL (--advertise-peer-url) and --join. To create a cluster, choose another --listen-peer address"
+                 URL ({ADVERTISE_PEER}) and {JOIN}. To create a cluster, choose another {LISTEN_PEER} address"
             ));
         }
         if !own.config.cluster.join_peers.is_empty() {
             return wait(format!(
-                "cluster {cluster:016x} has no new member with this peer URL: run `metcd member add` or `etcdctl member add`"
+                "cluster {cluster:016x} has no new member with this peer URL: run {MEMBER_ADD}"
             ));
         }
         match own.future_peers().any(|url| url == self.newest.url) {
@@ -519,17 +521,21 @@ impl<'a> Cluster<'a> {
     fn refuse_other_settings(&self, own: &Own<'_>) -> Decision {
         let problem = match self.table().report.is_unused {
             true => {
-                "was created with another cluster.name or cluster.members and has never had a leader. If those settings were wrong, stop its \
-                 members, delete their data directories, which contain no keys, and start all members again. Otherwise use the same \
-                 --member list here"
+                format!(
+                    "was created with another cluster.name or cluster.members and has never had a leader. If those settings were wrong, \
+                     stop its members, delete their data directories, which contain no keys, and start all members again. Otherwise use \
+                     the same {MEMBER_LIST} here"
+                )
             }
             false => {
-                "is a different cluster: it was created with another cluster.name or cluster.members, or was restored or recovered. To add \
-                 this member, start it with --join CLIENT_URL instead of --member, and with a new ID if that cluster has used this ID. If it \
-                 is an initial member of that cluster, use the same settings or the same `metcd snapshot restore` as on its peers"
+                format!(
+                    "is a different cluster: it was created with another cluster.name or cluster.members, or was restored or recovered. To \
+                     add this member, {JOIN_INSTEAD}. If it is an initial member of that cluster, use the same settings or the same \
+                     {SNAPSHOT_RESTORE} as on its peers"
+                )
             }
         };
-        self.refuse(own, problem)
+        self.refuse(own, &problem)
     }
 
     fn refuse(&self, own: &Own<'_>, problem: &str) -> Decision {
@@ -543,7 +549,7 @@ impl<'a> Cluster<'a> {
 fn undecided(own: &Own<'_>, one: &Cluster<'_>, other: &Cluster<'_>) -> Decision {
     let found = format!("the peers belong to the clusters {:016x} and {:016x}", one.id, other.id);
     if own.config.cluster.join_peers.is_empty() {
-        return wait(format!("{found}: stop the members of one cluster, or select a cluster with --join"));
+        return wait(format!("{found}: stop the members of one cluster, or {SELECT_CLUSTER}"));
     }
     Decision::Refuse(format!("{found}: keep only the URLs of one cluster in cluster.join_peers"))
 }
@@ -562,9 +568,11 @@ fn objection(own: &Own<'_>, survey: &Survey) -> Option<String> {
         }
     }
     if !own.is_restored() && survey.tls_mismatch_at.is_some_and(|at| survey.elapsed < at + WAIT_FOR_ALL) {
-        let reason = "a server with other TLS settings connects to the peer port, so a cluster can expect a member here. Use the tls.peer \
-                      settings of that cluster and --join, or choose another --listen-peer address";
-        return Some(reason.to_owned());
+        let reason = format!(
+            "a server with other TLS settings connects to the peer port, so a cluster can expect a member here. Use the tls.peer settings \
+             of that cluster and {JOIN}, or choose another {LISTEN_PEER} address"
+        );
+        return Some(reason);
     }
     None
 }
@@ -578,7 +586,7 @@ fn objection_of_peer(own: &Own<'_>, url: &str, peer: &Peer, is_expected: bool) -
     {
         return Some(format!(
             "a cluster expects its member {id} at this address, but does not respond to this member: check the network and tls.peer, or \
-             use --join"
+             use {JOIN}"
         ));
     }
     if is_expected && matches!(peer.response, Response::Etcd(_)) {
@@ -590,7 +598,7 @@ fn objection_of_peer(own: &Own<'_>, url: &str, peer: &Peer, is_expected: bool) -
     if is_expected && matches!(peer.response, Response::Foreign(_)) {
         return Some(format!(
             "{place} has a server that can belong to another cluster: etcd, a member with other tls.peer settings, or another program. \
-             Stop it, or correct the TLS settings or the --member list"
+             Stop it, or correct the TLS settings or the {MEMBER_LIST}"
         ));
     }
     if is_future && matches!(peer.response, Response::Silent) {
@@ -609,7 +617,7 @@ fn objection_of_peer(own: &Own<'_>, url: &str, peer: &Peer, is_expected: bool) -
     }
     if report.is_restored && (is_expected || expects_own) {
         return Some(format!(
-            "{place} has a restored member, and this member is empty: run the same `metcd snapshot restore` with the same --member list \
+            "{place} has a restored member, and this member is empty: run the same {SNAPSHOT_RESTORE} with the same {MEMBER_LIST} \
              here, or start a majority of restored members"
         ));
     }
@@ -617,7 +625,7 @@ fn objection_of_peer(own: &Own<'_>, url: &str, peer: &Peer, is_expected: bool) -
     let creates_other = report.fingerprint.is_some() && report.fingerprint != own.fingerprint();
     if creates_other && (is_future || (expects_own && own.initial_members().len() == 1)) {
         return Some(format!(
-            "{place} has a member that is creating another cluster: use one --member list on all members, or --join on all but one"
+            "{place} has a member that is creating another cluster: use one {MEMBER_LIST} on all members, or {JOIN} on all but one"
         ));
     }
     None
@@ -626,7 +634,7 @@ fn objection_of_peer(own: &Own<'_>, url: &str, peer: &Peer, is_expected: bool) -
 /// No cluster concerns this member.
 fn create(own: &Own<'_>, fingerprint: u64, survey: &Survey) -> Decision {
     let Some(id) = own.id else {
-        return Decision::Refuse("an initial member needs an ID: specify --id".to_owned());
+        return Decision::Refuse(format!("an initial member needs an ID: {SPECIFY_ID}"));
     };
     if let Some(reason) = objection(own, survey).or_else(|| etcd::forced_elsewhere(own, own.forces()?, survey)) {
         return wait(reason);
@@ -711,17 +719,18 @@ fn missing_members(own: &Own<'_>, peers: &BTreeMap<u64, &Report>, others: &BTree
         .collect();
     let needed = if own.needs_all() { "all" } else { "a majority" };
     let mut reason = format!(
-        "waiting for {needed} of the initial members (--member), or for their existing cluster. Missing members: {}",
+        "waiting for {needed} of the initial members ({MEMBER_FLAG}), or for their existing cluster. Missing members: {}",
         missing.join(", ")
     );
     if let Some(id) = others.keys().next() {
         reason += &match own.is_restored() {
-            true => format!(". Member {id} has other data or another list: restore all members from one backup with one --member list"),
-            false => format!(". Member {id} has another ID, cluster.name or cluster.members: use the same --member list on all members"),
+            true => format!(". Member {id} has other data or another list: restore all members from one backup with one {MEMBER_LIST}"),
+            false => format!(". Member {id} has another ID, cluster.name or cluster.members: use the same {MEMBER_LIST} on all members"),
         };
     } else if own.is_restored() {
-        reason += ". Start them. If they are running with other data, stop them, and restore all members from one backup with one \
-                   --member list";
+        reason += &format!(
+            ". Start them. If they are running with other data, stop them, and restore all members from one backup with one {MEMBER_LIST}"
+        );
     } else if own.needs_all() {
         reason += ". Start them. If the cluster has never had data, you can also list fewer members";
     }

@@ -13,6 +13,7 @@ use tokio::runtime::Handle;
 use super::decision::{has_member_table, peers_to_ask};
 use crate::client::{Client, ClientError, NO_PROBLEM, remedy};
 use crate::config::Config;
+use crate::config::advice::{ADVERTISE_PEER, JOIN_AND_SETTING, JOIN_SETTING, LISTEN_PEER, WITH_JOIN_CA};
 use crate::datadir::DataDir;
 use crate::replication::raft_loop::{Event, NodeShared, Phase};
 use crate::replication::transport::{Identity, Peer, PeerEvents, SenderIdentity, Transport, TransportLimits};
@@ -28,7 +29,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
 const SILENCE: Duration = Duration::from_secs(10);
 
 static REMEDIES: LazyLock<remedy::Remedies> = LazyLock::new(|| remedy::Remedies {
-    ca: "with --set cluster.join_ca=FILE",
+    ca: WITH_JOIN_CA.text(),
     certificate: "with cluster.join_cert and cluster.join_key",
     ..remedy::OF_LIBRARY
 });
@@ -45,7 +46,7 @@ async fn check_one_cluster(urls: &[String], client: &Client) -> Result<(), Serve
     }
     let clusters: Vec<String> = clusters.iter().map(|(id, url)| format!("{id:016x} at {url}")).collect();
     Err(ServerError::Config(format!(
-        "--join (cluster.join) lists different clusters ({}): keep only the URLs of one cluster",
+        "{JOIN_AND_SETTING} lists different clusters ({}): keep only the URLs of one cluster",
         clusters.join(", ")
     )))
 }
@@ -189,7 +190,7 @@ fn rejection<T>(url: &str, error: ClientError) -> Result<Result<T, String>, Serv
         return Ok(Err(detail));
     }
     Err(ServerError::Refused(match code.as_str() {
-        NO_PROBLEM => format!("{url} returned {status} without a metcd error code: --join requires the client URL of a member"),
+        NO_PROBLEM => format!("{url} returned {status} without a metcd error code: {JOIN_SETTING} requires the client URL of a member"),
         "tls_required" => format!(
             "{url} requires TLS ({status} {code}): use https://, {} for a private CA",
             REMEDIES.ca
@@ -214,7 +215,7 @@ pub async fn find_peers(config: Arc<Config>, cluster_id: u64, peer_urls: Vec<Str
             tracing::warn!(
                 address = config.advertise.peer_url,
                 "no leader has reached this member since it was added: open the peer port, or restart with a reachable \
-                 --listen-peer address (--advertise-peer-url behind a proxy)"
+                 {LISTEN_PEER} address ({ADVERTISE_PEER} behind a proxy)"
             );
             is_said = true;
         }

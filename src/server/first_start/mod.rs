@@ -251,7 +251,7 @@ impl FirstStart<'_> {
                 logged.clone_from(&wait.reason);
             }
             self.clients.set_waiting(wait.reason.map(|reason| Waiting {
-                reason: crate::telemetry::advice::adapt(reason),
+                reason,
                 public: public.clone(),
             }));
             tokio::select! {

@@ -35,7 +35,7 @@ fn serving(cluster_id: u64, member: u64, members: Vec<MemberRecord>) -> Remote {
             ..CheckReport::default()
         },
         is_led: true,
-is_current: true,
+        is_current: true,
         ..Remote::default()
     }
 }

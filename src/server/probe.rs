@@ -118,8 +118,11 @@ pub fn can_write<'a>(cluster_id: u64, mut responses: impl Iterator<Item = &'a Re
 
 /// Returns whether a member of this cluster responds that has a leader, or whose release does not report that.
 pub async fn can_have_leader(transport: &Transport, url: &str) -> bool {
-    let table = transport.fetch_members(url, TIMEOUT).await;
-    table.is_ok_and(|table| table["members"].is_array() && table["is_led"] != false)
+    transport.fetch_members(url, TIMEOUT).await.as_ref().is_ok_and(allows_leader)
+}
+
+fn allows_leader(table: &serde_json::Value) -> bool {
+    table["members"].is_array() && table["is_led"] != false
 }
 
 /// Probes a peer URL. Returns `None` if no member of any cluster responds.
@@ -201,6 +204,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn peer_that_does_not_report_its_leader_can_have_one() {
+        assert!(allows_leader(&json!({"members": []})) && allows_leader(&json!({"members": [], "is_led": true})));
+        assert!(!allows_leader(&json!({"members": [], "is_led": false})) && !allows_leader(&json!({})));
+    }
 
     /// An error makes the server [`Response::Foreign`].
     #[test]
